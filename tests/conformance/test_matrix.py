@@ -138,6 +138,7 @@ MATRIX: list[Row] = [
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.DumpUpload(1, b"")),
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.MaintenanceStatus(), vtp.Health()),
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.OpenPeerStream(), vtp.Recover(b"", b"", 0)),
+    *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.RecoverAfter(b"", b"", 0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowReplication(), vtp.ShowCluster()),
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.ClusterJoin("n", "h:1")),
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.ClusterRemove("n")),

@@ -60,7 +60,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"path": Q.SHORT_VALUE}, (vtp.RestoreFrom, vtp.RestoreCheckFrom)),
     ({"node_id": Q.KEY, "address": Q.VALUE}, (vtp.ClusterJoin,)),
     ({"node_id": Q.KEY}, (vtp.ClusterRemove,)),
-    ({"origin": Q.NONE, "first_id": Q.NONE}, (vtp.Recover,)),
+    ({"origin": Q.NONE, "first_id": Q.NONE}, (vtp.Recover, vtp.RecoverAfter)),
     ({"data": Q.NONE}, (vtp.DumpUpload,)),
     ({"json": Q.NONE}, (vtp.ReplicationStatus, vtp.ReplicationSnapshot, vtp.ReplicationFetch)),
     ({"json": Q.NONE}, (vtp.ReplicationAck, vtp.ReplicationVote, vtp.ReplicationHeartbeat)),
@@ -74,6 +74,7 @@ NEEDED: dict[str, object] = {
     "number": 0,
     "delta": 1,
     "age_ms": 0,
+    "index": 0,
     "offset": 0,
     "for_restore": False,
 }

@@ -22,7 +22,7 @@ from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit
 from vaylix_server.limits.quotas import Limits
 from vaylix_server.settings import Settings
-from vaylix_server.state.outcomes import CACHE_BYTES_MAX, OutcomeCache
+from vaylix_server.state.outcomes import CACHE_BYTES_MAX, OutcomeCache, Question
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write.not_executed import OUT_OF_ORDER
 from vaylix_server.write.run import Run
@@ -44,6 +44,7 @@ class Connection:
         self._origins = node.origins
         self.origin = node.origins.new() if recovers else None
         self.request_count = 0
+        self._index = node.machine.last_applied
         self._path = node.forwarding.forwarder.path
         self._waiting = deque()
 
@@ -64,6 +65,12 @@ class Connection:
         self._waiting.append((run, future := asyncio.get_running_loop().create_future()))
         self._path.submit(run)
         return future
+
+    def recover_at(self, judge, first: int = 0, user: str = ""):
+        """Ask a node about the requests from that one on, with the position of the hello."""
+        return judge.origins.recover(
+            Question(self.origin.name, request_id(first), self._index), user
+        )
 
     def settle(self, run, results) -> None:
         first, future = self._waiting.popleft()

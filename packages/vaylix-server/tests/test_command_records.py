@@ -60,7 +60,8 @@ def test_exactly_the_server_commands_that_write_are_logged_and_none_runs_in_main
     for kind, record in SERVER.items():
         is_logged = kind.spec.writes or kind in CLUSTER_MAINTENANCE
         # WAIT logs nothing, but compares revisions. The entry of RECOVER changes nothing.
-        assert (is_logged or kind in {vtp.Wait, vtp.Recover}) is (record.since > 0), kind
+        others = {vtp.Wait, vtp.Recover, vtp.RecoverAfter}
+        assert (is_logged or kind in others) is (record.since > 0), kind
         assert not (kind.spec.writes and record.in_maintenance), kind
 
 

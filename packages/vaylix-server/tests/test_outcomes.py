@@ -10,6 +10,7 @@ import os
 import random
 from collections import Counter
 from contextlib import suppress
+from math import inf
 
 import pytest
 
@@ -20,7 +21,13 @@ from vaylix_replication.messages import Append
 from vaylix_server.cluster.messages import Forward, ForwardReply
 from vaylix_server.cluster.origins import Origins
 from vaylix_server.state import outcomes
-from vaylix_server.state.outcomes import CACHE_SECONDS, TOO_LARGE, ClosedOrigins, OutcomeCache
+from vaylix_server.state.outcomes import (
+    CACHE_SECONDS,
+    TOO_LARGE,
+    ClosedOrigins,
+    OutcomeCache,
+    Question,
+)
 from vaylix_storage import Answer
 from vaylix_storage.commands import DbSize, Get, GetDel, Incr, Set
 
@@ -119,16 +126,15 @@ def test_a_run_is_answered_at_its_deadline_and_others_wait_on(position, is_sent)
 def test_each_node_tells_the_results_of_an_origin_to_its_user_only() -> None:
     async def scenario(_world, _serving, *nodes):
         for node in nodes:
-            connection, sent_at, key = Connection(node, recovers=True), now(), node.name.encode()
+            connection, key = Connection(node, recovers=True), node.name.encode()
             # In the same batch, without an origin.
             beside = Connection(node).ask(Get(key), Incr(b"other"))
             await asyncio.gather(beside, connection.ask(Get(key), DbSize(), Incr(key)))
-            name = connection.origin.name
             for judge in nodes:
-                found = await judge.origins.recover(name, "", sent_at)
+                found = await connection.recover_at(judge)
                 assert found == {request_id(0): Answer.NOT_FOUND, request_id(2): 1}
-            assert isinstance(await node.origins.recover(name, "other", sent_at), ErrorReply)
-            foreign = await node.origins.recover(bytes(16), "", sent_at)
+            assert isinstance(await connection.recover_at(node, user="other"), ErrorReply)
+            foreign = await node.origins.recover(Question(bytes(16), request_id(0)), "")
             assert "another cluster" in foreign.message
 
     served(scenario)
@@ -136,10 +142,10 @@ def test_each_node_tells_the_results_of_an_origin_to_its_user_only() -> None:
 
 def test_the_cache_keeps_the_source_of_a_large_result_and_nothing_beyond_its_bounds() -> None:
     async def scenario(_world, _serving, leader, follower, _third):
-        connection, sent_at = Connection(leader, recovers=True), now()
+        connection = Connection(leader, recovers=True)
         await connection.ask(Set(b"k", bytes(SMALL_CACHE // 2)))
         await connection.ask(GetDel(b"k"), Incr(b"k"))
-        found = await follower.origins.recover(connection.origin.name, "", sent_at)
+        found = await connection.recover_at(follower)
         assert found == {request_id(0): Answer.OK, request_id(1): TOO_LARGE, request_id(2): 1}
         await evict(leader)
         cache = follower.machine.outcomes
@@ -151,17 +157,98 @@ def test_the_cache_keeps_the_source_of_a_large_result_and_nothing_beyond_its_bou
     served(scenario, SMALL_CACHE)
 
 
-def test_a_connection_that_was_idle_for_longer_than_the_cache_reaches_recovers() -> None:
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_connection_that_was_idle_for_longer_than_the_cache_reaches_recovers(has_written) -> None:
     async def scenario(_world, _serving, leader, follower, _third):
         connection = Connection(leader, recovers=True)
+        if has_written:
+            await connection.ask(Incr(b"earlier"))
         await evict(leader)
-        sent_at = now()
+        first = connection.request_count
         await connection.ask(Incr(b"k"))
-        assert await follower.origins.recover(connection.origin.name, "", sent_at) == {
-            request_id(0): 1
-        }
+        assert await connection.recover_at(follower, first) == {request_id(first): 1}
+        await evict(leader)
+        assert "too small" in (await connection.recover_at(follower, first)).message
+        assert await connection.recover_at(follower, first + 1) == {}
 
     served(scenario, SMALL_CACHE)
+
+
+def test_beyond_the_bound_of_evicted_origins_only_a_later_position_or_write_helps(monkeypatch):
+    async def scenario(_world, _serving, leader, follower, _third):
+        forgotten, writer = Connection(leader, recovers=True), Connection(leader, recovers=True)
+        await forgotten.ask(Incr(b"k"))
+        await evict(leader)
+        later = Connection(leader, recovers=True)
+        await writer.ask(Incr(b"k"))
+        assert isinstance(await forgotten.recover_at(follower), ErrorReply)
+        assert await later.recover_at(follower) == await writer.recover_at(follower, 1) == {}
+
+    monkeypatch.setattr(outcomes, "EVICTED_ORIGINS_MAX", 2)
+    served(scenario, SMALL_CACHE)
+
+
+def test_an_age_counts_only_against_the_part_of_the_log_that_the_node_has_not_seen() -> None:
+    async def scenario(_world, _serving, leader, follower, _third):
+        async def ask(connection, sent_after):
+            question = Question(connection.origin.name, request_id(0), sent_after=sent_after)
+            return await follower.origins.recover(question, "")
+
+        cached, evicted, idle = (Connection(leader, recovers=True) for _ in range(3))
+        await evicted.ask(Incr(b"k"))
+        await evict(leader)
+        await cached.ask(Incr(b"k"))
+        # The clock of the client claims that the writes are not sent yet.
+        assert await ask(cached, now() + 60) == {request_id(0): 2}
+        assert isinstance(await ask(evicted, now() + 60), ErrorReply)
+        assert await ask(idle, -inf) == {}
+        follower.machine.outcomes.note_loss(follower.machine.last_applied)
+        assert isinstance(await ask(idle, now() - 1), ErrorReply)
+        assert await ask(idle, now() + 1) == {}
+
+    served(scenario, SMALL_CACHE)
+
+
+def test_large_results_of_one_client_leave_the_cache_before_the_outcomes_of_others() -> None:
+    async def scenario(_world, _serving, leader, follower, _third):
+        counter, reader = Connection(leader, recovers=True), Connection(leader, recovers=True)
+        value = bytes(8000)
+        await counter.ask(Set(b"large", value), Incr(b"k"))
+        for _ in range(40):
+            await reader.ask(Get(b"large"), Incr(b"other"))
+        assert await counter.recover_at(follower, 1) == {request_id(1): 1}
+        found = list((await reader.recover_at(follower)).values())
+        assert (found[:2], found[-2:]) == ([TOO_LARGE, 1], [value, 40])
+        assert follower.machine.outcomes.size_bytes <= 10 * SMALL_CACHE
+
+    served(scenario, 10 * SMALL_CACHE)
+
+
+def test_recoveries_that_arrive_together_share_one_pass_over_the_cache(monkeypatch) -> None:
+    passes, search = [], OutcomeCache.search
+    monkeypatch.setattr(outcomes, "_SEARCH_BATCHES", 1)
+    monkeypatch.setattr(OutcomeCache, "search", lambda *all_: passes.append(1) or search(*all_))
+
+    async def scenario(_world, _serving, leader, _follower, _third):
+        connections = [Connection(leader, recovers=True) for _ in range(200)]
+        counts = []
+        for part in (connections[:100], connections[100:]):
+            counts += await asyncio.gather(*(each.ask(Incr(b"k")) for each in part))
+        found = await asyncio.gather(*(each.recover_at(leader) for each in connections))
+        assert found == [{request_id(0): count} for (count,) in counts]
+        assert len(passes) == 1
+
+    served(scenario)
+
+
+def test_a_connection_from_before_the_bootstrap_recovers() -> None:
+    async def scenario(_world, _serving, leader, follower, _third):
+        connection = Connection(leader, recovers=True)
+        connection.origin = Origins(leader.machine, None, lambda: "").new()
+        await connection.ask(Incr(b"k"))
+        assert await connection.recover_at(follower) == {request_id(0): 1}
+
+    served(scenario)
 
 
 def test_no_run_of_an_origin_is_applied_behind_one_that_the_leader_could_not_check() -> None:
@@ -197,37 +284,37 @@ async def evict(leader) -> None:
         await Connection(leader, recovers=True).ask(Incr(b"other"))
 
 
-async def complete(connection, sent_at: float, judge) -> None:
+async def complete(connection, judge) -> None:
     """Do as a client whose increment has no reply."""
-    if await judge.origins.recover(connection.origin.name, "", sent_at) == {}:
+    if await connection.recover_at(judge) == {}:
         await Connection(judge).ask(Incr(b"k"))
 
 
 async def write_arrives_behind_its_close(_world, serving, leader, follower, third):
-    connection, sent_at = Connection(follower, recovers=True), now()
+    connection = Connection(follower, recovers=True)
     serving.drops = lambda _name, message: isinstance(message, Forward)
     connection.ask(Incr(b"k"))
-    await complete(connection, sent_at, leader)
+    await complete(connection, leader)
     # Beyond the bound of closed origins.
     for _ in range(outcomes.CLOSED_ORIGINS_MAX):
-        await leader.origins.recover(third.origins.new().name, "", now())
+        await Connection(third, recovers=True).recover_at(leader)
     serving.drops = nothing
 
 
 async def node_sends_it_to_the_next_leader(world, serving, leader, follower, third):
-    connection, sent_at = Connection(follower, recovers=True), now()
+    connection = Connection(follower, recovers=True)
     serving.drops = lambda name, _message: name == leader.name
     connection.ask(Incr(b"k"))
-    await complete(connection, sent_at, leader)
+    await complete(connection, leader)
     leader.driver.transfer_to(third.name)
     await world.heal()
 
 
 async def judge_has_evicted_it(_world, _serving, leader, follower, _third):
-    connection, sent_at = Connection(leader, recovers=True), now()
+    connection = Connection(leader, recovers=True)
     await connection.ask(Incr(b"k"))
     await evict(leader)
-    await complete(connection, sent_at, follower)
+    await complete(connection, follower)
 
 
 async def follower_has_evicted_it(_world, serving, leader, follower, third):
@@ -241,15 +328,15 @@ async def judge_lags(world, _serving, leader, follower, _third):
     world.drops = lambda name, message: (
         name == follower.name and isinstance(message, Append) and bool(message.batches)
     )
-    connection, sent_at = Connection(leader, recovers=True), now()
+    connection = Connection(leader, recovers=True)
     await connection.ask(Incr(b"k"))
-    await complete(connection, sent_at, follower)
+    await complete(connection, follower)
     world.drops = nothing
 
 
 async def judge_gets_a_snapshot(world, _serving, leader, follower, _third):
     isolate(world, follower)
-    connection, sent_at = Connection(leader, recovers=True), now()
+    connection = Connection(leader, recovers=True)
     await connection.ask(Incr(b"k"))
     for _ in range(3):
         for _ in range(10):
@@ -257,7 +344,7 @@ async def judge_gets_a_snapshot(world, _serving, leader, follower, _third):
         await leader.take_snapshot()
     await world.heal()
     assert world.installed_snapshots
-    await complete(connection, sent_at, follower)
+    await complete(connection, follower)
 
 
 def judges_an_open_origin(monkeypatch, _nodes) -> None:
@@ -275,6 +362,7 @@ def only_the_leader_knows_a_close(monkeypatch, nodes) -> None:
 
 def takes_a_loss_for_not_applied(monkeypatch, _nodes) -> None:
     monkeypatch.setattr(OutcomeCache, "covers", lambda *_: True)
+    monkeypatch.setattr(OutcomeCache, "_has_lost_none_of", lambda *_: True)
 
 
 def judges_before_it_is_current(monkeypatch, _nodes) -> None:
@@ -339,21 +427,21 @@ class Counting:
 
     async def _increment(self, key: bytes) -> int | None:
         while True:
-            connection, sent_at = Connection(await self._node(), recovers=True), now()
+            connection = Connection(await self._node(), recovers=True)
             answer = connection.ask(Incr(b"k"), Incr(key))
             await asyncio.wait([answer], timeout=self._chance.choice((0, 0.003, 0.5)))
             if answer.done() and isinstance(answer.result()[0], int):
                 return answer.result()[0]
-            found = await self._recover(connection.origin.name, sent_at)
+            found = await self._recover(connection)
             self.counts["unknown" if found is None else "applied" if found else "repeated"] += 1
             if found != {}:
                 return found and found[request_id(0)]
 
-    async def _recover(self, name: bytes, sent_at: float):
+    async def _recover(self, connection):
         for _ in range(10):
-            origins = (await self._node()).origins
+            judge = await self._node()
             with suppress(TimeoutError):
-                found = await asyncio.wait_for(origins.recover(name, "", sent_at), 0.5)
+                found = await asyncio.wait_for(connection.recover_at(judge), 0.5)
                 if isinstance(found, dict):
                     return found
         return None

@@ -211,3 +211,4 @@ class Opcode(enum.IntEnum):
     # Further extensions.
     DUMP_DOWNLOAD = 0xF1
     DUMP_UPLOAD = 0xF2
+    RECOVER_AFTER = 0xF3

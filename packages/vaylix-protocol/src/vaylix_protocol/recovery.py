@@ -6,7 +6,7 @@ every number as INTEGER, and `read_entry` restores the counts.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -22,7 +22,12 @@ if TYPE_CHECKING:
     from vaylix_protocol._replies import Reply
     from vaylix_protocol.commands import AtomicPart, Command
 
-__all__ = ["entry_key", "read_entry", "write_entry"]
+__all__ = ["NO_REQUEST", "UNRECOVERABLE", "entry_key", "read_entry", "write_entry"]
+
+# The `first_id` of a `Recover` that only closes its origin.
+NO_REQUEST: Final = b"\xff" * 16
+# The start of the message of a node that cannot tell, however long the client waits.
+UNRECOVERABLE: Final = "the outcome cannot be recovered: "
 
 
 def entry_key(request_id: bytes) -> bytes:

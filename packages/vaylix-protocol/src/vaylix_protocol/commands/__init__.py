@@ -83,6 +83,7 @@ from vaylix_protocol.commands._extensions import (
     DumpUpload,
     MaintenanceOnFor,
     Recover,
+    RecoverAfter,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -183,6 +184,7 @@ __all__ = [
     "ReadChanges",
     "ReadPrefix",
     "Recover",
+    "RecoverAfter",
     "Rename",
     "RenameNx",
     "ReplicationAck",
@@ -301,6 +303,7 @@ Command: TypeAlias = (
     | ResumeReplication
     | ShowLocks
     | Recover
+    | RecoverAfter
     | DumpDownload
     | DumpUpload
     | UnlockUser

@@ -205,7 +205,7 @@ class Recover(CommandBase, frozen=True, gc=False):
 
     `origin` is the `server_id` of that connection. `first_id` is the id of its oldest unanswered
     request, which was sent `age_ms` before the client received the hello of this connection.
-    `vaylix_protocol.recovery` reads the entries.
+    `vaylix_protocol.recovery` reads the entries. `RecoverAfter` depends on no clock.
     """
 
     opcode: ClassVar[Opcode] = Opcode.RECOVER
@@ -221,3 +221,17 @@ class Recover(CommandBase, frozen=True, gc=False):
     origin: bytes
     first_id: bytes
     age_ms: int
+
+
+class RecoverAfter(CommandBase, frozen=True, gc=False):
+    """As `Recover`, with a position in the log instead of an age.
+
+    `index` is the `last_applied_index` of a HEALTH that was answered before the request was sent.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.RECOVER_AFTER
+    spec: ClassVar[Spec] = Recover.spec
+
+    origin: bytes
+    first_id: bytes
+    index: int

@@ -124,7 +124,9 @@ class ClusterNode(Application):
         )
         self._driver, self._peers = driver, peers = member.driver, member.peers
         self._outcomes = machine.outcomes = OutcomeCache(
-            driver.status.now, machine.last_applied, cache_bytes(host.memory_limit_bytes)
+            driver.status.now,
+            machine.last_applied,
+            settings.replication_outcome_cache_bytes or cache_bytes(host.memory_limit_bytes),
         )
         self._persister = ClusterPersister(
             driver, host.storage, ack_timeout_seconds=settings.replication_ack_timeout_ms / 1000

@@ -149,10 +149,14 @@ class ClusterReport:
         return max(1, len(self._status.configuration.voters))
 
     def leadership(self) -> _Pairs:
-        """Return the fields of HEALTH by which any user finds the leader; none if standalone."""
+        """Return the fields of HEALTH by which any user follows a failover; none if standalone."""
         if self._status is None:
             return []
-        return [("current_term", self._status.term), *self._leader_pairs()]
+        return [
+            ("current_term", self._status.term),
+            *self._leader_pairs(),
+            ("last_applied_index", self._applied),
+        ]
 
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""

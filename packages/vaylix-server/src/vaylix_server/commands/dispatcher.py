@@ -45,6 +45,7 @@ class Dispatcher:
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
         # the probe, so it holds for one request.
         self.has_free_health_check = False
+        self._free_position_at = 0.0
         self.audit = None if services.audit is None else RequestAudit(services.audit, caller)
 
     def handle(self, request: Request) -> Action:
@@ -202,7 +203,12 @@ class Dispatcher:
             )
         if self._bucket is None or (isinstance(request, NamedRequest) and request.is_continuation):
             return None
-        if not self._bucket.take(self._services.loop.time()):
+        now = self._services.loop.time()
+        # A client that recovers outcomes asks for the position of the log ahead of a write.
+        is_position = self._caller.origin is not None and isinstance(request.command, vtp.Health)
+        if is_position and now >= self._free_position_at:
+            self._free_position_at = now + 1
+        elif not self._bucket.take(now):
             if not (self.has_free_health_check and isinstance(request.command, vtp.Health)):
                 return error_reply(ErrorCode.RATE_LIMITED)
             self.has_free_health_check = False

@@ -68,7 +68,8 @@ _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 _STATUS: Final = frozenset(
     (vtp.Info, vtp.Metrics, vtp.MetricsProm, vtp.ShowCluster, vtp.ShowReplication)
 )
-_TRIES_READ_INDEX: Final = (_about_node() - _STATUS) | {vtp.Auth, vtp.WhoAmI, vtp.Recover}
+_RECOVERIES: Final = frozenset((vtp.Recover, vtp.RecoverAfter))
+_TRIES_READ_INDEX: Final = (_about_node() - _STATUS) | _RECOVERIES | {vtp.Auth, vtp.WhoAmI}
 _ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
 # Refusals that an entry which is not applied here yet may have made obsolete.
 _DENIED: Final = ErrorCode.PERMISSION_DENIED.code

@@ -60,7 +60,7 @@ from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
 from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_server.write.run_cursor import RunCursor, cursor_of
-from vaylix_storage.commands import ReadPrefix
+from vaylix_server.write.sources import is_logged_among_writes
 
 if TYPE_CHECKING:
     import asyncio
@@ -135,6 +135,9 @@ class Session:
         self._handshake = Handshake(caller, codec, self._timer, registry)
         self._linger: asyncio.TimerHandle | None = None
         self._wait: Wait | None = None
+        # In a cluster, the newest run of mere reads until it is answered. Later writes wait for it:
+        # the log could keep them through a failover that loses the state which the reads must see.
+        self._reads: Run | None = None
         self._prefix_turns = PrefixTurns(caller)
         self.number = 0
         # The name of the protocol that the port serves.
@@ -425,7 +428,10 @@ class Session:
             self._push(first_as_requests(run))
             return False
         self._close_run()
-        if self._throttle.is_on and self._delays_reply(self._data_path.span_bytes(span, now_ms)):
+        if self._reads is not None and span.write_count:
+            self._pending.append(run)
+            self._hold(Hold.IN_FLIGHT)
+        elif self._throttle.is_on and self._delays_reply(self._data_path.span_bytes(span, now_ms)):
             self._pending.append(run)
         elif self._data_path.serve(run, span, now_ms, started):
             self._pending.append(run)
@@ -601,8 +607,8 @@ class Session:
             self._reply(request_id, action)
 
     def _read(self, request: Request, action: Read, now_ms: int) -> None:
-        # In a run with writes it would be forwarded, and need the index of the leader.
-        is_apart = self._caller.path.is_served and isinstance(action.command, ReadPrefix)
+        # In a run with writes it would be forwarded, and a failover could lose its result.
+        is_apart = self._services.cluster is not None and not is_logged_among_writes(action.command)
         if is_apart:
             self._close_run()
         self._data_path.read(request.request_id, action, now_ms)
@@ -650,7 +656,10 @@ class Session:
         """Hold a request until earlier ones are answered, or until a prefix has index and turn."""
         command, freshness = request.command, self._dispatcher.freshness
         kind = type(command)
-        if self.replies.waiting and (kind is vtp.Wait or freshness.follows_replies(request)):
+        overtakes = self._reads is not None and not _only_reads(command)
+        if self.replies.waiting and (
+            overtakes or kind is vtp.Wait or freshness.follows_replies(request)
+        ):
             self._hold(Hold.IN_FLIGHT)
         elif (kind is vtp.ReadPrefix or kind is vtp.ReadChanges) and not freshness.is_unconfirmed(
             request
@@ -703,6 +712,8 @@ class Session:
             self._hold(Hold.IN_FLIGHT)
         self._latency.deferred_count += run.count
         self._caller.prepare(run)
+        if not run.logged_count and self._services.cluster is not None:
+            self._reads = run
         path = self._caller.path
         if is_last and run.count == 1 and len(self.replies.waiting) == 1:
             path.submit_single(run)
@@ -727,6 +738,8 @@ class Session:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the oldest run."""
         self._latency.note_settled(run)
+        if run is self._reads:
+            self._reads = None
         if run.value_bytes:
             self._registry.value_gate.remove(run.value_bytes)
         if run.is_served and run.access_revision != self._services.access.revision:
@@ -771,3 +784,7 @@ class Session:
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:
             self._release(Hold.IN_FLIGHT)
         self._close_when_answered()
+
+
+def _only_reads(command: object) -> bool:
+    return isinstance(command, vtp.CommandBase) and command.reads_only

@@ -10,6 +10,7 @@ from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
     U32,
+    U64,
     Choice,
     Number,
     PathText,
@@ -97,6 +98,14 @@ class Replication:
         default=ACK_TIMEOUT_MS,
         metadata=setting(
             Number(1, U32), "Time a write waits for its commit; after that its outcome is unknown."
+        ),
+    )
+    replication_outcome_cache_bytes: int | None = field(
+        default=None,
+        metadata=setting(
+            Number(1, U64),
+            "Memory for the results of recent writes, which clients recover after a failover; "
+            "unset means 32 MiB, or 1/32 of the memory limit if that is less.",
         ),
     )
     replication_poll_interval_ms: int = field(

@@ -48,6 +48,7 @@ class Source(msgspec.Struct, frozen=True, array_like=True):
     principal: Principal = ""
 
 
+ID_BYTES: Final = 16
 # The first byte of a payload with sources: an array of five items.
 _HAS_SOURCES: Final = 0x95
 _ENCODE: Final = msgspec.msgpack.Encoder().encode

@@ -178,7 +178,7 @@ class StateMachine:
         else:
             results = self.keyspace.execute_encoded(payload, offset, count, now_ms)
         if cache is not None:
-            cache.add(sources, results)
+            cache.add(batch, sources, results)
             for origin in closed:
                 cache.closed.add(origin, batch.first_index)
 
@@ -234,6 +234,9 @@ class StateMachine:
         self.last_applied += batch.count
         self.last_term = batch.term
         self.last_timestamp_ms = batch.timestamp_ms
+        has_no_sources = self.semantics_version < SOURCES_VERSION and batch.kind == _KEYSPACE
+        if has_no_sources and self.outcomes is not None:
+            self.outcomes.note_loss(self.last_applied)
         if self.on_applied is not None:
             self.on_applied()
 
@@ -248,7 +251,7 @@ class StateMachine:
         self.last_term = other.last_term
         self.last_timestamp_ms = other.last_timestamp_ms
         if self.outcomes is not None:
-            self.outcomes.note_loss()
+            self.outcomes.note_loss(self.last_applied)
             self.outcomes.closed.forget_until(self.last_applied)
         if self.on_applied is not None:
             self.on_applied()
@@ -263,8 +266,6 @@ class StateMachine:
                 f"{SEMANTICS_VERSION}",
                 "start a newer server",
             )
-        if self.outcomes is not None and self.semantics_version < SOURCES_VERSION:
-            self.outcomes.note_loss()
         self.semantics_version = version
         if version >= _HAS_REVISIONS:
             self.keyspace.enable_revisions()

@@ -300,6 +300,20 @@ _OPTIONAL: Final = (
         "Forwarded writes whose outcome this node has not learned.",
     ),
     MetricSpec(
+        "recoveries",
+        "vaylix.server.recovery.completed.count",
+        _COUNTER,
+        "{request}",
+        "Lost connections whose client got all outcomes from this node.",
+    ),
+    MetricSpec(
+        "recoveries_unknown",
+        "vaylix.server.recovery.unknown.count",
+        _COUNTER,
+        "{request}",
+        "Questions about a lost connection to which this node lacked an outcome or a result.",
+    ),
+    MetricSpec(
         "forward_queue",
         "vaylix.server.forward.waiting",
         _GAUGE,
@@ -377,6 +391,8 @@ class Metrics:
         self.forwards_sent = 0
         self.forward_batches = 0
         self.forwards_unknown = 0
+        self.recoveries = 0
+        self.recoveries_unknown = 0
         self.forward_queue = 0
         self.forwards_received = 0
         # These two are fields of INFO.

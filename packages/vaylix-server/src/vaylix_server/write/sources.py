@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.outcomes import Outcome, OutcomeCache
     from vaylix_server.write.run import Run
     from vaylix_storage import Batch
+    from vaylix_storage.commands import Command
 
 
 # Every node executes a logged read, so listings are left out.
@@ -23,12 +24,17 @@ _LOGGED_READS: Final = (Get, Exists, MGet, Ttl, Read, Ping)
 _RUN_BYTES_MAX: Final = 1024 * 1024
 
 
+def is_logged_among_writes(read: Command) -> bool:
+    """Return whether the result of a read can be recovered if the read shares a run with writes."""
+    return type(read) in _LOGGED_READS
+
+
 def log_reads(run: Run) -> None:
     """Let the reads among the writes of a run be logged: repeated, they would see a later state."""
     if run.payload_bytes > _RUN_BYTES_MAX:
         return
     run.spell_out()
-    logged = [each for each in run.commands if type(each) in _LOGGED_READS or is_write(each)]
+    logged = [each for each in run.commands if is_logged_among_writes(each) or is_write(each)]
     size_bytes = len(encode_items(logged))
     if size_bytes <= _RUN_BYTES_MAX:
         run.logged, run.payload_bytes = logged, max(run.payload_bytes, size_bytes)
@@ -63,9 +69,9 @@ def remember(
     _, sources, _, _ = outline(batch.payload, batch.count)
     encoded = [part for part in parts if isinstance(part, bytes)]
     if len(encoded) == len(parts):
-        cache.add(sources, b"".join(encoded))
+        cache.add(batch, sources, b"".join(encoded))
     else:
-        cache.add(sources, [result for part in parts for result in decoded(part)])
+        cache.add(batch, sources, [result for part in parts for result in decoded(part)])
 
 
 def _logged_flags(run: Run) -> list[bool]:

@@ -52,7 +52,7 @@ class Pending:
         "refusal",
         "results",
         "run",
-        "sent_at",
+        "sent_after",
         "size_bytes",
         "state",
         "stream",
@@ -75,7 +75,9 @@ class Pending:
         self.stream: object = None
         self.number = 0
         self.size_bytes = 0
-        self.sent_at = self.answer_by = 0.0
+        self.answer_by = 0.0
+        # Of a run that is sent: an entry that was applied before.
+        self.sent_after = 0
         # Of a run that is sent, and whose outcome only the log can show: the answer if it does not.
         self.doubt: ErrorReply | None = None
         # The results that have arrived so far.

@@ -148,7 +148,7 @@ class ForwardSender:
         if self._batch_bytes + len(data) > _BATCH_BYTES and not self.flush():
             return False
         pending.state, pending.stream, pending.size_bytes = State.SENT, stream, len(data)
-        pending.number, pending.sent_at = stream.next_number, now
+        pending.number, pending.sent_after = stream.next_number, self._machine.last_applied
         pending.answer_by = min(now + self._timeout_seconds, run.deadline)
         stream.unanswered[pending.number] = pending
         stream.next_number += 1
@@ -211,13 +211,13 @@ class ForwardSender:
             ]
             if not runs:
                 continue
-            found = self._cache.find(runs[0].sent_at, stream=stream_id(self._source, stream.serial))
+            found = self._cache.find(stream_id(self._source, stream.serial), runs[0].sent_after)
             applied = {source.number: (source, results) for source, results in found}
             for pending in runs:
                 if pending.number in applied:
                     source, results = applied[pending.number]
                     self._finish_applied(stream, pending, source, results)
-                elif is_over and self._cache.covers(pending.sent_at):
+                elif is_over and self._cache.covers(pending.sent_after):
                     self._remove(stream, pending)
                     pending.queue.take_back_unapplied(pending)
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
-from vaylix_protocol.recovery import write_entry
+from vaylix_protocol.recovery import UNRECOVERABLE, write_entry
 from vaylix_server.access import Permission
 from vaylix_server.cluster.origins import unrecoverable
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, unlogged
 from vaylix_server.commands.translate import reply_of
 from vaylix_server.state.machine import SOURCES_VERSION
-from vaylix_server.state.outcomes import TOO_LARGE
+from vaylix_server.state.outcomes import TOO_LARGE, Question
 from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_storage import AtomicResult, ExecResult, ScanPage
 from vaylix_storage import commands as log
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
 
 
-# The clock of a client may be this much slower than that of the server.
-_CLOCK_RATE_MAX: Final = 1.01
+# The clock of a client that states an age may be this much slower, and stand still for so long.
+_CLOCK_RATE_MAX: Final = 2.0
+_CLOCK_PAUSE_SECONDS_MAX: Final = 5.0
 _RESULT_BYTES_MAX: Final = vtp.FRAME_BYTES_MAX // 2
 # Stands for the command of a result, which the cache does not keep.
 _ANY: Final = log.Get(b"")
@@ -33,7 +34,7 @@ _ANY: Final = log.Get(b"")
 
 def _recover(caller: Caller, request: Request) -> Action:
     services, command, rights = caller.services, request.command, caller.rights
-    assert isinstance(command, vtp.Recover)
+    assert isinstance(command, vtp.Recover | vtp.RecoverAfter)
     cluster = services.cluster
     if cluster is None:
         return unrecoverable("this server is no member of a cluster")
@@ -45,24 +46,34 @@ def _recover(caller: Caller, request: Request) -> Action:
         return error_reply(ErrorCode.PERMISSION_DENIED)
     if (refusal := services.direct_path.data_refusal) is not None:
         return refusal
-    # The age is as of the hello, so that a question which arrives late hides no eviction.
-    sent_at = caller.connected_at - _CLOCK_RATE_MAX * command.age_ms / 1000
+    question = _question_of(command, caller.connected_at)
 
     async def recover() -> Reply:
-        found = await cluster.origins.recover(command.origin, caller.principal, sent_at)
+        found = await cluster.origins.recover(question, caller.principal)
         if isinstance(found, ErrorReply):
+            services.metrics.recoveries_unknown += found.message.startswith(UNRECOVERABLE)
             return found
         entries: list[tuple[bytes, bytes]] = []
-        free_bytes = _RESULT_BYTES_MAX
-        for request_id in sorted(each for each in found if each >= command.first_id):
-            entry = write_entry(request_id, _reply_of(found[request_id], caller))
-            if len(entry[1]) > free_bytes:
-                entry = write_entry(request_id, TOO_LARGE)
+        free_bytes, is_complete = _RESULT_BYTES_MAX, True
+        for request_id, outcome in found.items():
+            entry = write_entry(request_id, _reply_of(outcome, caller))
+            if outcome is TOO_LARGE or len(entry[1]) > free_bytes:
+                entry, is_complete = write_entry(request_id, TOO_LARGE), False
             free_bytes -= len(entry[1])
             entries.append(entry)
+        services.metrics.recoveries += is_complete
+        services.metrics.recoveries_unknown += not is_complete
         return vtp.Entries(tuple(entries))
 
     return Start(lambda answer: services.tasks.start(recover(), answer))
+
+
+def _question_of(command: vtp.Recover | vtp.RecoverAfter, hello_at: float) -> Question:
+    if isinstance(command, vtp.RecoverAfter):
+        return Question(command.origin, command.first_id, command.index)
+    # The age is as of the hello, so that a question which arrives late hides no loss.
+    age_seconds = _CLOCK_RATE_MAX * command.age_ms / 1000 + _CLOCK_PAUSE_SECONDS_MAX
+    return Question(command.origin, command.first_id, sent_after=hello_at - age_seconds)
 
 
 def _reply_of(outcome: Outcome, caller: Caller) -> Reply:
@@ -78,6 +89,5 @@ def _reply_of(outcome: Outcome, caller: Caller) -> Reply:
     return reply_of(log.Exec((_ANY,) * len(outcome.results)), outcome)
 
 
-COMMANDS: Final[Records] = {
-    vtp.Recover: replace(unlogged(_recover, in_maintenance=True), since=SOURCES_VERSION)
-}
+_RECORD: Final = replace(unlogged(_recover, in_maintenance=True), since=SOURCES_VERSION)
+COMMANDS: Final[Records] = {vtp.Recover: _RECORD, vtp.RecoverAfter: _RECORD}
