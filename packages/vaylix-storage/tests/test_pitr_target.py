@@ -14,7 +14,7 @@ from vaylix_storage.errors import (
     RestoreTargetError,
     StorageError,
 )
-from vaylix_storage.offline import Point, RestoreOptions, pitr, restore
+from vaylix_storage.offline import Point, RestoreOptions, restore
 from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
@@ -27,6 +27,7 @@ from vaylix_storage.offline.past_testing import (
     small_history,
     state_of,
 )
+from vaylix_storage.offline.pitr._plan import RestorePlan
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Survival
 
 STAGING = Path("/node/restored.restoring")
@@ -169,9 +170,9 @@ def test_an_entry_that_is_not_written_as_it_was_read_is_found(
 ) -> None:
     vfs = MemoryVfs()
     small_history(vfs)
-    original = pitr._Restore._batches
+    original = RestorePlan._batches
 
-    def altered(self: pitr._Restore) -> list[Batch]:
+    def altered(self: RestorePlan) -> list[Batch]:
         batches = list(original(self))
         last = batches[-1]
         batches[-1] = Batch.create(
@@ -184,7 +185,7 @@ def test_an_entry_that_is_not_written_as_it_was_read_is_found(
         )
         return batches
 
-    monkeypatch.setattr(pitr._Restore, "_batches", altered)
+    monkeypatch.setattr(RestorePlan, "_batches", altered)
     with pytest.raises(CorruptionError, match="not what is read back"):
         restore_to(vfs, Point(sequence=20))
     assert not vfs.exists(TARGET)

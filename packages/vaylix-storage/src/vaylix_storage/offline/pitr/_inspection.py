@@ -1,0 +1,133 @@
+"""Reading the history of a directory under its lock, and the window that can be restored."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_storage.errors import (
+    CorruptionError,
+    FileSystemError,
+)
+from vaylix_storage.offline._consistent_view import ConsistentViewVfs
+from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
+from vaylix_storage.offline.pitr.history import History, Interval, read_history
+from vaylix_storage.offline.progress import Progress, no_progress
+from vaylix_storage.offline.verify import bytes_to_read, check_is_directory, lock_for_reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from vaylix_storage._vfs import Vfs
+    from vaylix_storage.keys._key_providers import KeyProvider
+
+_ATTEMPTS_MAX: Final = 5
+_COPY_REMEDY: Final = (
+    "take a consistent copy with `vaylix storage copy`, and use that; only "
+    "`vaylix pitr inspect --live` can read it as it is"
+)
+
+
+class Window(msgspec.Struct, frozen=True, kw_only=True):
+    """The entries that can be restored: from `earliest` to `latest`, and all of `earlier`.
+
+    Between the intervals something is missing. Times are those of the entries, 0 before the first.
+    `unconfirmed` durable entries lie after `latest`, which is the last one known to be committed.
+    """
+
+    earliest: int
+    earliest_timestamp_ms: int
+    latest: int
+    latest_timestamp_ms: int
+    earlier: tuple[Interval, ...]
+    unconfirmed: int
+
+    def __str__(self) -> str:
+        parts = [*((part.earliest, part.latest) for part in self.earlier)]
+        parts.append((self.earliest, self.latest))
+        return ", ".join(f"{a} to {b}" if a < b else f"{a}" for a, b in parts)
+
+
+def window_of(history: History) -> Window | None:
+    """Return what can be restored of a history, None if nothing can."""
+    limit = history.committed_index
+    intervals = history.intervals(limit)
+    if not intervals:
+        return None
+    *earlier, last = intervals
+    return Window(
+        earliest=last.earliest,
+        earliest_timestamp_ms=last.earliest_timestamp_ms,
+        latest=last.latest,
+        latest_timestamp_ms=last.latest_timestamp_ms,
+        earlier=tuple(earlier),
+        unconfirmed=history.last_index - limit,
+    )
+
+
+def inspect(
+    path: Path,
+    *,
+    vfs: Vfs,
+    provider: KeyProvider,
+    archive: Path | None = None,
+    live: bool = False,
+    progress: Progress = no_progress,
+) -> History:
+    """Read what can be restored of a directory; changes nothing. Raises subclasses of StorageError.
+
+    With `live` another process may use it, and the newest entries may be missing. Snapshots that
+    are damaged are among the problems, and are not used.
+    """
+    attempts = _ATTEMPTS_MAX if live else 1
+    while True:
+        attempts -= 1
+        try:
+            with reading(path, vfs, live=live):
+                view = ConsistentViewVfs(path, ReadOnlyVfs(vfs)) if live else vfs
+                return read_metered(path, view, provider, archive, progress, check_snapshots=True)
+        except (CorruptionError, FileSystemError):
+            # In use, a file may be renamed or removed between two calls.
+            if not attempts:
+                raise
+
+
+@contextmanager
+def reading(path: Path, vfs: Vfs, *, live: bool = False) -> Iterator[None]:
+    """Lock a data directory against writers; OSError becomes FileSystemError."""
+    read_only = ReadOnlyVfs(vfs)
+    try:
+        check_is_directory(path, read_only)
+        lock = None if live else lock_for_reading(path, read_only, remedy=_COPY_REMEDY)
+        try:
+            yield
+        finally:
+            if lock is not None:
+                lock.release()
+    except OSError as error:
+        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+
+
+def read_metered(
+    path: Path,
+    vfs: Vfs,
+    provider: KeyProvider,
+    archive: Path | None,
+    progress: Progress,
+    *,
+    check_snapshots: bool,
+) -> History:
+    paths = [path]
+    if archive is not None and vfs.exists(archive):
+        paths += [archive / name for name in vfs.list_subdirectories(archive)]
+    # The log of the directory is read twice.
+    total = 2 * sum(bytes_to_read(part, vfs) for part in paths)
+    metered = MeteredVfs(ReadOnlyVfs(vfs), progress, "reading", total)
+    history = read_history(
+        path, vfs=metered, provider=provider, archive=archive, check_snapshots=check_snapshots
+    )
+    metered.finish()
+    return history

@@ -1,0 +1,112 @@
+"""The steps of a restore: read the source, build the target, read it back, give it its name."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from vaylix_storage._vfs import create_file_durably
+from vaylix_storage.directory._builder import (
+    BuiltDirectory,
+    build_directory,
+)
+from vaylix_storage.directory._staging import finish_building
+from vaylix_storage.errors import (
+    FileSystemError,
+    StorageError,
+)
+from vaylix_storage.offline.pitr._inspection import read_metered, reading
+from vaylix_storage.offline.pitr._options import Point, RestoreOptions, RestoreResult
+from vaylix_storage.offline.pitr._plan import RestorePlan
+from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from vaylix_storage._vfs import Vfs
+    from vaylix_storage.keys._key_providers import KeyProvider
+
+
+def restore(
+    source: Path,
+    target: Path,
+    point: Point,
+    *,
+    vfs: Vfs,
+    provider: KeyProvider,
+    target_provider: Callable[[Path], KeyProvider],
+    options: RestoreOptions,
+) -> RestoreResult:
+    """Make `target` a directory that holds what `source` held at a point, and nothing later.
+
+    `target_provider` gets the directory that is being built and returns what wraps its keys. Raises
+    RestorePointError for a point out of reach, RestoreTargetError for a target that will not do,
+    and other subclasses of StorageError; then target and source are as before. After a crash it can
+    be done again.
+    """
+    with reading(source, vfs):
+        destination = RestoreTarget(target, vfs)
+        sources = [source] if options.archive is None else [source, options.archive]
+        destination.check(sources, force=options.force)
+        history = read_metered(
+            source, vfs, provider, options.archive, options.progress, check_snapshots=False
+        )
+        work = RestorePlan(source, history, point, options)
+        result = RestoreResult(
+            source=source,
+            target=target,
+            sequence=work.index,
+            snapshot_sequence=None if work.base is None else work.base.meta.index,
+            unconfirmed=history.last_index - history.committed_index,
+            is_done=False,
+            problems=tuple(history.problems),
+        )
+        work.check_space(destination.staging.parent)
+        if options.dry_run:
+            return result
+        try:
+            destination.clear_staging()
+            built = _build(work, destination.staging, vfs, target_provider, options)
+            report = msgspec.structs.replace(
+                result,
+                is_done=True,
+                cluster_id=built.identity.cluster_id,
+                node_id=built.identity.node_id,
+                timeline=built.identity.timeline,
+            )
+            content = msgspec.json.format(msgspec.json.encode(report, enc_hook=str)) + b"\n"
+            create_file_durably(vfs, destination.staging / REPORT_NAME, content)
+            finish_building(destination.staging, vfs)
+            replaced = destination.install(source, options.now_ms, force=options.force)
+        except (StorageError, OSError) as error:
+            # The space may be what was missing. If this fails, too, the next attempt does it.
+            with suppress(StorageError, OSError):
+                destination.clear_staging()
+            if isinstance(error, StorageError):
+                raise
+            raise FileSystemError(f"cannot be restored: {error}", path=target) from error
+        return msgspec.structs.replace(report, replaced=replaced)
+
+
+def _build(
+    work: RestorePlan,
+    path: Path,
+    vfs: Vfs,
+    target_provider: Callable[[Path], KeyProvider],
+    options: RestoreOptions,
+) -> BuiltDirectory:
+    """Build the new directory, and see that it is what it should be."""
+    provider = target_provider(path)
+    built = build_directory(
+        path,
+        work.new_history(),
+        vfs=vfs,
+        provider=provider,
+        random_bytes=options.random_bytes,
+        finish=False,
+    )
+    work.verify(built, vfs, provider)
+    return built
