@@ -16,6 +16,7 @@ from support.local_cluster import QUICK, LocalCluster, LocalNode, stop_all, unti
 from vaylix_node.internal.network import peers
 from vaylix_server.app import housekeeping
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
+from vaylix_server.cli.tools.pitr import pitr
 from vaylix_server.errors import StartupError
 from vaylix_server.testing import free_ports
 
@@ -314,6 +315,22 @@ async def test_a_copy_of_a_member_is_recognised_and_told_to_begin_empty(tmp_path
             assert "empty directory" in advice
             assert "--replication-role leader" not in advice
             assert "cluster recover" not in advice
+
+
+async def test_a_recovery_that_ends_in_a_snapshot_names_how_to_start_it(tmp_path) -> None:
+    async with machines(tmp_path) as start:
+        leader = await start("a", replication_role="leader", **ALONE)
+        await write(leader, b"1")
+        assert await leader.ask(vtp.Save()) == vtp.Ok()
+        await leader.stop()
+        (snapshot,) = (tmp_path / "a" / "snapshots").iterdir()
+        target = tmp_path / "restored"
+        flags = [f"--source-dir={tmp_path / 'a'}", f"--target-dir={target}"]
+        done = CliRunner().invoke(pitr, ["restore", *flags, f"--to-sequence={snapshot.stem}"])
+        assert done.exit_code == 0, done.output
+        with pytest.raises(StartupError, match="role leader and without --cluster-peers"):
+            await start("b", data_dir=target)
+        await wait_for_value(await start("c", data_dir=target, replication_role="leader"), b"1")
 
 
 async def test_a_copy_of_a_read_replica_does_not_displace_the_original(tmp_path) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_node import DirectoryError
 from vaylix_node.internal.members.state import STATE_NAME, NewNode
@@ -17,9 +17,11 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
 
-_ADD_EMPTY: Final = (
-    "to add a node to a cluster, give it an empty directory: the leader sends it the data"
+_START_ALONE = (
+    "start this one with --replication-role leader and without --cluster-peers, and let new nodes "
+    "join it"
 )
+_ADD_EMPTY = "to add a node to a cluster, give it an empty directory: the leader sends it the data"
 
 
 def startup_error(what: str, remedy: str) -> StartupError:
@@ -90,21 +92,28 @@ def _check_name(stored: ClusterState, settings: Settings) -> None:
 def _refuse_data(settings: Settings, storage: Storage) -> StartupError:
     """Return the error for a new node that has data, but is to join others."""
     rule = "but a node must be empty to bootstrap a cluster with others or to join one"
+    if (settings.data_dir / "restore.json").exists():
+        return startup_error(
+            f"{settings.data_dir} was made by a point-in-time recovery, {rule}",
+            f"{_ADD_EMPTY}; to begin a new cluster with these data, {_START_ALONE}",
+        )
     if _last_term(storage):
         return startup_error(
             f"{settings.data_dir} holds data from a member of a cluster, as a copy of its "
             f"directory does, {rule}",
-            _ADD_EMPTY,
+            f"{_ADD_EMPTY}; if all its nodes are lost, make a new directory from this one with "
+            "`vaylix pitr restore`, and start that without --cluster-peers",
         )
     return startup_error(
         f"{settings.data_dir} holds the data of a standalone server, {rule}",
-        f"{_ADD_EMPTY}; if there is no cluster yet, start this one with --replication-role leader "
-        "and without --cluster-peers, and let new nodes join it",
+        f"{_ADD_EMPTY}; if there is no cluster yet, {_START_ALONE}",
     )
 
 
 def _last_term(storage: Storage) -> int:
     """Return the term of the last entry: 0 unless an elected leader has written to this log."""
     log, snapshot = storage.log, storage.snapshots.current
-    terms = [batch.term for batch in log.read(log.last_index)] if log.last_index else []
+    # A log that begins after its snapshot may have no entry.
+    is_in_snapshot = log.last_index <= (0 if snapshot is None else snapshot.index)
+    terms = [] if is_in_snapshot else [batch.term for batch in log.read(log.last_index)]
     return max([0 if snapshot is None else snapshot.term, *terms])
