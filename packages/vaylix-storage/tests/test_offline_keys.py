@@ -74,7 +74,8 @@ def test_a_key_that_only_the_archive_needs_stays() -> None:
         restore_to(vfs, Point(sequence=index), force=True)
         assert state_of(vfs, TARGET) == writer.states[index]
     assert set(rotate(vfs, None)) >= {both.keys[0].key_id, both.keys[1].key_id}
-    # What is lost now is said, and what is not lost is there.
+    # The next start gives the archive this keyring. What is lost then is said.
+    open_engine(vfs).close()
     history = inspect(SOURCE, vfs=vfs, provider=provider, archive=ARCHIVE)
     assert history.problems
     window = window_of(history)

@@ -281,13 +281,6 @@ def test_histories_are_never_mixed() -> None:
     assert not history.problems
     restore_to(vfs, Point(sequence=3))
     assert state_of(vfs, TARGET) == writer.states[3]
-    # The archive of another node, under the same timeline, contradicts the directory.
-    own = SOURCE / "wal" / names_in(vfs)[0]
-    twin = ARCHIVE / timeline / "wal" / own.name
-    vfs.create(twin).close()
-    vfs.overwrite(twin, vfs.content(own) + b"\0")
-    with pytest.raises(CorruptionError, match="other content"):
-        history_of(vfs)
 
 
 @pytest.mark.parametrize("moment", range(1, 20))

@@ -62,6 +62,11 @@ def open_wal(request: StorageRequest) -> Storage:
         ]
     except StorageError as error:
         raise refusal(error) from error
+    if engine.archive_set_aside is not None:
+        notes.append(
+            "the archive held files that do not lead to this log, as after a restored copy; they "
+            f"are now in {engine.archive_set_aside}, where `vaylix pitr` still reads them"
+        )
     if (note := update_snapshot_link(engine)) is not None:
         notes.append(note)
     return wal_storage(engine, notes, on_snapshot=partial(update_snapshot_link, engine))

@@ -2,19 +2,22 @@
 
     <archive>/<timeline>/wal/<first>-<last>.wal
     <archive>/<timeline>/snapshots/<index>.snapshot
+    <archive>/<timeline>/keyring.bin
+    <archive>/<timeline>.until-<ms>/       the same, set aside when the log went back
 
 The files are the same bytes as in the data directory, sealed by the same keys. A timeline, 32
-hexadecimal digits, is one history; each has a directory of its own. A copy is made under a
-temporary name, synced, compared with its original and renamed, and its directory is synced. Only
-then may the original be removed. Files with other names are not part of the archive.
+hexadecimal digits, has directories of its own, each with the files of one history. A copy is made
+under a temporary name, synced, compared with its original and renamed, and its directory is synced.
+Only then may the original be removed. Files with other names are not part of the archive.
 """
 
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from contextlib import closing, suppress
+from itertools import pairwise
+from math import inf
 from pathlib import Path
-from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,20 +26,22 @@ from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import files_are_equal
 from vaylix_storage.directory._staging import copy_file
 from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError
-from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
-from vaylix_storage.format._segment_parts import FormatError, SegmentHeader
+from vaylix_storage.format._segment_format import HEADER_BYTES, padding_of, parse_header
+from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
 from vaylix_storage.format._snapshot_format import SNAPSHOT_HEADER_BYTES, SnapshotHeader
 from vaylix_storage.format._snapshot_format import parse_header as parse_snapshot_header
 from vaylix_storage.log._catalog import NameKind, parse_segment_name
 from vaylix_storage.snapshot._manifest import parse_snapshot_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterable
 
     from vaylix_storage._vfs import Vfs
 
 
-_TIMELINE_NAME: Final = re.compile(r"[0-9a-f]{32}")
+_PERIOD_NAME: Final = re.compile(r"([0-9a-f]{32})(?:\.until-([0-9]{1,20}))?")
+# A frame ends with its tag and at most as many bytes of padding.
+_TAG_BYTES: Final = 16
 _REMEDY: Final = "move this file away, and keep it until you know where it came from"
 
 
@@ -58,7 +63,7 @@ class ArchivedSnapshot(msgspec.Struct, frozen=True):
 
 
 class ArchivedTimeline(msgspec.Struct, frozen=True):
-    """All that an archive holds of one history, in the order of the log."""
+    """All that an archive holds of one timeline, in the order of the log."""
 
     timeline: bytes
     segments: tuple[ArchivedSegment, ...]
@@ -71,35 +76,18 @@ class ArchivedTimeline(msgspec.Struct, frozen=True):
         return frozenset(of_segments | {archived.header.key_id for archived in self.snapshots})
 
 
-class Archiver:
-    """Copies what is about to be removed into the archive of a data directory, if there is one.
+class ArchivePeriod(msgspec.Struct, frozen=True, eq=False):
+    """One directory of an archive: what was archived until the log went back, or since then.
 
-    Any thread may use it: one may archive for retention while another frees space on a full disk.
+    `is_mixed` says that an earlier release has put segments of two histories into it.
     """
 
-    __slots__ = ("_directory", "_lock", "_timeline", "_vfs")
-
-    def __init__(self, directory: Path | None, *, vfs: Vfs, timeline: bytes) -> None:
-        self._directory = directory
-        self._vfs = vfs
-        self._timeline = timeline
-        self._lock = Lock()
-
-    def keep_segment(self, path: Path) -> None:
-        """Archive a segment, as `archive_segment`."""
-        self._keep(path, archive_segment)
-
-    def keep_snapshot(self, path: Path) -> None:
-        """Archive a snapshot, as `archive_snapshot`."""
-        self._keep(path, archive_snapshot)
-
-    def _keep(self, path: Path, archive: Callable[..., Path]) -> None:
-        if self._directory is None:
-            return
-        with self._lock:
-            # A file that is gone must not block the archiving of the others.
-            if path in files_in(path.parent, self._vfs):
-                archive(path, self._directory, vfs=self._vfs, timeline=self._timeline)
+    path: Path
+    timeline: bytes
+    until_ms: int | None
+    segments: tuple[ArchivedSegment, ...]
+    snapshots: tuple[ArchivedSnapshot, ...]
+    is_mixed: bool
 
 
 def archive_segment(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) -> Path:
@@ -130,31 +118,70 @@ def list_archive(archive: Path, *, vfs: Vfs) -> tuple[ArchivedTimeline, ...]:
     A directory that does not exist holds nothing. Raises CorruptionError, ForeignFormatError,
     FileSystemError.
     """
+    periods = list_periods(archive, vfs)
+    timelines = []
+    for timeline in dict.fromkeys(period.timeline for period in periods):
+        own = [period for period in periods if period.timeline == timeline]
+        segments = tuple(segment for period in own for segment in period.segments)
+        snapshots = tuple(snapshot for period in own for snapshot in period.snapshots)
+        timelines.append(ArchivedTimeline(timeline, segments, snapshots))
+    return tuple(timelines)
+
+
+def list_periods(archive: Path, vfs: Vfs) -> list[ArchivePeriod]:
+    """Return the periods of all timelines, the oldest of each first; as `list_archive`."""
+    return [_list_period(*found, vfs) for found in period_directories(archive, vfs)]
+
+
+def period_directories(archive: Path, vfs: Vfs) -> list[tuple[Path, bytes, int | None]]:
+    """Return path, timeline and end of each period, as `list_periods` orders them."""
     try:
-        if not vfs.exists(archive):
-            return ()
-        names = vfs.list_subdirectories(archive)
+        names = vfs.list_subdirectories(archive) if vfs.exists(archive) else []
     except OSError as error:
         raise FileSystemError(f"cannot read the archive: {error}", path=archive) from error
-    return tuple(
-        _list_timeline(archive / name, bytes.fromhex(name), vfs)
+    found = [
+        (archive / name, bytes.fromhex(match[1]), int(match[2]) if match[2] else None)
         for name in names
-        if _TIMELINE_NAME.fullmatch(name)
+        if (match := _PERIOD_NAME.fullmatch(name))
+    ]
+    return sorted(found, key=lambda item: (item[1], inf if item[2] is None else item[2]))
+
+
+def set_aside_name(timeline: bytes, until_ms: int) -> str:
+    """Return the name of a period that has ended."""
+    return f"{timeline.hex()}.until-{until_ms}"
+
+
+def sealed_segments(directory: Path, vfs: Vfs) -> list[tuple[int, int, Path]]:
+    """Return first entry, last entry and path of each sealed segment by its name, in order."""
+    return sorted(
+        (name[0], int(file.stem.partition("-")[2]), file)
+        for file in files_in(directory, vfs)
+        if (name := parse_segment_name(file.name)) is not None and name[1] is NameKind.SEALED
     )
 
 
-def _list_timeline(path: Path, timeline: bytes, vfs: Vfs) -> ArchivedTimeline:
+def overlap(ranges: Iterable[tuple[int, int]]) -> bool:
+    """Return whether two segments hold the same index, which those of one history never do."""
+    return any(after[0] <= before[1] for before, after in pairwise(sorted(ranges)))
+
+
+def is_predecessor(path: Path, predecessor: Predecessor, vfs: Vfs) -> bool:
+    """Return whether a segment has the frame that a header continues; needs no key. OSError."""
+    size = 2 * _TAG_BYTES
+    with closing(vfs.open(path)) as file:
+        end = file.read_at(max(predecessor.counted_bytes - size, 0), size)
+    return any(end.endswith(predecessor.tag + padding_of(rest)) for rest in range(_TAG_BYTES))
+
+
+def _list_period(path: Path, timeline: bytes, until_ms: int | None, vfs: Vfs) -> ArchivePeriod:
     segments = []
-    for file in files_in(path / WAL_NAME, vfs):
-        parsed_name = parse_segment_name(file.name)
-        if parsed_name is None or parsed_name[1] is not NameKind.SEALED:
-            continue
+    for first_index, last_index, file in sealed_segments(path / WAL_NAME, vfs):
         header = read_segment_header(file, vfs)
         _check_timeline(file, header.timeline, timeline)
-        if header.first_index != parsed_name[0]:
+        if header.first_index != first_index:
             reason = f"the segment begins with entry {header.first_index}"
             raise CorruptionError(reason, path=file, offset=24, remedy=_REMEDY)
-        last_index = int(file.stem.partition("-")[2])
         segments.append(ArchivedSegment(file, header, last_index, _size(file, vfs)))
     snapshots = []
     for file in files_in(path / SNAPSHOTS_NAME, vfs):
@@ -165,7 +192,8 @@ def _list_timeline(path: Path, timeline: bytes, vfs: Vfs) -> ArchivedTimeline:
         snapshots.append(ArchivedSnapshot(file, snapshot, _size(file, vfs)))
     segments.sort(key=lambda archived: archived.header.number)
     snapshots.sort(key=lambda archived: archived.header.meta.index)
-    return ArchivedTimeline(timeline, tuple(segments), tuple(snapshots))
+    is_mixed = overlap((part.header.first_index, part.last_index) for part in segments)
+    return ArchivePeriod(path, timeline, until_ms, tuple(segments), tuple(snapshots), is_mixed)
 
 
 def _archive(source: Path, directory: Path, vfs: Vfs) -> Path:

@@ -12,9 +12,13 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage.directory._archive import files_in, read_segment_header, read_snapshot_header
+from vaylix_storage.directory._archive import (
+    files_in,
+    read_segment_header,
+    read_snapshot_header,
+    sealed_segments,
+)
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
-from vaylix_storage.log._catalog import NameKind, parse_segment_name
 from vaylix_storage.snapshot._manifest import parse_snapshot_name
 from vaylix_storage.snapshot._snapshot import SnapshotReader
 
@@ -65,9 +69,8 @@ def _snapshots(directory: Path, vfs: Vfs, timeline: bytes) -> Iterator[tuple[Pat
 
 
 def _segments_until(index: int, directory: Path, vfs: Vfs, timeline: bytes) -> Iterator[Path]:
-    for path in files_in(directory / WAL_NAME, vfs):
-        name = parse_segment_name(path.name)
-        if name and name[1] is NameKind.SEALED and int(path.stem.partition("-")[2]) <= index:
+    for _, last_index, path in sealed_segments(directory / WAL_NAME, vfs):
+        if last_index <= index:
             with suppress(CorruptionError):
                 if read_segment_header(path, vfs).timeline == timeline:
                     yield path

@@ -29,8 +29,8 @@ from vaylix_storage._names import KEY_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, STAGI
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage._subclasses import construct
 from vaylix_storage._vfs import disk_space
-from vaylix_storage.directory._archive import Archiver
 from vaylix_storage.directory._archive_retention import prune_archive
+from vaylix_storage.directory._archiver import Archiver
 from vaylix_storage.directory._directory import DataDirectory
 from vaylix_storage.directory._foreign_identity import refuse_foreign_identity
 from vaylix_storage.directory._retention import RetentionPolicy, kept_snapshots, removable_before
@@ -181,12 +181,19 @@ class Engine:
         try:
             directory.mark_log_begun()
             engine._prepare()  # noqa: SLF001
+            segments = [segment.path for segment in log.segments()]
+            archiver.begin(path, segments, [entry.meta for entry in manifest.snapshots], now_ms)
         except BaseException:
             engine.abandon()
             raise
         return engine
 
     # Reading
+
+    @property
+    def archive_set_aside(self) -> Path | None:
+        """Where the archived files were moved to that do not lead to this log; usually None."""
+        return self._archiver.set_aside
 
     def open_snapshot(self, entry: ManifestEntry | None = None) -> SnapshotReader | None:
         """Open a snapshot of the manifest, without an argument the current one; None if none is.
@@ -361,6 +368,7 @@ class Engine:
         """
         archive, age_ms = self._options.archive_directory, self._options.archive_age_ms_max
         if archive is not None and age_ms is not None:
+            self._archiver.prepare()
             prune_archive(
                 archive,
                 vfs=self._vfs,

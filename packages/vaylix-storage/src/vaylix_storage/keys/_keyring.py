@@ -109,6 +109,17 @@ class Keyring:
                 f"the keyring does not hold the storage key {key_id.hex()}", remedy=_REMEDY
             ) from None
 
+    def joined(self, others: Iterable[Keyring]) -> Keyring:
+        """Return a keyring with the same active key that also holds the keys of `others`."""
+        joined = Keyring(self._active_key_id, self._keys)
+        joined._infos = self.keys
+        for other in others:
+            for info in other.keys:
+                if info.key_id not in joined._keys:
+                    joined._keys[info.key_id] = other.key(info.key_id)
+                    joined._infos.append(msgspec.structs.replace(info, is_active=False))
+        return joined
+
     @classmethod
     def create(
         cls,

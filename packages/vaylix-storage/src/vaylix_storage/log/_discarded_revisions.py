@@ -37,6 +37,6 @@ def advance_past(
             if last_ms is None or _ADVANCE_HEAD in batch.payload:
                 commands = commands_of(batch)
                 lead_ms += sum(each.ms for each in commands if isinstance(each, AdvanceRevisions))
-            last_ms = batch.timestamp_ms
+            last_ms = max(last_ms or 0, batch.timestamp_ms)
     lead_ms += max(0, (last_ms or 0) - now_ms)
     return AdvanceRevisions(lead_ms + _MARGIN_MS) if lead_ms else None

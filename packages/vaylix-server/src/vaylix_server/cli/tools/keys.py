@@ -176,7 +176,7 @@ def rewrap_command(
     else:
         outcome = "the old wrapping key opens nothing that is written from now on"
     click.echo(outcome, err=True)
-    click.echo("take a new copy: older ones cannot read what is archived from now on", err=True)
+    click.echo("take a new copy: older ones still need the old key, or the WAL archive", err=True)
     if new_key_provider == "env":
         advice = f"--key-provider env, and {KEY_VARIABLE} set to the value of {NEW_KEY_VARIABLE}"
         click.echo(f"start the server with {advice}", err=True)

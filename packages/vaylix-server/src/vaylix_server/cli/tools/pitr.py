@@ -251,6 +251,8 @@ def _show(result: RestoreResult, output: str, provider: KeyProvider) -> None:
     click.echo(f"{done} up to entry {result.sequence} from {base}", err=True)
     for problem in result.problems:
         click.echo(f"unusable: {problem}", err=True)
+    for note in result.notes:
+        click.echo(f"note: {note}", err=True)
     if result.unconfirmed:
         click.echo(f"{result.unconfirmed} durable entries are not known to be committed", err=True)
     if result.replaced is not None:

@@ -119,6 +119,7 @@ def read_metered(
     progress: Progress,
     *,
     check_snapshots: bool,
+    timestamp_ms: int | None = None,
 ) -> History:
     paths = [path]
     if archive is not None and vfs.exists(archive):
@@ -127,7 +128,12 @@ def read_metered(
     total = 2 * sum(bytes_to_read(part, vfs) for part in paths)
     metered = MeteredVfs(ReadOnlyVfs(vfs), progress, "reading", total)
     history = read_history(
-        path, vfs=metered, provider=provider, archive=archive, check_snapshots=check_snapshots
+        path,
+        vfs=metered,
+        provider=provider,
+        archive=archive,
+        check_snapshots=check_snapshots,
+        timestamp_ms=timestamp_ms,
     )
     metered.finish()
     return history

@@ -33,7 +33,7 @@ class Point(msgspec.Struct, frozen=True):
 class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a restore, or of a dry run. `replaced` is the new path of an old target.
 
-    `problems` describe the damage that was met, and what was skipped.
+    `problems` describe the damage that was met, and what was skipped. `notes` are harmless.
     """
 
     source: Path
@@ -47,6 +47,7 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     cluster_id: str | None = None
     node_id: str | None = None
     timeline: str | None = None
+    notes: tuple[str, ...] = ()
 
 
 def cut_store_batch(batch: Batch, count: int) -> bytes:

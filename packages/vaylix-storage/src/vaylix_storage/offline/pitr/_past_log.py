@@ -1,37 +1,32 @@
-"""The segments of a directory and of its archive as parts of one log, with their gaps.
+"""The segments of one lineage as parts of one log, with their gaps.
 
-The log of the directory itself has to be good: `recover` is asked, as at a start. What the archive
-adds may have holes, and may be damaged: a part ends where it becomes unreadable, and the next one
-does not continue it.
+The log of the directory itself has to be good. What the archive adds may have holes, and may be
+damaged: a part ends where it becomes unreadable, and the next one does not continue it.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_storage._names import WAL_NAME
-from vaylix_storage._vfs import files_are_equal, files_begin_alike
-from vaylix_storage.directory._directory import has_log_begun
-from vaylix_storage.errors import CorruptionError, KeyringError
+from vaylix_storage.errors import CorruptionError
 from vaylix_storage.format._batch import BatchKind
-from vaylix_storage.format._segment_parts import Predecessor
 from vaylix_storage.log._catalog import SegmentInfo
-from vaylix_storage.log._recovery import LogBase, read_segment_header, recover
-from vaylix_storage.offline._examination import missing_log
 from vaylix_storage.offline._segments import SegmentScanner
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from vaylix_storage._vfs import Vfs
-    from vaylix_storage.directory._archive import ArchivedTimeline
     from vaylix_storage.format._batch import Batch
-    from vaylix_storage.format._segment_parts import Body
-    from vaylix_storage.keys._keyring import Keyring
+    from vaylix_storage.format._segment_parts import Body, Predecessor, SegmentHeader
+    from vaylix_storage.offline.pitr._lineage import Link, SegmentFile
 
 
 class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,45 +46,156 @@ class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
     continues: bool
 
 
-class _SegmentSource(msgspec.Struct):
-    """A segment and its valid extent: up to where its successor says, else as its name says."""
+@dataclass
+class _Content:
+    """What was found in a segment. `times` are those of its first, last and wanted entries."""
 
-    info: SegmentInfo
-    counted: Predecessor | None
-    # Only of an archived one whose successor is not there: the last valid entry.
-    last_index: int | None
+    last_index: int
+    size_bytes: int = 0
+    configuration: bool = False
+    commit: int | None = None
+    times: dict[int, int] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
 
-    def scanner(self) -> SegmentScanner:
-        """Return a scanner at the beginning of the segment."""
-        info = self.info
-        fresh = SegmentInfo(info.path, info.header, info.cipher, info.start)
-        return SegmentScanner(fresh, self.counted)
 
-    def bodies(self, scanner: SegmentScanner, vfs: Vfs) -> Iterator[Body]:
-        """Yield what its frames hold. Raises CorruptionError."""
-        limit = self.last_index
+class SegmentReader:
+    """Reads each segment once for all lineages, and notes the times of the `wanted` entries."""
+
+    def __init__(self, vfs: Vfs, wanted: Iterable[int]) -> None:
+        self._vfs = vfs
+        self._wanted = sorted(wanted)
+        self._known: dict[tuple[Path, Predecessor | None], _Content] = {}
+
+    def content(self, link: Link) -> _Content:
+        """Read a segment to its end. Raises CorruptionError only for one of the source."""
+        key = (link.file.path, link.counted)
+        if key not in self._known:
+            self._known[key] = self._read(link)
+        return self._known[key]
+
+    def bodies(self, link: Link, scanner: SegmentScanner | None = None) -> Iterator[Body]:
+        """Yield what the valid frames hold. Raises CorruptionError."""
+        scanner = scanner or _scanner(link)
+        limit = link.file.last_index if link.counted is None else None
         if limit is not None and scanner.next_index > limit:
             return
-        for _, body in scanner.frames(vfs):
+        for _, body in scanner.frames(self._vfs):
             yield body
             if limit is not None and scanner.next_index > limit:
                 return
 
+    def _read(self, link: Link) -> _Content:
+        file, scanner, wanted = link.file, _scanner(link), self._wanted
+        content = _Content(file.header.first_index - 1)
+        position = bisect_left(wanted, file.header.first_index)
+        last_ms = None
+        try:
+            for body in self.bodies(link, scanner):
+                for batch in body.batches:
+                    if last_ms is None:
+                        content.times[batch.first_index] = batch.timestamp_ms
+                    last_ms = batch.timestamp_ms
+                    content.configuration |= batch.kind == BatchKind.CONFIGURATION
+                    end = bisect_right(wanted, batch.last_index, position)
+                    content.times.update(dict.fromkeys(wanted[position:end], last_ms))
+                    position = end
+                if body.hard_state is not None:
+                    content.commit = body.hard_state.commit
+        except CorruptionError as error:
+            if file.period is None:
+                raise
+            content.problems.append(str(error))
+        content.last_index, content.size_bytes = scanner.next_index - 1, scanner.good_end.offset
+        if last_ms is not None:
+            content.times[content.last_index] = last_ms
+        if link.counted is None and content.last_index < (file.last_index or 0):
+            content.problems.append(
+                f"{file.path}: it ends with entry {content.last_index}, not as its name says"
+            )
+        return content
+
+
+def _scanner(link: Link) -> SegmentScanner:
+    info = link.file.info
+    assert info is not None
+    return SegmentScanner(
+        SegmentInfo(info.path, info.header, info.cipher, info.start), link.counted
+    )
+
 
 class PastLog:
-    """All segments, by number; `read_past_log` makes one.
+    """The segments of a lineage that can be read, oldest first.
 
     `configuration` says that an entry has changed the membership, `commit` what the newest hard
-    state says. `problems` are damages of the archive.
+    state says. `problems` are damages of the archive. `times` are those of some entries, by index.
+    `unread_end` is the last segment if its key is missing.
     """
 
-    def __init__(self, vfs: Vfs) -> None:
+    def __init__(self, reader: SegmentReader, links: Sequence[Link]) -> None:
         self.segments: list[PastSegment] = []
         self.problems: list[str] = []
         self.configuration = False
         self.commit = 0
-        self._sources: list[_SegmentSource] = []
-        self._vfs = vfs
+        self.times: dict[int, int] = {}
+        self.unread_end: SegmentFile | None = None
+        self._reader = reader
+        self._sources: list[Link] = []
+        is_continued = False
+        for link in links:
+            self.unread_end = link.file if link.file.info is None else None
+            if self.unread_end is None:
+                self._add(link, follows=is_continued)
+            else:
+                self.problems.append(f"{link.file.path}: no keyring that opens holds its key")
+            is_continued = link.is_continued and self.unread_end is None
+        # By header, the last entry of each segment that belongs to this log, readable or not.
+        self._extents = {
+            link.file.header: link.file.last_index or reader.content(link).last_index
+            for link in links
+        }
+        for link, after in pairwise(links):
+            if link.is_continued:
+                self._extents[link.file.header] = after.file.header.first_index - 1
+
+    @property
+    def last_index(self) -> int:
+        """The last entry that can be read."""
+        return max((part.last_index for part in self.segments), default=0)
+
+    @property
+    def last_timestamp_ms(self) -> int:
+        """The time of the last entry that can be read."""
+        return max(self.times.values(), default=0)
+
+    def first_missing(self, header: SegmentHeader) -> int:
+        """Return the first entry of a segment that does not belong to this log."""
+        return self._extents.get(header, header.first_index - 1) + 1
+
+    def last_shared(self, other: PastLog) -> int:
+        """Return the last entry that two logs have in one segment; 0 if there is none."""
+        theirs = other._extents
+        shared = (min(last, theirs[key]) for key, last in self._extents.items() if key in theirs)
+        return max(shared, default=0)
+
+    def last_committed_batch(self) -> Batch | None:
+        """Return the last batch that is known to be committed, if it can be read."""
+        limit = self.commit if self.configuration else self.last_index
+        return self.batch_at(min(limit, self.last_index))
+
+    def batch_at(self, index: int) -> Batch | None:
+        """Return the batch that holds an entry, if it can be read."""
+        run = next((run for run in self.runs() if run[0] <= index <= run[1]), None)
+        return None if run is None else next(self.batches(run, index, index), None)
+
+    def times_near(self, timestamp_ms: int) -> Iterator[int]:
+        """Yield times of entries, among them the closest before and after a time."""
+        yield from self.times.values()
+        for part, link in zip(self.segments, self._sources, strict=True):
+            if part.first_timestamp_ms < timestamp_ms < part.last_timestamp_ms:
+                # The damage is among the `problems`.
+                with suppress(CorruptionError):
+                    for body in self._reader.bodies(link):
+                        yield from (batch.timestamp_ms for batch in body.batches)
 
     def runs(self) -> list[tuple[int, int]]:
         """Return the first and the last entry of each part without a gap, in order."""
@@ -106,7 +212,7 @@ class PastLog:
         for part, source in self._of(run):
             if part.last_index < first_index or part.first_index > last_index:
                 continue
-            for body in source.bodies(source.scanner(), self._vfs):
+            for body in self._reader.bodies(source):
                 for batch in body.batches:
                     if batch.last_index >= first_index:
                         yield batch
@@ -118,7 +224,7 @@ class PastLog:
         """Yield the segments of a run."""
         return (part for part, _ in self._of(run))
 
-    def _of(self, run: tuple[int, int]) -> Iterator[tuple[PastSegment, _SegmentSource]]:
+    def _of(self, run: tuple[int, int]) -> Iterator[tuple[PastSegment, Link]]:
         run_index = -1
         runs = self.runs()
         for part, source in zip(self.segments, self._sources, strict=True):
@@ -126,126 +232,23 @@ class PastLog:
             if runs[run_index] == run:
                 yield part, source
 
-    def add(self, source: _SegmentSource, *, is_archived: bool) -> None:
-        """Read a segment to its end and note what is in it. Raises CorruptionError for the log."""
-        scanner = source.scanner()
-        first_ms = last_ms = 0
-        try:
-            for body in source.bodies(scanner, self._vfs):
-                for batch in body.batches:
-                    first_ms = first_ms or batch.timestamp_ms
-                    last_ms = batch.timestamp_ms
-                    self.configuration |= batch.kind == BatchKind.CONFIGURATION
-                if body.hard_state is not None:
-                    self.commit = body.hard_state.commit
-        except CorruptionError as error:
-            if not is_archived:
-                raise
-            self.problems.append(str(error))
-        if source.last_index is not None and scanner.next_index <= source.last_index:
-            last_index = scanner.next_index - 1
-            self.problems.append(
-                f"{source.info.path}: it ends with entry {last_index}, not as its name says"
-            )
-        before = self._sources[-1].info.header.number if self._sources else None
-        predecessor = source.info.header.predecessor
-        is_linked = predecessor is not None and predecessor.number == before
-        first_index = source.info.first_index
-        self._sources.append(source)
+    def _add(self, link: Link, *, follows: bool) -> None:
+        content, header = self._reader.content(link), link.file.header
+        self.problems += content.problems
+        self.configuration |= content.configuration
+        self.commit = self.commit if content.commit is None else content.commit
+        self.times |= content.times
+        self._sources.append(link)
         self.segments.append(
             PastSegment(
-                path=source.info.path,
-                number=source.info.header.number,
-                first_index=first_index,
-                last_index=scanner.next_index - 1,
-                first_timestamp_ms=first_ms,
-                last_timestamp_ms=last_ms,
-                size_bytes=scanner.good_end.offset,
-                is_archived=is_archived,
-                continues=is_linked and self.segments[-1].last_index == first_index - 1,
+                path=link.file.path,
+                number=header.number,
+                first_index=header.first_index,
+                last_index=content.last_index,
+                first_timestamp_ms=content.times.get(header.first_index, 0),
+                last_timestamp_ms=content.times.get(content.last_index, 0),
+                size_bytes=content.size_bytes,
+                is_archived=link.file.period is not None,
+                continues=follows and self.segments[-1].last_index == header.first_index - 1,
             )
         )
-
-
-def read_past_log(
-    path: Path,
-    *,
-    vfs: Vfs,
-    keyring: Keyring,
-    timeline: bytes,
-    base: LogBase | None,
-    archived: ArchivedTimeline | None,
-) -> PastLog:
-    """Read all segments of a directory and its archive.
-
-    Raises CorruptionError for damage in the directory or a file of the archive that contradicts it;
-    ForeignFormatError, KeyringError, OSError.
-    """
-    log = PastLog(vfs)
-    own = _own_segments(path, vfs, keyring, timeline, base)
-    newest = own[-1] if own else None
-    by_number = {info.header.number: info for info in own}
-    known: dict[int, tuple[SegmentInfo, int]] = {}
-    for segment in () if archived is None else archived.segments:
-        twin = by_number.get(segment.header.number)
-        if twin is not None:
-            if not _goes_on(segment.path, twin, vfs, is_newest=twin is newest):
-                continue
-            own.remove(twin)
-        with suppress(KeyringError):
-            info = read_segment_header(
-                segment.path, segment.header.first_index, vfs, keyring, timeline
-            )
-            known[segment.header.number] = (info, segment.last_index)
-            continue
-        log.problems.append(f"{segment.path}: the keyring does not hold its key any more")
-    infos = sorted([*own, *(info for info, _ in known.values())], key=_number_of)
-    successors = {
-        info.header.predecessor.number: info.header.predecessor
-        for info in infos
-        if info.header.predecessor is not None
-    }
-    for info in infos:
-        number = info.header.number
-        counted = successors.get(number)
-        named = known.get(number)
-        last_index = named[1] if named is not None and counted is None else None
-        log.add(_SegmentSource(info, counted, last_index), is_archived=named is not None)
-    return log
-
-
-def _goes_on(archived: Path, own: SegmentInfo, vfs: Vfs, *, is_newest: bool) -> bool:
-    """Return whether an archived segment is the same as in the directory, and continues after it.
-
-    So it is when the directory is a copy of a node that went on writing. Raises CorruptionError
-    when the two are not the same.
-    """
-    if files_are_equal(vfs, archived, own.path):
-        return False
-    if is_newest and files_begin_alike(vfs, archived, own.path, own.end.offset):
-        return True
-    raise CorruptionError(
-        f"it has the number of {own.path}, and other content",
-        path=archived,
-        offset=16,
-        remedy="an archive serves one directory: name the one of this directory",
-    )
-
-
-def _number_of(info: SegmentInfo) -> int:
-    return info.header.number
-
-
-def _own_segments(
-    path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes, base: LogBase | None
-) -> list[SegmentInfo]:
-    """Return the segments that recovery would accept, oldest first."""
-    wal = path / WAL_NAME
-    segments: list[SegmentInfo] = []
-    next_number = 1
-    if vfs.exists(wal):
-        recovered = recover(wal, vfs, keyring, timeline, base)
-        segments, next_number = recovered.segments, recovered.next_number
-    if next_number == 1 and has_log_begun(path, vfs):
-        raise missing_log(wal)
-    return segments

@@ -52,7 +52,13 @@ def restore(
         sources = [source] if options.archive is None else [source, options.archive]
         destination.check(sources, force=options.force)
         history = read_metered(
-            source, vfs, provider, options.archive, options.progress, check_snapshots=False
+            source,
+            vfs,
+            provider,
+            options.archive,
+            options.progress,
+            check_snapshots=False,
+            timestamp_ms=point.timestamp_ms,
         )
         work = RestorePlan(source, history, point, options)
         result = RestoreResult(
@@ -63,6 +69,7 @@ def restore(
             unconfirmed=history.last_index - history.committed_index,
             is_done=False,
             problems=tuple(history.problems),
+            notes=tuple(history.notes),
         )
         work.check_space(destination.staging.parent)
         if options.dry_run:

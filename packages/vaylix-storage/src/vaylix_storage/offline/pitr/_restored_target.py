@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Lock, Vfs
 
 
-# Says of a directory that it was restored, and from what; nothing reads it after that.
+# Says of a directory that it was restored, and from what; nothing reads its content.
 REPORT_NAME: Final = "restore.json"
 _REPLACED: Final = ".replaced"
 

@@ -2,7 +2,7 @@
 
 A point can be restored from the newest snapshot at or below it if no entry is missing between the
 two. What belongs to another timeline is another history: it is listed, and never mixed with this
-one.
+one. Neither are the branches of a log that went back (`_branches`).
 
 A durable entry need not be committed. With a single voter it is: there a sync is the commit. A
 history that has held a change of the membership is that of a cluster, where the commit index that
@@ -19,19 +19,22 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME
-from vaylix_storage.directory._archive import list_archive
+from vaylix_storage.directory._archive import list_periods
 from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError, StorageError
 from vaylix_storage.format._snapshot_format import SectionCounts, SnapshotMeta
 from vaylix_storage.offline._examination import base_of, open_snapshot
-from vaylix_storage.offline._layout import load_identity, load_keyring
-from vaylix_storage.offline.pitr._past_log import PastLog, PastSegment, read_past_log
+from vaylix_storage.offline._layout import load_identity
+from vaylix_storage.offline.pitr._archived_keys import load_all_keys
+from vaylix_storage.offline.pitr._branches import Branch, Branches
+from vaylix_storage.offline.pitr._lineage import SegmentPool
+from vaylix_storage.offline.pitr._past_log import PastLog, PastSegment
 from vaylix_storage.snapshot._manifest import load_manifest, snapshot_name
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from vaylix_storage._vfs import Vfs
-    from vaylix_storage.directory._archive import ArchivedTimeline
+    from vaylix_storage.directory._archive import ArchivedSnapshot, ArchivePeriod
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keys._keyring import Keyring
@@ -78,6 +81,8 @@ class History:
         self.problems = log.problems
         self.notes: list[str] = []
         self._log = log
+        # The logs of the other branches.
+        self._rivals: list[PastLog] = []
         self._vfs = vfs
 
     @property
@@ -164,12 +169,17 @@ class History:
             yield from self._log.batches(run, base_index + 1, last_index)
 
     def batches_after(self, index: int) -> Iterator[Batch]:
-        """Yield all readable batches with entries after `index`, also those behind a gap."""
-        for run in self._log.runs():
-            if run[0] <= run[1] > index:
-                # The damage is among the `problems`.
-                with suppress(CorruptionError):
-                    yield from self._log.batches(run, index + 1, run[1])
+        """Yield all readable batches with entries after `index`, also those behind a gap.
+
+        Then come those that only other branches have.
+        """
+        after = [(self._log, index), *((log, log.last_shared(self._log)) for log in self._rivals)]
+        for log, last_index in after:
+            for run in log.runs():
+                if run[0] <= run[1] > last_index:
+                    # The damage is among the `problems`.
+                    with suppress(CorruptionError):
+                        yield from log.batches(run, last_index + 1, run[1])
 
     def bytes_for(self, base_index: int, last_index: int) -> int:
         """Return how many bytes of segments lie between a base and an entry, at most."""
@@ -294,39 +304,57 @@ def read_history(
     provider: KeyProvider,
     archive: Path | None = None,
     check_snapshots: bool = False,
+    timestamp_ms: int | None = None,
 ) -> History:
     """Read what can be restored from a directory that is not in use.
 
-    With `check_snapshots`, each is read to its end, and left out if it is damaged. Raises
-    CorruptionError for a damaged log, KeyringError, ForeignFormatError, FileSystemError, OSError.
+    With `check_snapshots`, each is read to its end, and left out if it is damaged. If the log went
+    back, this is the newest history that contains the directory, or the one that was current at
+    `timestamp_ms`; RestorePointError if that is unknown. Raises CorruptionError for a damaged log,
+    KeyringError, ForeignFormatError, FileSystemError, OSError.
     """
     timeline = bytes.fromhex(load_identity(path, vfs).timeline)
-    keyring = load_keyring(path, vfs=vfs, provider=provider)
+    listed = [] if archive is None else list_periods(archive, vfs)
+    periods = [period for period in listed if period.timeline == timeline]
+    keyring = load_all_keys(path, periods, vfs=vfs, provider=provider)
     manifest = load_manifest(path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=timeline)
-    timelines = () if archive is None else list_archive(archive, vfs=vfs)
-    archived = next((part for part in timelines if part.timeline == timeline), None)
-    history = History(
-        timeline=timeline,
-        keyring=keyring,
-        vfs=vfs,
-        log=read_past_log(
-            path,
-            vfs=vfs,
-            keyring=keyring,
-            timeline=timeline,
-            base=base_of(manifest),
-            archived=archived,
-        ),
-        others=tuple(part.timeline.hex() for part in timelines if part is not archived),
+    pool = SegmentPool(
+        path, periods, vfs=vfs, keyring=keyring, timeline=timeline, base=base_of(manifest)
     )
-    if archive is not None and not timelines:
+    branches = Branches(pool, periods, [entry.meta for entry in manifest.snapshots], vfs)
+    branch = branches.all[0] if timestamp_ms is None else branches.at(timestamp_ms, path)
+    others = dict.fromkeys(part.timeline.hex() for part in listed if part.timeline != timeline)
+    history = History(
+        timeline=timeline, keyring=keyring, vfs=vfs, log=branch.log, others=tuple(others)
+    )
+    history._rivals = [other.log for other in branches.all if other is not branch]  # noqa: SLF001
+    if archive is not None and not listed:
         history.notes.append(f"there is nothing in the archive {archive}")
-    history.snapshots = _named_snapshots(path, manifest)
-    if archived is not None:
-        _add_archived_snapshots(history, archived)
+    _report_branches(history, branch, periods)
+    history.snapshots = [
+        part for part in _named_snapshots(path, manifest) if part.meta in branch.own_snapshots
+    ]
+    _add_archived_snapshots(history, branch.archived_snapshots)
     if check_snapshots:
         history.check_snapshots()
     return history
+
+
+def _report_branches(history: History, branch: Branch, periods: Sequence[ArchivePeriod]) -> None:
+    for period in periods:
+        count = sum(path.is_relative_to(period.path) for path in branch.left_out)
+        if period.is_mixed:
+            history.problems.append(
+                f"{period.path} mixes two histories, since the server went back to a copy; "
+                f"{count} of its files are left out"
+            )
+        elif count:
+            history.notes.append(
+                f"the server went back to a copy: {count} files in {period.path} belong to another "
+                "history, and are left out"
+            )
+    if not branch.has_source:
+        history.notes.append("at that time the server had another history than the source has")
 
 
 def _named_snapshots(path: Path, manifest: Manifest) -> list[PastSnapshot]:
@@ -342,10 +370,9 @@ def _named_snapshots(path: Path, manifest: Manifest) -> list[PastSnapshot]:
     ]
 
 
-def _add_archived_snapshots(history: History, archived: ArchivedTimeline) -> None:
+def _add_archived_snapshots(history: History, archived: Sequence[ArchivedSnapshot]) -> None:
     """Add those that the directory does not hold any more, as far as their headers are good."""
-    known = {part.meta.index for part in history.snapshots}
-    for file in archived.snapshots:
+    for file in sorted(archived, key=lambda file: file.header.meta.index):
         snapshot = PastSnapshot(
             path=file.path,
             meta=file.header.meta,
@@ -353,8 +380,6 @@ def _add_archived_snapshots(history: History, archived: ArchivedTimeline) -> Non
             is_archived=True,
             end_tag=None,
         )
-        if snapshot.meta.index in known:
-            continue
         history.snapshots.append(snapshot)
         try:
             history.open(snapshot).close()
