@@ -326,6 +326,19 @@ def test_the_key_of_a_restored_directory_goes_to_the_target_key_file(
     assert key.read_bytes() != (data / "storage.key").read_bytes()
 
 
+def test_a_recovery_with_a_key_file_opens_with_it_or_says_how_to_get_there(
+    data: Path, tmp_path: Path, run: Run
+) -> None:
+    key = (data / "storage.key").rename(tmp_path / "outside.key")
+    named = run(*call("pitr restore", data, f"--key-file={key}", f"--target-key-file={key}"))
+    assert "warning" not in named.err
+    unnamed = run(*call("pitr restore", data, f"--key-file={key}"))
+    assert run(*unnamed.err.split("`")[-2].split()[1:]).code == 0
+    targets = list(tmp_path.glob("target*"))
+    verified = [run("storage", "verify", f"--data-dir={t}", f"--key-file={key}") for t in targets]
+    assert [result.code for result in verified] == [0, 0]
+
+
 # Where the data and the archive are
 
 

@@ -16,7 +16,7 @@ from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError
 from vaylix_storage.offline import CopyResult, Progress, State, copy_directory, no_progress
 from vaylix_storage.offline._read_only import ContentFile
 from vaylix_storage.offline.testing import NOW_MS, Sample
-from vaylix_storage.testing import MemoryVfs, Survival
+from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival
 
 TARGET = Path("/copy")
 
@@ -188,6 +188,23 @@ def test_the_target_must_be_empty_and_elsewhere(sample: Sample) -> None:
     sample.vfs.make_directory(Path("/other.copying/mine"))
     with pytest.raises(FileSystemError, match="is taken"):
         copy(sample, Path("/other"))
+
+
+def test_an_empty_volume_takes_a_copy_also_after_an_interrupted_one(sample: Sample) -> None:
+    sample.fill(clean=True)
+    vfs = sample.memory
+    vfs.make_directory(TARGET / "lost+found")
+    vfs.mount_points.add(TARGET)
+    vfs.crash_at(vfs.call_count + 20)
+    with pytest.raises(SimulatedCrash):
+        copy(sample)
+    vfs.kill()
+    assert is_unfinished(TARGET, vfs)
+    copy(sample)
+    assert len(sample.contents(TARGET)) == 9
+    assert vfs.exists(TARGET / "lost+found")
+    with pytest.raises(FileSystemError, match="not empty"):
+        copy(sample)
 
 
 @pytest.mark.parametrize("cut", [None, *Survival])

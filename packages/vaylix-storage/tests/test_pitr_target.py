@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from copy import deepcopy
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -145,14 +148,54 @@ def test_what_only_has_the_name_of_a_half_built_directory_is_left_alone() -> Non
     assert vfs.exists(STAGING / "thesis.txt")
 
 
-def test_a_mount_point_is_refused_before_any_work() -> None:
+def volume(*, has_lost_and_found: bool = True) -> tuple[MemoryVfs, PastWriter]:
     vfs = MemoryVfs()
-    small_history(vfs)
-    vfs.make_directory(TARGET)
+    writer = small_history(vfs)
+    vfs.make_directory(TARGET / "lost+found" if has_lost_and_found else TARGET)
     vfs.mount_points.add(TARGET)
-    with pytest.raises(RestoreTargetError, match="mount point"):
-        restore_to(vfs, Point(sequence=5))
+    vfs.power_cut(Survival.EVERYTHING, Survival.EVERYTHING)
+    return vfs, writer
+
+
+@pytest.mark.parametrize("has_lost_and_found", [False, True])
+def test_a_mount_point_is_a_target_while_it_is_empty(*, has_lost_and_found: bool) -> None:
+    vfs, writer = volume(has_lost_and_found=has_lost_and_found)
+    restore_to(vfs, Point(sequence=5), free_bytes=lambda path: (path == TARGET) << 30)
+    assert vfs.exists(TARGET / "lost+found") == has_lost_and_found
+    with pytest.raises(RestoreTargetError, match="mount point that is not empty"):
+        restore_to(vfs, Point(sequence=6), force=True)
+    assert state_of(vfs, TARGET) == writer.states[5]
     assert not vfs.exists(STAGING)
+
+
+def test_a_volume_that_was_filled_while_the_source_was_read_stays() -> None:
+    vfs, _ = volume()
+
+    def fill(*_: object) -> None:
+        open_engine(vfs, TARGET).close()
+
+    with pytest.raises(RestoreTargetError, match="filled meanwhile"):
+        restore_to(vfs, Point(sequence=5), progress=fill)
+    assert vfs.exists(TARGET / "node.json")
+
+
+@pytest.mark.long
+def test_a_crash_leaves_a_volume_empty_or_refused_or_whole() -> None:
+    prepared, writer = volume()
+    for call in count(1):
+        vfs = deepcopy(prepared)
+        vfs.crash_at(vfs.call_count + call)
+        with suppress(SimulatedCrash):
+            restore_to(vfs, Point(sequence=20))
+            break
+        vfs.power_cut(*SURVIVALS[call % len(SURVIVALS)])
+        if vfs.exists(TARGET / "UNFINISHED"):
+            with pytest.raises(FileSystemError, match="never finished"):
+                open_engine(vfs, TARGET)
+        if vfs.exists(TARGET / "UNFINISHED") or not vfs.exists(TARGET / "node.json"):
+            restore_to(vfs, Point(sequence=20))
+        assert state_of(vfs, TARGET) == writer.states[20]
+    assert call > 20
 
 
 def test_too_little_space_is_said_before_anything_is_written() -> None:
@@ -259,10 +302,10 @@ def test_a_call_that_fails_leaves_the_old_target_or_a_whole_new_one(*, has_targe
         vfs, writer = prepare(has_target=has_target)
         before = files_below(vfs, SOURCE)
         vfs.fail_at(vfs.call_count + call)
-        count = vfs.call_count
+        calls = vfs.call_count
         try:
             restore_to(vfs, Point(sequence=20), force=has_target)
-            finished = vfs.call_count < count + call
+            finished = vfs.call_count < calls + call
         except StorageError:
             pass
         vfs.kill()

@@ -3,6 +3,7 @@
 A directory holds a file `UNFINISHED` from before its first file to after its last: a directory with
 it is incomplete and can be built again. A migration builds `<path>.migrating`, renames the old
 `<path>` to `<path>.format3`, and the new one to `<path>`. A restore builds `<path>.restoring`.
+A volume cannot be renamed, so a restore or a copy is built in it, under the same mark.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ UNFINISHED_NAME: Final = "UNFINISHED"
 MIGRATING_SUFFIX: Final = ".migrating"
 ORIGINAL_SUFFIX: Final = ".format3"
 RESTORING_SUFFIX: Final = ".restoring"
+_LOST_AND_FOUND: Final = "lost+found"
 _COPY_BYTES: Final = 1024 * 1024
 
 
@@ -97,6 +99,16 @@ def is_bare(path: Path, vfs: Vfs) -> bool:
     return not vfs.list_subdirectories(path) and set(names) <= {f"{UNFINISHED_NAME}.tmp"}
 
 
+def is_vacant_volume(path: Path, vfs: Vfs) -> bool:
+    """Return whether a path is the root of a file system, and is empty or an unfinished build."""
+    if not vfs.is_directory(path):
+        return False
+    names = {*vfs.list_directory(path), *vfs.list_subdirectories(path)}
+    if _LOST_AND_FOUND not in names and not vfs.is_mount_point(path):
+        return False
+    return UNFINISHED_NAME in names or names <= {"LOCK", _LOST_AND_FOUND, f"{UNFINISHED_NAME}.tmp"}
+
+
 def begin_building(path: Path, vfs: Vfs) -> None:
     """Make a directory and mark it as unfinished, both durably. Raises OSError."""
     vfs.make_directory(path)
@@ -119,29 +131,33 @@ def hand_over(path: Path, like: Path, vfs: Vfs) -> None:
     for name in vfs.list_directory(path):
         adopt_owner(vfs, path / name, like)
     for name in vfs.list_subdirectories(path):
-        hand_over(path / name, like, vfs)
+        if name != _LOST_AND_FOUND:
+            hand_over(path / name, like, vfs)
 
 
 def remove_built(path: Path, vfs: Vfs) -> None:
-    """Remove a directory that was built, finished or not. Raises OSError.
+    """Remove a directory that was built, finished or not; of a volume, its content. Raises OSError.
 
     It is unfinished from the first step on, so that an interrupted removal leaves nothing that
     looks complete.
     """
     begin_building(path, vfs)
-    _remove_contents(path, vfs, kept=UNFINISHED_NAME)
+    is_volume = is_vacant_volume(path, vfs)
+    _remove_contents(path, vfs, kept=(UNFINISHED_NAME, _LOST_AND_FOUND))
     vfs.sync_directory(path)
     vfs.unlink(path / UNFINISHED_NAME)
-    vfs.remove_directory(path)
-    vfs.sync_directory(path.parent)
+    if not is_volume:
+        vfs.remove_directory(path)
+    vfs.sync_directory(path if is_volume else path.parent)
 
 
-def _remove_contents(path: Path, vfs: Vfs, kept: str = "") -> None:
+def _remove_contents(path: Path, vfs: Vfs, kept: tuple[str, ...] = ()) -> None:
     for name in vfs.list_subdirectories(path):
-        _remove_contents(path / name, vfs)
-        vfs.remove_directory(path / name)
+        if name not in kept:
+            _remove_contents(path / name, vfs)
+            vfs.remove_directory(path / name)
     for name in vfs.list_directory(path):
-        if name != kept:
+        if name not in kept:
             vfs.unlink(path / name)
 
 

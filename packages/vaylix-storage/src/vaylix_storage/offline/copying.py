@@ -5,7 +5,7 @@ torn tail at worst.
 
 The copy is built under a staging name, marked as unfinished, verified from its files like any
 directory, and only then gets its name and loses the mark. It is the same node of the same history:
-a backup, not a second node.
+a backup, not a second node. An empty volume cannot be renamed, so there it is built in place.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from vaylix_storage.directory._staging import (
     hand_over,
     is_bare,
     is_unfinished,
+    is_vacant_volume,
     remove_built,
     sibling,
 )
@@ -84,9 +85,7 @@ def copy_directory(
     try:
         check_is_directory(source, ReadOnlyVfs(vfs))
         with _writing(target):
-            _check_target(source, target, vfs)
-            staging = sibling(target, _SUFFIX, vfs)
-            _clear(staging, vfs)
+            staging = _prepare_staging(source, target, vfs)
             begin_building(staging, vfs)
         try:
             result = _copy_and_verify(source, target, staging, vfs, provider_for, progress)
@@ -98,8 +97,9 @@ def copy_directory(
         with _writing(target):
             resolved = vfs.resolve(target)
             hand_over(staging, resolved if vfs.exists(resolved) else source, vfs)
-            vfs.rename(staging, resolved)
-            vfs.sync_directory(resolved.parent)
+            if staging != resolved:
+                vfs.rename(staging, resolved)
+                vfs.sync_directory(resolved.parent)
             finish_building(resolved, vfs)
     except OSError as error:
         raise FileSystemError(f"cannot be copied: {error}", path=source) from error
@@ -119,7 +119,8 @@ def _writing(target: Path) -> Iterator[None]:
         ) from error
 
 
-def _check_target(source: Path, target: Path, vfs: Vfs) -> None:
+def _prepare_staging(source: Path, target: Path, vfs: Vfs) -> Path:
+    """Check the target, remove what an earlier attempt has left, and return where to build."""
     from_path, to_path = vfs.resolve(source), vfs.resolve(target)
     if from_path.is_relative_to(to_path) or to_path.is_relative_to(from_path):
         raise FileSystemError(
@@ -127,17 +128,22 @@ def _check_target(source: Path, target: Path, vfs: Vfs) -> None:
             path=target,
             remedy="choose another target",
         )
-    if not vfs.exists(target):
-        return
-    if vfs.is_directory(target):
-        if is_unfinished(target, vfs):
-            remove_built(to_path, vfs)
-            return
-        if not (vfs.list_directory(target) or vfs.list_subdirectories(target)):
-            return
-    raise FileSystemError(
-        "the target is not empty", path=target, remedy="choose one that does not exist"
-    )
+    is_in_place = is_vacant_volume(to_path, vfs)
+    if vfs.is_directory(target) and is_unfinished(target, vfs):
+        remove_built(to_path, vfs)
+    if is_in_place:
+        return to_path
+    if vfs.exists(target) and (
+        not vfs.is_directory(target)
+        or vfs.list_directory(target)
+        or vfs.list_subdirectories(target)
+    ):
+        raise FileSystemError(
+            "the target is not empty", path=target, remedy="choose one that does not exist"
+        )
+    staging = sibling(target, _SUFFIX, vfs)
+    _clear(staging, vfs)
+    return staging
 
 
 def _clear(staging: Path, vfs: Vfs) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     PathOption,
@@ -152,7 +153,11 @@ def _show_parts(history: History) -> None:
 @click.option("--to-time", help="Restore to this ISO 8601 time, such as 2026-11-24T20:15:00+01:00.")
 @configured
 @key_options
-@click.option("--target-key-file", type=PathOption(), help="Key file of the target.")
+@click.option(
+    "--target-key-file",
+    type=PathOption(),
+    help="Key file of the target; storage.key in the target when unset.",
+)
 @_archive_option
 @output_option
 @click.option(
@@ -203,6 +208,20 @@ def restore_command(  # noqa: PLR0913 - one for each flag
             ),
         )
         _show(result, output, target_provider(target_dir))
+    if key_provider == "file" and key_file is not None and target_key_file is None:
+        _warn_of_own_key(key_file, target_dir, is_done=result.is_done)
+
+
+def _warn_of_own_key(key_file: Path, target_dir: Path, *, is_done: bool) -> None:
+    remedy = f"pass --target-key-file {key_file}"
+    if is_done:
+        remedy = f"run `vaylix keys rewrap --data-dir {target_dir} --key-file "
+        remedy += f"{target_dir / KEY_FILE_NAME} --new-key-file {key_file}`"
+    click.echo(
+        f"warning: the target has its own key, {target_dir / KEY_FILE_NAME}; for a server with "
+        f"--key-file {key_file}, {remedy}",
+        err=True,
+    )
 
 
 def _cut(batch: Batch, count: int) -> bytes:

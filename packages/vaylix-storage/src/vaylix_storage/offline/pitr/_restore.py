@@ -12,7 +12,6 @@ from vaylix_storage.directory._builder import (
     BuiltDirectory,
     build_directory,
 )
-from vaylix_storage.directory._staging import finish_building
 from vaylix_storage.errors import (
     FileSystemError,
     StorageError,
@@ -71,7 +70,7 @@ def restore(
             problems=tuple(history.problems),
             notes=tuple(history.notes),
         )
-        work.check_space(destination.staging.parent)
+        work.check_space(destination.volume)
         if options.dry_run:
             return result
         try:
@@ -86,7 +85,6 @@ def restore(
             )
             content = msgspec.json.format(msgspec.json.encode(report, enc_hook=str)) + b"\n"
             create_file_durably(vfs, destination.staging / REPORT_NAME, content)
-            finish_building(destination.staging, vfs)
             replaced = destination.install(source, options.now_ms, force=options.force)
         except (StorageError, OSError) as error:
             # The space may be what was missing. If this fails, too, the next attempt does it.

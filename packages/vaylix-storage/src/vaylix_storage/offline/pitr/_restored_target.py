@@ -10,6 +10,8 @@ may be named by mistake.
 So at any moment the target is missing, the old directory or the whole new one. Where it is missing
 beside a `.restoring`, nothing starts afresh (`_staging.refuse_unfinished`); doing the restore again
 begins anew, since the source is still there.
+
+An empty volume cannot be renamed. It is built in place, and is marked as unfinished meanwhile.
 """
 
 from __future__ import annotations
@@ -22,10 +24,12 @@ from vaylix_storage._names import IDENTITY_NAME
 from vaylix_storage.directory._directory import older_format_names
 from vaylix_storage.directory._staging import (
     RESTORING_SUFFIX,
+    finish_building,
     hand_over,
     is_bare,
     is_empty,
     is_unfinished,
+    is_vacant_volume,
     remove_built,
     sibling,
 )
@@ -63,7 +67,8 @@ class RestoreTarget:
         self._vfs = vfs
         # Beside what a link leads to, not beside the link.
         self._path = vfs.resolve(path)
-        self.staging = sibling(path, RESTORING_SUFFIX, vfs)
+        self._is_in_place = is_vacant_volume(self._path, vfs)
+        self.staging = self._path if self._is_in_place else sibling(path, RESTORING_SUFFIX, vfs)
 
     def check(self, sources: Iterable[Path], *, force: bool) -> None:
         """Raise unless this is an acceptable target; changes nothing."""
@@ -77,6 +82,9 @@ class RestoreTarget:
                         path=self._given,
                         remedy="choose another target",
                     )
+        if self._is_in_place:
+            self._lock().release()
+            return
         if vfs.exists(self.staging) and not self._is_ours():
             raise RestoreTargetError(
                 "the name that the restore needs while it is built is taken",
@@ -85,9 +93,9 @@ class RestoreTarget:
             )
         if vfs.is_mount_point(self._path):
             raise RestoreTargetError(
-                "the target is a mount point, which cannot be renamed",
+                "the target is a mount point that is not empty, and cannot be renamed",
                 path=self._given,
-                remedy="restore into a directory below it",
+                remedy="move its files away, or restore into a directory below it",
             )
         found = self._find()
         if found is _Found.NOTHING:
@@ -101,16 +109,31 @@ class RestoreTarget:
             )
         self._lock().release()
 
+    @property
+    def volume(self) -> Path:
+        """A path on the file system which takes the new directory."""
+        return self._path if self._is_in_place else self._path.parent
+
     def clear_staging(self) -> None:
         """Remove what an earlier attempt has left."""
+        if self._is_in_place:
+            # A server may have started on the empty volume while the source was read.
+            self._lock().release()
+            if not is_vacant_volume(self._path, self._vfs):
+                raise _filled(self._given)
         if self._vfs.exists(self.staging):
             remove_built(self.staging, self._vfs)
 
     def install(self, source: Path, now_ms: int, *, force: bool) -> Path | None:
-        """Give the finished directory its name; return where an old one is kept.
+        """Finish the built directory and give it its name; return where an old one is kept.
 
         It belongs to the owner of the old one, or else to that of the source.
         """
+        if self._is_in_place:
+            hand_over(self._path, self._path, self._vfs)
+            finish_building(self._path, self._vfs)
+            return None
+        finish_building(self.staging, self._vfs)
         vfs, found = self._vfs, self._find()
         hand_over(self.staging, source if found is _Found.NOTHING else self._path, vfs)
         if found is _Found.NOTHING:
@@ -118,9 +141,7 @@ class RestoreTarget:
             return None
         self._refuse_foreign(found)
         if found is _Found.DATA and not force:
-            raise RestoreTargetError(
-                "the target was filled meanwhile", path=self._given, remedy="choose another one"
-            )
+            raise _filled(self._given)
         lock = self._lock()
         try:
             if found is _Found.EMPTY:
@@ -198,6 +219,12 @@ class RestoreTarget:
                 path=self._given,
                 remedy="stop or close what uses it, or choose another target",
             ) from error
+
+
+def _filled(path: Path) -> RestoreTargetError:
+    return RestoreTargetError(
+        "the target was filled meanwhile", path=path, remedy="choose another one"
+    )
 
 
 def _is_data_directory(path: Path, vfs: Vfs) -> bool:
