@@ -173,6 +173,42 @@ async def test_other_commands_and_a_client_that_opts_out_are_not_recovered(balan
             await client.incr(key)
 
 
+async def test_the_url_turns_recovery_off(balancer, key):
+    for kind in KINDS:
+        async with opened(kind, f"{balancer.url}?recover=false") as client:
+            lose(balancer, Opcode.INCR, is_applied=True)
+            with pytest.raises(OutcomeUnknownError):
+                await call(client.incr, key)
+
+
+@pytest.mark.parametrize(("query", "flags"), [("?recover=false", []), ("", ["--disable-recovery"])])
+def test_the_shell_can_turn_recovery_off(balancer, key, query, flags):
+    lose(balancer, Opcode.INCR, is_applied=True)
+    command = [SHELL, "--url", balancer.url + query, *flags, "incr", key]
+    done = subprocess.run(command, text=True, capture_output=True, check=False)
+    assert (done.returncode, "outcome unknown" in done.stderr) == (9, True)
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_large_write_leaves_a_follower_that_the_leader_does_not_hear(
+    cluster, key, kind, monkeypatch
+):
+    # So only the report of the other nodes can end the wait.
+    monkeypatch.setattr("vaylix_client._connection.leader_watch.SILENT_SECONDS", 600)
+    leader = settle(cluster)
+    ports = {name: port for name, port in cluster.ports.items() if name != leader}
+    node, value = cluster.nodes[next(iter(ports))], bytes(200_000)
+    with closing(Balancer(ports)) as balancer:
+        async with opened(kind, url_of(balancer.address[1]), **PATIENT) as client:
+            node.signal(signal.SIGSTOP)
+            try:
+                await call(client.set, key, value)
+            finally:
+                node.signal(signal.SIGCONT)
+            assert await call(client.get, key) == value
+    settle(cluster)
+
+
 def test_a_user_who_may_not_write_closes_no_origin(cluster, key):
     with cluster.admin(cluster.wait_for_leader()) as client:
         assert client.ask(vtp.Recover(b"", b"", 2**64 - 1)).code == "SRV-036"

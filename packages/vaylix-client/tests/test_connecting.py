@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
-from contextlib import ExitStack, asynccontextmanager, closing
-from itertools import pairwise
+import struct
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from itertools import count, pairwise
 from math import inf
 
 import pytest
+from click.testing import CliRunner
 
 from support.balancer import Balancer
 from support.client_kinds import call, following, kinds, opened
 from vaylix_client import ConnectError, NotSentError, OutcomeUnknownError, Pool, blocking
 from vaylix_client._base.settings import resolve
+from vaylix_client._connection.findings import ElectionTimeouts
 from vaylix_client._connection.route import Route
-from vaylix_client._connection.search import Attempt, Search
+from vaylix_client._connection.search import TURNED_AWAY_MAX, Attempt, Search
 from vaylix_client._connection.wire import dial_error
 from vaylix_client.errors import AuthenticationError, ServerError
+from vaylix_client.shell._main import main
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import Auth
 
@@ -245,3 +250,88 @@ def test_a_blocking_pool_lends_an_open_connection_before_one_that_was_refused():
                 first.close()
                 second.ping()
         assert pool.ping() == "PONG"
+
+
+@pytest.mark.parametrize("url", ["vaylix://short", "vaylix://s1,s2,s3"])
+def test_the_wait_for_a_hello_follows_the_election_timeout(url):
+    simulation = Simulation(url)
+    simulation.route.findings.timeouts = ElectionTimeouts(0.3, 0.6)
+    simulation.search(simulation.hang)
+    assert simulation.waits[:8] == [0.15, 0.15, 0.3, 0.3, 0.6, 0.6, 1.2, 1.2]
+
+
+@pytest.mark.parametrize(("seconds", "dials"), [(0.001, TURNED_AWAY_MAX), (1, 1)])
+def test_a_server_that_is_down_is_reported_without_a_pause(seconds, dials):
+    def refuse(attempt):
+        simulation.now += seconds
+        cause = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+        error = dial_error(cause, attempt.limited)
+        error.__cause__ = cause
+        return error
+
+    simulation = Simulation("vaylix://down")
+    assert "refused" in str(simulation.search(refuse))
+    assert len(simulation.attempts) == dials
+    assert simulation.now == pytest.approx(1000 + dials * seconds)
+
+
+@asynccontextmanager
+async def turning_away(server, how):
+    """Yield the URL of a balancer whose first three connections reach a dead node."""
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(65_536):
+                writer.write(data)
+
+    async def serve(reader, writer):
+        if next(turns) >= 3:
+            node_reader, node_writer = await asyncio.open_connection("127.0.0.1", server.port)
+            await asyncio.gather(copy(reader, node_writer), copy(node_reader, writer))
+            return
+        await reader.read(65_536)
+        if how == "reset":
+            linger = struct.pack("ii", 1, 0)
+            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+        writer.close()
+
+    turns = count()
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as balancer:
+        yield f"vaylix://127.0.0.1:{balancer.sockets[0].getsockname()[1]}"
+
+
+@kinds
+@pytest.mark.parametrize("how", ["reset", "closed"])
+async def test_a_connection_that_ends_before_the_hello_is_dialed_again(kind, how):
+    async with ToyServer() as server, turning_away(server, how) as url, opened(kind, url) as client:
+        assert await call(client.ping) == "PONG"
+
+
+async def shell(url, *words):
+    flags = ["--url", url, *words]
+    return await asyncio.to_thread(CliRunner().invoke, main, flags)
+
+
+async def test_the_shell_dials_again_after_a_connection_that_ends_before_the_hello():
+    async with ToyServer() as server, turning_away(server, "closed") as url:
+        assert (await shell(url, "incr", "n")).stdout == "1\n"
+
+
+async def test_the_shell_passes_over_a_hung_node_behind_a_balancer():
+    async with hung_and_healthy() as (hung, server):
+        with closing(Balancer({"hung": hung, "healthy": server.port})) as balancer:
+            assert (await shell(f"127.0.0.1:{balancer.address[1]}", "incr", "n")).stdout == "1\n"
+
+
+def test_the_shell_tries_each_host_briefly_before_it_waits_for_a_silent_one():
+    simulation = Simulation(CLUSTER)
+    search = Search(
+        simulation.route, None, lambda: inf, inf, now=lambda: simulation.now, random=lambda: 0.5
+    )
+    attempts = []
+    for attempt in search.attempts_at_any_node():
+        attempts.append((attempt.node.host, attempt.hello_seconds))
+        is_down = attempt.node.host == "n2"
+        refusal = dial_error(ConnectionRefusedError(), attempt.limited)
+        search.on_failure(refusal if is_down else simulation.hang(attempt))
+    assert attempts == [("n1", 1.25), ("n2", 1.25), ("n3", 1.25), ("n1", 3.75), ("n3", 3.75)]

@@ -6,8 +6,8 @@
 User and password are percent-decoded, and a password that is written but empty (`user:@host`) is
 an empty password. `ssl` and `auth` take nothing but true and false, since `ssl=yes` would else
 connect in clear. For the same reason the spellings of other products, such as `tls=true` and
-`sslmode=require`, turn TLS on. Path and fragment are ignored. Any other unknown parameter is
-ignored with a warning.
+`sslmode=require`, turn TLS on. Path and fragment are ignored. Any other unknown parameter or value
+is ignored with a warning.
 
 A password with an unencoded `/`, `?` or `#` ends the host too early. So no message shows any part
 of a URL before its query, and neither does the text of an exception from `urllib`.
@@ -31,8 +31,8 @@ DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173
 _OUTPUTS = ("plain", "table", "json", "jsonl", "raw")
 _FILES = ("ca_cert", "client_cert", "client_key")
-_KNOWN = ("ssl", "auth", *_FILES, "compression", "output")
-_CHOICES = {"compression": ("none", "zstd"), "output": _OUTPUTS}
+_KNOWN = ("ssl", "auth", *_FILES, "compression", "output", "recover")
+_CHOICES = {"compression": ("none", "zstd"), "output": _OUTPUTS, "recover": ("true", "false")}
 # In lower case: tls, sslmode, useSSL, tlsCAFile, encrypt. `amp;` is left by an escaped ampersand.
 _ABOUT_TLS = re.compile(
     r"(amp;)?((use|require|enable|force)?[-_]?(ssl|m?tls).*|secure|encrypt(ed|ion)?|ca[-_]?cert)"
@@ -71,6 +71,7 @@ class ConnectionUrl:
     compresses_locally: bool = False
     # About parameters that are ignored or spelled otherwise, for the caller to show.
     warnings: tuple[str, ...] = field(default=(), compare=False)
+    recover: bool = True
 
 
 def parse_url(text: str) -> ConnectionUrl:
@@ -119,6 +120,7 @@ def parse_url(text: str) -> ConnectionUrl:
         socket_path=socket_path,
         other_hosts=other_hosts,
         compresses_locally=any(k == "compression" and v.lower() == "zstd" for k, v in query),
+        recover=not any(k == "recover" and v.lower() == "false" for k, v in query),
         warnings=tuple(dict.fromkeys(filter(None, (_warning(k, v) for k, v in query)))),
     )
 

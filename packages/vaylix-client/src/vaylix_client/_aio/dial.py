@@ -11,6 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._aio.link import Link
+from vaylix_client._aio.pacing import wait_for_turn
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
@@ -88,6 +89,7 @@ async def dial_leader(
     caller can wait for one attempt, and `deadline` is a monotonic time that ends all of them.
     A background task sets `IS_BACKGROUND` first. Raise the same as `dial`.
     """
+    await wait_for_turn()
     search = Search(
         route, login, node_seconds, deadline, now=time.monotonic, random=random_fraction
     )
@@ -108,45 +110,66 @@ async def dial_leader(
 
 async def _try(route: Route, attempt: Attempt, login: Login) -> Link | None:
     """Return the connection of an attempt, or `None` if its node does not lead."""
-    if route.is_single:
-        link = await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
-        if link.recovers:
-            link.watch_leader(BalancerWatch(route, login, link.expects_prompt_reply), _health_of)
+    deadline = time.monotonic() + attempt.limited.connect_timeout_seconds
+    link = await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+    if route.is_single and not link.recovers:
         return link
-    link, health = await _dial_for_health(attempt.limited, login, attempt.number)
-    status = NodeStatus.of(health)
-    if not route.accepts(attempt.node, status):
+    status = NodeStatus.of(await _health_of(link, attempt.limited, deadline))
+    if route.is_single:
+        link.watch_leader(BalancerWatch(route, status, login, link.backlog), _Probes())
+    elif route.accepts(attempt.node, status):
+        link.watch_leader(LeaderWatch(route, attempt.node, status, login, link.backlog), _Probes())
+    else:
         await link.close()
         return None
-    link.watch_leader(LeaderWatch(route, attempt.node, status, login), _health_of)
     return link
 
 
-async def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[Link, Reply]:
-    """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
-    deadline = asyncio.get_running_loop().time() + settings.connect_timeout_seconds
-    link = await dial(settings, login, number=number)
+async def _health_of(link: Link, settings: Settings, deadline: float) -> Reply:
+    """Return the answer to HEALTH by a monotonic time, or close and raise `ClientError`."""
     try:
-        async with asyncio.timeout_at(deadline):
+        async with asyncio.timeout(deadline - time.monotonic()):
             health = await link.exchange(Health(), reads_only=True)
     except TimeoutError as error:
-        health = dial_error(error, settings)
+        link.abort(_GIVEN_UP)
+        raise dial_error(error, settings) from error
     except BaseException:
         link.abort(_GIVEN_UP)
         raise
     if isinstance(health, ClientError):
         link.abort(_GIVEN_UP)
-        raise health
-    return link, health
-
-
-async def _health_of(node: Settings, login: Login) -> Outcome:
-    try:
-        link, health = await _dial_for_health(node, login)
-    except ClientError as error:
-        return error
-    await link.close()
+        raise login_failure(health) or health
+    link.note_health(health)
     return health
+
+
+class _Probes:
+    """The connections on which a watch asks the other nodes, by their addresses."""
+
+    def __init__(self) -> None:
+        self._links: dict[str, Link] = {}
+
+    async def ask(self, watch: LeaderWatch) -> None:
+        for attempt in watch.nodes_to_ask():
+            health = await self._health_at(attempt, watch.login)
+            is_kept = watch.on_health(attempt.node, health, asyncio.get_running_loop().time())
+            if not is_kept and (link := self._links.pop(attempt.node.address, None)) is not None:
+                link.abort(_GIVEN_UP)
+
+    def close(self) -> None:
+        while self._links:
+            self._links.popitem()[1].abort(_GIVEN_UP)
+
+    async def _health_at(self, attempt: Attempt, login: Login) -> Outcome:
+        node = attempt.limited
+        deadline = time.monotonic() + node.connect_timeout_seconds
+        try:
+            if node.address not in self._links:
+                link = await dial(node, login, attempt.hello_seconds, attempt.number)
+                self._links[node.address] = link
+            return await _health_of(self._links[node.address], node, deadline)
+        except ClientError as error:
+            return error
 
 
 async def _connect(

@@ -20,6 +20,7 @@ from vaylix_client._aio.gate import Gate
 from vaylix_client._aio.watchdog import Watchdog
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._base.request_limit import depends_on_server
+from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
 from vaylix_client._locks import lock_clock
@@ -29,14 +30,14 @@ from vaylix_protocol import Health, Info
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Coroutine, Sequence
 
-    from vaylix_client._aio.watchdog import AskHealth
+    from vaylix_client._aio.watchdog import Probes
     from vaylix_client._base.ids import RequestIds
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call, Outcome
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
     from vaylix_client._connection.lost_requests import LostRequests
-    from vaylix_client._connection.session import Ticket
+    from vaylix_client._connection.session import Backlog, Ticket
     from vaylix_protocol import Command, Connection, ExecResults
 
 
@@ -85,7 +86,7 @@ class Link(asyncio.Protocol):
         self._late_timer: asyncio.TimerHandle | None = None
         self._watchdog: Watchdog | None = None
         self.address = settings.address
-        self.expects_prompt_reply = self._session.expects_prompt_reply
+        self.note_health = self._session.note_health
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         self._probe: asyncio.Task[None] | None = None
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
@@ -125,9 +126,18 @@ class Link(asyncio.Protocol):
         """
         await anext(self._until_loop_ends)
 
-    def watch_leader(self, watch: LeaderWatch, ask: AskHealth) -> None:
+    def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
         """Give the connection up if its node stops answering and another one leads."""
-        self._watchdog = Watchdog(watch, ask, partial(self.abort, REPLACED))
+        self._watchdog = Watchdog(watch, probes, partial(self.abort, REPLACED))
+
+    def backlog(self) -> Backlog:
+        """Describe the requests that are not answered."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return self._session.backlog(0)
+        raw_socket = transport.get_extra_info("socket")
+        in_kernel = 0 if raw_socket is None else unacknowledged_bytes(raw_socket.fileno())
+        return self._session.backlog(transport.get_write_buffer_size() + in_kernel)
 
     def note_login(self, login: tuple[str, str]) -> None:
         """Record that the connection has logged in anew."""
@@ -250,8 +260,7 @@ class Link(asyncio.Protocol):
         """Resolve the calls whose replies have come."""
         self._session.receive_data(data)
         if self._watchdog is not None:
-            is_waiting = self._session.unanswered > 0
-            self._watchdog.watch.on_input(self._loop.time(), is_waiting=is_waiting)
+            self._watchdog.on_input(is_waiting=self._session.unanswered > 0)
         self._after_input()
 
     def eof_received(self) -> bool:

@@ -30,8 +30,8 @@ _SECONDS_MAX = 1_000_000
 class ConnectOptions(TypedDict, total=False):
     """Keyword options of every `connect()` and of the pools. All may be left out.
 
-    They win over the URL, except that TLS, "no authentication" and "no compression" are on as
-    soon as either side asks for them. No time may be longer than 1 000 000 seconds.
+    They win over the URL, except that TLS, "no authentication", "no compression" and "no recovery"
+    are on as soon as either side asks for them. No time may be longer than 1 000 000 seconds.
 
     - `user`, `password`: credentials of the automatic login; default `vaylix` and `vaylix`.
     - `authenticate`: `False` sends no AUTH when connecting. On a local socket, where the system
@@ -178,7 +178,7 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         in_flight_max=options.get("in_flight_max", Settings.in_flight_max),
         retry_reads=options.get("retry_reads", Settings.retry_reads),
         late_reply_seconds=options.get("late_reply_seconds", Settings.late_reply_seconds),
-        recover=options.get("recover", Settings.recover),
+        recover=parsed.recover and options.get("recover", Settings.recover),
         socket_path=parsed.socket_path,
         other_hosts=parsed.other_hosts,
         is_default_password=password is None,

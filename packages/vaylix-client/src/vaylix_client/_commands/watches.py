@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# A WAIT is short, so that a node that hangs is noticed. With several hosts it ends before the
-# missing answer makes the client ask the other nodes (`UNANSWERED_SECONDS`).
+# A WAIT is short, so that a node that hangs is noticed. The client asks the other nodes once its
+# answer is overdue.
 _POLL_SECONDS_IN_CLUSTER: Final = 1.5
 _POLL_SECONDS: Final = 5.0
 # How much later than that an answer may come, before the connection is given up.

@@ -1,8 +1,16 @@
-"""When to give up a leader that does not answer. Pure.
+"""When to give up a node that does not answer. Pure.
 
 A machine that loses power or is paused closes no connection, and from here it looks like a node
 that works on a long BACKUP. So a missing answer only makes the client ask the other nodes, on
-separate connections. The connection is given up if they have elected another leader, never before.
+separate connections, the *probes*.
+
+1. A node is silent while a request waits, nothing arrives from it, and it receives nothing more of
+   the oldest request. The time for which a WAIT may be held does not count.
+2. The first round of asking is due shortly before the cluster can have elected another leader.
+   With a server that states no election timeouts, the waits are fixed.
+3. The connection is given up if the cluster goes on without its node. So a slow cluster loses none.
+4. Asking is cheap: of a process's connections to a node only one asks, and its probes stay open
+   until the silence ends. A node that often answers late gets more time.
 """
 
 from __future__ import annotations
@@ -10,28 +18,39 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._connection.findings import NodeFindings
 from vaylix_client._connection.route import NodeStatus, concerns_one_node
+from vaylix_client._connection.search import Attempt
 from vaylix_client._connection.session import Cause
+from vaylix_client._connection.wire import is_dial_timeout
 from vaylix_client.errors import AuthenticationError, ClientError
-from vaylix_protocol import Entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from vaylix_client._base.logins import Login
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Outcome
     from vaylix_client._connection.route import Route
-    from vaylix_protocol import Reply
+    from vaylix_client._connection.session import Backlog
 
 
-# How long requests may go without any answer before the other nodes are asked.
+# The longest silence before the other nodes are asked.
 UNANSWERED_SECONDS = 2.0
-# The same with one address. A node that runs answers within its ack timeout, by default 5 s.
+# With one address, the silence after which any node that is ready is better. A node that runs
+# answers within its ack timeout, by default 5 s.
 SILENT_SECONDS = 6.0
-# Between two rounds of asking. It doubles, since each round costs the other nodes a login.
+# Between two rounds of asking, if the server states no timeouts. It doubles.
 PAUSE_SECONDS_MIN = 0.5
 _PAUSE_SECONDS_MAX: Final = 4.0
 _ASK_SECONDS: Final = 2.0
+# Shares of the shortest election timeout: the first silence, and the pause during an election.
+_UNANSWERED_SHARE: Final = 2 / 3
+_PAUSE_SHARE: Final = 1 / 10
+# For this long after two late answers in a row, a node gets `UNANSWERED_SECONDS`.
+_SLOW_SECONDS: Final = 10.0
+# A proxy accepts a request at once, and may pass it on this slowly.
+_PROXY_BYTES_PER_SECOND: Final = 32 * 1024
 
 REPLACED: Final = Cause.io_error("its node does not answer, and another one leads the cluster")
 
@@ -39,75 +58,169 @@ REPLACED: Final = Cause.io_error("its node does not answer, and another one lead
 class LeaderWatch:
     """Belongs to one connection to `node`, which had this `status` when it was made.
 
-    Times are seconds of the driver's monotonic clock.
+    At `due_at` a driver asks the nodes of `begin_round`, and then calls `on_round_end`. It closes
+    its probes when `is_asking` has become false. Times are seconds of its monotonic clock.
     """
 
     def __init__(
-        self, route: Route, node: Settings, status: NodeStatus, login: tuple[str, str] | None
+        self,
+        route: Route,
+        node: Settings,
+        status: NodeStatus,
+        login: Login,
+        backlog: Callable[[], Backlog],
     ) -> None:
         # For the other nodes.
         self.login = login
         self._route = route
         self._status = status
-        self._address = node.address
-        self._replaced_count = route.replaced[0]
+        self._backlog = backlog
+        route.findings.timeouts = status.timeouts
+        self._findings = self._findings_of(node)
+        self._findings.successor = None
+        self._replaced_count = self._findings.replaced_count
         # A standalone server has no successor.
         self._others = [each for each in route.nodes if each != node and status.role == "leader"]
-        self._pause_seconds = PAUSE_SECONDS_MIN
-        # When the other nodes are to be asked; None while no request waits.
+        self._silent_since = self._asks_from = 0.0
+        self._undelivered_bytes: int | None = None
+        self._round_count = self._timeout_count = 0
+        self.is_asking = False
+        # Called in any thread when another connection has found the node replaced. A driver that
+        # sets it gets fewer rounds.
+        self.wake: Callable[[], None] | None = None
+        self._awaits_wake = False
+        # When the next round is due; None while no request waits.
         self.due_at: float | None = None
 
     @property
     def is_replaced(self) -> bool:
-        """Whether this connection, or another one of its pool, has found another leader."""
-        count, address = self._route.replaced
-        return count > self._replaced_count and address == self._address
+        """Whether this connection, or another one of the process, has found the node replaced."""
+        return self._findings.replaced_count > self._replaced_count
 
     def on_request(self, now: float) -> None:
         """Record that a request waits for its answer."""
         if self.due_at is None and self._others:
+            self._silent_since, self._undelivered_bytes = now, None
+            self._round_count = self._timeout_count = 0
             self.due_at = now + self._unanswered_seconds()
 
     def on_input(self, now: float, *, is_waiting: bool) -> None:
         """Record that the node has sent something, and whether requests still wait."""
-        self._pause_seconds = PAUSE_SECONDS_MIN
+        if self.is_asking:
+            if now - self._findings.late_at < UNANSWERED_SECONDS:
+                self._findings.slow_until = now + _SLOW_SECONDS
+            self._findings.late_at = now
+        if self.is_asking or self._awaits_wake:
+            self.stop_asking()
         self.due_at = None
         if is_waiting:
             self.on_request(now)
 
-    def nodes_to_ask(self) -> Iterator[Settings]:
+    def stop_asking(self) -> None:
+        """Leave the asking to another connection, and wait for none."""
+        self.is_asking = self._awaits_wake = False
+        self._findings.waiting.pop(self, None)
+        if self._findings.asker is self:
+            self._findings.asker = None
+
+    def begin_round(self, now: float) -> bool:
+        """Return whether this connection is to ask the `nodes_to_ask` now."""
+        assert self.due_at is not None
+        backlog, findings = self._backlog(), self._findings
+        if self._has_progressed(backlog):
+            self._silent_since = now
+        seconds = self._unanswered_seconds()
+        self._asks_from = self._silent_since + max(
+            seconds,
+            backlog.held_seconds + seconds / 4,
+            UNANSWERED_SECONDS if now < findings.slow_until else 0.0,
+        )
+        # Not only the clock: a timer can fire a millisecond early.
+        is_due = max(now, self.due_at) >= self._asks_from
+        is_taken = findings.asker not in {None, self} and now < findings.asks_until
+        self.stop_asking()
+        if not (is_due and self._may_ask(backlog)):
+            return False
+        if is_taken:
+            if self.wake is not None:
+                findings.waiting[self], self._awaits_wake = self.wake, True
+            return False
+        findings.asker, self.is_asking = self, True
+        findings.asks_until = now + _ASK_SECONDS + self._pause_seconds(now)
+        return True
+
+    def nodes_to_ask(self) -> Iterator[Attempt]:
         """Yield the nodes of a round, while their answers can still decide something."""
         for node in self._others:
-            if self._route.logins.is_refused(self.login):
-                return
-            if self._others and not self.is_replaced:
+            if self.is_asking and self._may_ask(self._backlog()):
                 seconds = min(_ASK_SECONDS, node.connect_timeout_seconds)
-                yield replace(node, connect_timeout_seconds=seconds)
+                # The application has not asked for this login, so it must not lock the user out.
+                limited = replace(node, connect_timeout_seconds=seconds, repeats_login=True)
+                hello_seconds = self._route.findings.hello_seconds(self._timeout_count)
+                yield Attempt(node, limited, hello_seconds, self._round_count)
 
-    def on_health(self, node: Settings, health: Outcome, now: float) -> None:
-        """Handle what another node answers to HEALTH, or why it does not."""
+    def on_health(self, node: Settings, health: Outcome, now: float) -> bool:
+        """Handle what a probe answers to HEALTH, or why it does not. Return whether it is kept."""
+        if not isinstance(health, ClientError):
+            return self._judge(node, NodeStatus.of(health), now)
         if isinstance(health, AuthenticationError):
             self._route.logins.on_refusal(self.login, health, now)
-            return
-        if isinstance(health, ClientError):
-            if not concerns_one_node(health):
-                self._others = []
-            return
-        self._judge(node, health)
-
-    def _unanswered_seconds(self) -> float:
-        return UNANSWERED_SECONDS
-
-    def _judge(self, node: Settings, health: Reply) -> None:
-        other = NodeStatus.of(health)
-        if self._names_successor(other) and not self.is_replaced:
-            self._route.note_leader(node.address if other.accepts_writes else other.leader_address)
-            self._route.replaced = (self._route.replaced[0] + 1, self._address)
+        elif not concerns_one_node(health):
+            self._others = []
+        self._timeout_count += is_dial_timeout(health)
+        return False
 
     def on_round_end(self, now: float) -> None:
         """Schedule the next round."""
-        self.due_at = now + self._pause_seconds if self._others else None
-        self._pause_seconds = min(2 * self._pause_seconds, _PAUSE_SECONDS_MAX)
+        if now < self._asks_from:
+            self.due_at = self._asks_from
+        elif self._awaits_wake:
+            # In case the other connection stops asking.
+            self.due_at = now + max(self._unanswered_seconds(), self._pause_seconds(now))
+        else:
+            self.due_at = now + self._pause_seconds(now)
+            self._round_count += 1
+        if not self._others:
+            self.due_at = None
+            self.stop_asking()
+
+    def _findings_of(self, node: Settings) -> NodeFindings:
+        return self._route.findings.of(node.address)
+
+    def _may_ask(self, backlog: Backlog) -> bool:
+        del backlog
+        is_decided = self.is_replaced or not self._others
+        return not is_decided and not self._route.logins.is_refused(self.login)
+
+    def _has_progressed(self, backlog: Backlog) -> bool:
+        """Return whether the node has received more of the oldest request since the last round."""
+        before, left = self._undelivered_bytes, backlog.undelivered_bytes
+        self._undelivered_bytes = left
+        # One that has arrived by the first round is taken to have arrived at once.
+        return 0 < left < backlog.size_bytes if before is None else left < before
+
+    def _unanswered_seconds(self) -> float:
+        timeouts = self._status.timeouts
+        if timeouts is None:
+            return UNANSWERED_SECONDS
+        return min(UNANSWERED_SECONDS, _UNANSWERED_SHARE * timeouts.min_seconds)
+
+    def _pause_seconds(self, now: float) -> float:
+        timeouts = self._status.timeouts
+        if timeouts is None:
+            return min(PAUSE_SECONDS_MIN * 2.0 ** min(self._round_count, 16), _PAUSE_SECONDS_MAX)
+        # It grows once there has been time for two elections.
+        overdue_seconds = now - self._silent_since - 2 * timeouts.max_seconds
+        return min(max(_PAUSE_SHARE * timeouts.min_seconds, overdue_seconds / 4), PAUSE_SECONDS_MIN)
+
+    def _judge(self, node: Settings, other: NodeStatus, now: float) -> bool:
+        del now
+        if self._names_successor(other) and not self.is_replaced:
+            successor = node.address if other.accepts_writes else other.leader_address
+            self._route.note_leader(successor)
+            self._findings.successor = successor
+            self._findings.on_replaced()
+        return True
 
     def _names_successor(self, other: NodeStatus) -> bool:
         own = self._status
@@ -120,31 +233,54 @@ class LeaderWatch:
 class BalancerWatch(LeaderWatch):
     """The watch for one address, which may lead to several nodes.
 
-    Nothing shows which node a connection has reached. So it is given up when a new connection finds
-    a node that is ready, but only while `is_overdue` says that this loses no outcome.
+    The connection is given up when a probe finds a node that is ready and reports this one as
+    silent. After `SILENT_SECONDS` any node that is ready will do: the fault may lie in the path,
+    or the server may be too old for such a report. Either holds only while it loses no outcome.
     """
 
     def __init__(
-        self, route: Route, login: tuple[str, str] | None, is_overdue: Callable[[], bool]
+        self, route: Route, status: NodeStatus, login: Login, backlog: Callable[[], Backlog]
     ) -> None:
-        super().__init__(route, route.only, NodeStatus("", None, None), login)
+        super().__init__(route, route.only, status, login, backlog)
         self._others = [route.only]
-        self._is_overdue = is_overdue
-        self._is_replaced = False
 
     @property
     def is_replaced(self) -> bool:
-        """Whether a new connection has found a node that is ready."""
-        return self._is_replaced
+        """Whether a probe of the process has found a better node."""
+        is_overdue = self.due_at is not None and self._is_overdue(0)
+        if not (is_overdue or super().is_replaced):
+            return False
+        backlog = self._backlog()
+        seconds = backlog.held_seconds + backlog.size_bytes // _PROXY_BYTES_PER_SECOND
+        return backlog.is_repeatable and (super().is_replaced or self._is_overdue(seconds))
 
-    def nodes_to_ask(self) -> Iterator[Settings]:
-        """Yield the address, unless the reply may take long."""
-        return super().nodes_to_ask() if self._is_overdue() else iter(())
+    def on_input(self, now: float, *, is_waiting: bool) -> None:
+        """Record that the node has sent something, which outdates each report of its silence."""
+        self._replaced_count = self._findings.replaced_count
+        super().on_input(now, is_waiting=is_waiting)
+
+    def _is_overdue(self, extra_seconds: float) -> bool:
+        return self._findings.ready_at >= self._silent_since + SILENT_SECONDS + extra_seconds
+
+    def _findings_of(self, node: Settings) -> NodeFindings:
+        del node
+        name = self._status.node_id
+        return NodeFindings() if name is None else self._route.findings.of(name)
+
+    def _may_ask(self, backlog: Backlog) -> bool:
+        return backlog.is_repeatable and super()._may_ask(backlog)
 
     def _unanswered_seconds(self) -> float:
-        return SILENT_SECONDS
+        return SILENT_SECONDS if self._status.timeouts is None else super()._unanswered_seconds()
 
-    def _judge(self, node: Settings, health: Reply) -> None:
+    def _judge(self, node: Settings, other: NodeStatus, now: float) -> bool:
         del node
-        is_ready = isinstance(health, Entries) and (b"ready", b"true") in health.pairs
-        self._is_replaced = is_ready and self._is_overdue()
+        if other.is_ready:
+            self._findings.ready_at = now
+            name = self._status.node_id
+            if name != other.node_id and name in other.silent_nodes:
+                self._findings.on_replaced()
+            return True
+        # After the time of an election, this node may be the one that is cut off.
+        timeouts = self._status.timeouts
+        return timeouts is not None and now < self._silent_since + timeouts.max_seconds

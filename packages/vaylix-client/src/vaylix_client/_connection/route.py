@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.logins import RefusedLogins
+from vaylix_client._connection.findings import ElectionTimeouts, findings_at
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
 from vaylix_client.url import split_address
 from vaylix_protocol import Entries, ErrorCode
@@ -36,11 +37,16 @@ _CUT_OFF: Final = re.compile(f"{_NOT_EXECUTED}.*use another node")
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What HEALTH says about leadership. Older servers name neither term nor leader."""
+    """What HEALTH says about leadership. Older servers name no more than the role."""
 
     role: str
     term: int | None
     leader_address: str | None
+    is_ready: bool = False
+    node_id: str | None = None
+    timeouts: ElectionTimeouts | None = None
+    # The ids of the members from which the leader hears nothing.
+    silent_nodes: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, health: Reply) -> NodeStatus:
@@ -48,10 +54,18 @@ class NodeStatus:
         fields = dict(health.pairs) if isinstance(health, Entries) else {}
         term = fields.get(b"current_term", b"")
         address = fields.get(b"leader_advertise_addr", b"none").decode(errors="replace")
+        node_id = fields.get(b"node_id", b"").decode(errors="replace")
+        silent = fields.get(b"silent_nodes", b"").decode(errors="replace")
+        times = [fields.get(b"election_timeout_%s_ms" % end, b"") for end in (b"min", b"max")]
+        seconds = [int(each) / 1000 for each in times if each.isdigit() and int(each) > 0]
         return cls(
             role=fields.get(b"role", b"standalone").decode(errors="replace"),
             term=int(term) if term.isdigit() else None,
             leader_address=None if address == "none" else address,
+            is_ready=fields.get(b"ready") == b"true",
+            node_id=node_id or None,
+            timeouts=ElectionTimeouts(*seconds) if len(seconds) == len(times) else None,
+            silent_nodes=tuple(filter(None, silent.split(","))),
         )
 
     @property
@@ -71,8 +85,7 @@ class Route:
         self.connect_seconds = settings.connect_timeout_seconds
         addresses = ((settings.host, settings.port), *settings.other_hosts)
         self.nodes = [_node_at(settings, host, port) for host, port in addresses]
-        # How often an unresponsive leader was found replaced, and the address of the latest.
-        self.replaced = (0, "")
+        self.findings = findings_at(frozenset(node.address for node in self.nodes))
         # The monotonic time at which a search first found no leader, until one finds it.
         self.leaderless_since: float | None = None
         self.logins = RefusedLogins()
@@ -97,6 +110,8 @@ class Route:
         The node whose connection is being replaced comes last, unless another one names it.
         """
         untried = sorted(self.nodes, key=lambda node: node.address == left_address)
+        if self._leader is not None:
+            self.note_leader(self.findings.of(self._leader.address).successor)
         if self._leader is not None and self._leader.address == left_address:
             self._leader = None
         while untried:

@@ -6,6 +6,9 @@ No attempt gets all of the time, so a node that hangs cannot keep a client from 
 - One host may be a load balancer. It is dialed again if no hello comes in time, and each attempt
   waits twice as long as the one before, so a slow server is reached, too. After the hello the login
   may take the rest of the time: repeating it would add to the load that makes it slow.
+- A balancer may also turn a connection away, since its node is dead. So a few more dials follow at
+  once, which hardly delays the error for a server that is down.
+- Once a cluster has stated its election timeouts, they limit the wait for each hello, too.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import concerns_one_node
 from vaylix_client._connection.steps import Pause
-from vaylix_client._connection.wire import dial_error, is_dial_timeout
+from vaylix_client._connection.wire import dial_error, is_dial_timeout, is_turned_away
 from vaylix_client.errors import AuthenticationError
 from vaylix_protocol import ErrorCode
 
@@ -32,6 +35,10 @@ if TYPE_CHECKING:
 _SHARE_SECONDS_MIN: Final = 0.5
 # Leaves more than half of the time to the third attempt.
 _FIRST_HELLO_SHARE: Final = 1 / 8
+# With one dead node in three and a random choice, one search in 60 000 fails.
+TURNED_AWAY_MAX: Final = 10
+# No dial follows once those that were turned away have taken this long, unless it is a cluster.
+_TURNED_AWAY_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +81,8 @@ class Search:
         self._deadline = now() + self._seconds
         self._is_time_enough = True
         self._is_refused_for_load = False
+        self._attempt_at = self._turned_away_seconds = 0.0
+        self._timeout_count = self._turned_away_count = 0
         # What the caller raises when no step is left.
         self.failure: ClientError = route.no_leader()
 
@@ -86,18 +95,40 @@ class Search:
             if is_background and isinstance(step, Pause) and self._is_refused_for_load:
                 # The task may have another connection to fall back on.
                 return
+            self._attempt_at = self._now()
             if isinstance(step, Attempt) and self._route.logins.is_refused(self._login):
                 limited = replace(step.limited, repeats_login=True)
                 yield Attempt(step.node, limited, step.hello_seconds, step.number)
             else:
                 yield step
 
+    def attempts_at_any_node(self) -> Iterator[Attempt]:
+        """Yield the attempts for a connection to any node, in the order of the URL.
+
+        A node that sends no hello in its share of the time gets a second, longer attempt.
+        """
+        if self._route.is_single:
+            yield from self._at_one_host()
+            return
+        nodes = self._route.nodes
+        share = min(self._seconds * _FIRST_HELLO_SHARE, self._seconds / len(nodes))
+        silent = []
+        for node in nodes:
+            timeout_count = self._timeout_count
+            yield self._attempt(node, share, 0)
+            if self._timeout_count > timeout_count:
+                silent.append(node)
+        for position, node in enumerate(silent):
+            if (left := self._deadline - self._now()) > 0:
+                yield self._attempt(node, left / (len(silent) - position), 1)
+
     def on_failure(self, error: ClientError) -> None:
         """Record why an attempt has failed. Raise the error if no other attempt can help."""
         if isinstance(error, AuthenticationError):
             self._route.logins.on_refusal(self._login, error, self._now())
+        self._timeout_count += is_dial_timeout(error)
         if self._route.is_single:
-            if not is_dial_timeout(error):
+            if not (is_dial_timeout(error) or self._dials_again_after(error)):
                 raise error
         elif not concerns_one_node(error):
             raise error
@@ -110,6 +141,23 @@ class Search:
         """Record that the latest attempt has given the connection."""
         self._route.logins.on_success(self._login)
         self._route.leaderless_since = None
+        self._route.findings.dial_seconds = self._now() - self._attempt_at
+
+    def _dials_again_after(self, error: ClientError) -> bool:
+        if not is_turned_away(error) or self._route.only.socket_path is not None:
+            return False
+        self.failure = error
+        self._turned_away_count += 1
+        self._turned_away_seconds += self._now() - self._attempt_at
+        is_cluster = self._route.findings.timeouts is not None
+        is_in_time = is_cluster or self._turned_away_seconds < _TURNED_AWAY_SECONDS
+        return is_in_time and self._turned_away_count < TURNED_AWAY_MAX
+
+    def _attempt(self, node: Settings, share: float, number: int) -> Attempt:
+        return Attempt(node, node, _limit(share, self._seconds), number)
+
+    def _hello_seconds(self, seconds_max: float) -> float:
+        return min(seconds_max, self._route.findings.hello_seconds(self._timeout_count))
 
     def _at_one_host(self) -> Iterator[Attempt]:
         node, number = self._route.only, 0
@@ -119,16 +167,19 @@ class Search:
         share = self._seconds * (_FIRST_HELLO_SHARE if node.socket_path is None else 1)
         while (left := self._deadline - self._now()) > 0:
             seconds = _limit(self._node_seconds(), left)
-            hello_seconds = _limit(share, seconds)
+            hello_seconds = self._hello_seconds(_limit(share, seconds))
             if 3 * hello_seconds > left:
                 # The next attempt would get less than twice as much.
                 hello_seconds = seconds
             limited = replace(node, connect_timeout_seconds=seconds)
+            timeout_count, self._attempt_at = self._timeout_count, self._now()
             yield Attempt(node, limited, hello_seconds, number)
-            if hello_seconds >= left:
-                # Not left to the clock: a timer can fire a millisecond early.
-                return
-            share, number = 2 * hello_seconds, number + 1
+            number += 1
+            if self._timeout_count > timeout_count:
+                if hello_seconds >= left:
+                    # Not left to the clock: a timer can fire a millisecond early.
+                    return
+                share = 2 * _limit(share, seconds)
 
     def _in_cluster(self, left_address: str | None) -> Iterator[Attempt | Pause]:
         route, number = self._route, 0
@@ -140,7 +191,7 @@ class Search:
                 self._is_time_enough = left >= min(_SHARE_SECONDS_MIN, self._seconds / 2)
                 seconds = _limit(min(self._seconds / len(route.nodes), self._node_seconds()), left)
                 limited = replace(node, connect_timeout_seconds=seconds, reads_at_leader=True)
-                yield Attempt(node, limited, seconds, number)
+                yield Attempt(node, limited, self._hello_seconds(seconds), number)
             now, number = self._now(), number + 1
             # Kept in the route, so that the next search does not begin with short pauses again.
             since = route.leaderless_since = route.leaderless_since or now

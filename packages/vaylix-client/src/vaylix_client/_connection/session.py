@@ -34,7 +34,7 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass
 from enum import Enum
 from math import inf
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from vaylix_client._base.request_limit import COORDINATION, extensions, request_limit
 from vaylix_client._connection.lost_requests import (
@@ -55,6 +55,7 @@ from vaylix_client.errors import (
     unsendable,
 )
 from vaylix_protocol import (
+    Add,
     Capabilities,
     ConnectionBroken,
     ConnectionClosed,
@@ -65,9 +66,11 @@ from vaylix_protocol import (
     Info,
     LocalProtocolError,
     Ping,
+    Recover,
     Response,
     ServerHello,
     Status,
+    Wait,
 )
 
 if TYPE_CHECKING:
@@ -92,9 +95,10 @@ _BAD_ARGUMENTS = (
     struct.error,
 )
 
-# A larger request may take long to arrive.
-_SMALL_BYTES = 64 * 1024
-_PROBES = (Ping, Info, Health)
+# Their loss leaves no outcome unknown.
+_PROBES = (Ping, Info, Health, Wait, Recover)
+# They need no INFO for its limits, which would cost a failover more than all the rest.
+_SMALL = (Add, Recover)
 
 _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
@@ -137,6 +141,17 @@ class Ticket(Generic[W]):
         self.sent_at = 0.0
         self.size_bytes = 0
         self.abandoned_at: float | None = None
+
+
+class Backlog(NamedTuple):
+    """The requests that were sent and not answered. The numbers are about the oldest one."""
+
+    # Whether all can be recovered or repeated on another connection.
+    is_repeatable: bool = True
+    size_bytes: int = 0
+    undelivered_bytes: int = 0
+    # How long the server may hold its answer back.
+    held_seconds: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,14 +301,19 @@ class Session(Generic[W]):
         """Whether `pop_output` has something to encode."""
         return bool(self._waiting)
 
-    def expects_prompt_reply(self) -> bool:
-        """Whether all that is unanswered can be repeated, and the next reply needs little time."""
-        return (
-            bool(self._sent)
-            and self._sent[0].size_bytes <= _SMALL_BYTES
-            and all(
+    def backlog(self, undelivered_bytes: int) -> Backlog:
+        """Describe what is unanswered, if the server lacks that many bytes of the output."""
+        if not self._sent:
+            return Backlog()
+        oldest = self._sent[0]
+        later_bytes = sum(each.size_bytes for each in self._sent) - oldest.size_bytes
+        return Backlog(
+            all(
                 is_recoverable(each.command) or type(each.command) in _PROBES for each in self._sent
-            )
+            ),
+            oldest.size_bytes,
+            max(0, undelivered_bytes - later_bytes),
+            oldest.command.timeout_ms / 1000 if isinstance(oldest.command, Wait) else 0.0,
         )
 
     def hello(self) -> bytes:
@@ -302,16 +322,22 @@ class Session(Generic[W]):
 
     def must_probe(self, commands: Iterable[Command]) -> bool:
         """Whether to ask for INFO and HEALTH before these commands, which depend on the server."""
-        if not self.has_server_limits:
-            return True
         listed = self._connection.extensions
+        if not self.has_server_limits:
+            return self._health is None or not all(
+                type(each) in _SMALL and each.opcode in listed for each in commands
+            )
         return any(each.opcode in COORDINATION and each.opcode not in listed for each in commands)
+
+    def note_health(self, health: Outcome) -> None:
+        """Refuse from now on the extensions that this answer to HEALTH does not list."""
+        self._health = health
+        self._connection.extensions = extensions(health)
 
     def set_server_limits(self, info: Outcome, health: Outcome) -> None:
         """Refuse from now on what the server does not accept, by its answers to INFO and HEALTH."""
         self.has_server_limits = isinstance(health, Entries)
-        self._health = health
-        self._connection.extensions = extensions(health)
+        self.note_health(health)
         bytes_max = request_limit(info)
         if bytes_max is not None:
             self._connection.request_bytes_max = bytes_max

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import socket
@@ -67,6 +68,7 @@ _AT_TLS_SERVER = frozenset(
         ErrorCode.TLS_HANDSHAKE_FAILED,
     )
 )
+_ENDED = frozenset((ErrorCode.UNEXPECTED_END_OF_FRAME.code, ErrorCode.TRANSPORT_IO_FAILED.code))
 # What versions of OpenSSL say about an answer in plaintext.
 _AT_PLAIN_SERVER = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
@@ -136,6 +138,8 @@ def add_login_hint(error: ClientError, settings: Settings, login: tuple[str, str
 def hello_error(cause: Cause, settings: Settings) -> ConnectError:
     """Return the error for a connection that ended before the server's hello."""
     error = cause.not_connected()
+    if cause.code in _ENDED:
+        error.__cause__ = ConnectionAbortedError("the connection has ended before the hello")
     if settings.tls is None and settings.socket_path is None and cause.code in _AT_TLS_SERVER:
         error.hint = f"{TLS_HINT}: use --ssl, or ssl=true in the URL"
     return error
@@ -186,6 +190,13 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
 def is_dial_timeout(error: ClientError) -> bool:
     """Whether a dial has failed because its time was over."""
     return isinstance(error.__cause__, TimeoutError) and error.__cause__.errno is None
+
+
+def is_turned_away(error: ClientError) -> bool:
+    """Whether a dial was refused, found no route, or was reset or closed before the hello."""
+    cause = error.__cause__
+    is_unreachable = isinstance(cause, OSError) and cause.errno == errno.EHOSTUNREACH
+    return is_unreachable or isinstance(cause, ConnectionError | ssl.SSLEOFError)
 
 
 def tls_context(tls: TlsSettings) -> ssl.SSLContext:

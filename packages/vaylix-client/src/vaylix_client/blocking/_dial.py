@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 import time
+from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -111,45 +112,66 @@ def dial_leader(
 
 def _try(route: Route, attempt: Attempt, login: Login) -> SocketLink | None:
     """Return the connection of an attempt, or `None` if its node does not lead."""
-    if route.is_single:
-        link = dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
-        watch_balancer(link, route, login)
+    deadline = time.monotonic() + attempt.limited.connect_timeout_seconds
+    link = dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+    if route.is_single and not link.recovers:
         return link
-    link, health = dial_for_health(attempt.limited, login, attempt.number)
-    status = NodeStatus.of(health)
-    if not route.accepts(attempt.node, status):
+    status = NodeStatus.of(health_of(link, attempt.limited, deadline))
+    if not (route.is_single or route.accepts(attempt.node, status)):
         link.abort(_GIVEN_UP)
         return None
-    link.watch_leader(LeaderWatch(route, attempt.node, status, login), health_of)
+    watch_node(link, route, attempt.node, status, login)
     return link
 
 
-def dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[SocketLink, Reply]:
-    """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
-    deadline = time.monotonic() + settings.connect_timeout_seconds
-    link = dial(settings, login, number=number)
+def health_of(link: SocketLink, settings: Settings, deadline: float) -> Reply:
+    """Return the answer to HEALTH by a monotonic time, or close and raise `ClientError`."""
     (health,) = link.exchange_all([RawCommand(Health())], max(0.0, deadline - time.monotonic()))
     if isinstance(health, ClientError):
         link.abort(_GIVEN_UP)
-        is_late = isinstance(health, CallTimeoutError)
-        raise dial_error(TimeoutError(), settings) if is_late else health
-    return link, health
-
-
-def watch_balancer(link: SocketLink, route: Route, login: Login) -> None:
-    """Let a connection to the only address of a cluster be given up if its node hangs."""
-    if link.recovers:
-        link.watch_leader(BalancerWatch(route, login, link.expects_prompt_reply), health_of)
-
-
-def health_of(node: Settings, login: Login) -> Outcome:
-    """Return the answer of a node to HEALTH, on a connection of its own."""
-    try:
-        link, health = dial_for_health(node, login)
-    except ClientError as error:
-        return error
-    link.abort(_GIVEN_UP)
+        if isinstance(health, CallTimeoutError | NotSentTimeoutError):
+            raise dial_error(TimeoutError(), settings) from TimeoutError()
+        raise login_failure(health) or health
+    link.note_health(health)
     return health
+
+
+def watch_node(
+    link: SocketLink, route: Route, node: Settings, status: NodeStatus, login: Login
+) -> None:
+    """Let a connection be given up if its node hangs."""
+    if route.is_single:
+        link.watch_leader(BalancerWatch(route, status, login, link.backlog), _Probes())
+    else:
+        link.watch_leader(LeaderWatch(route, node, status, login, link.backlog), _Probes())
+
+
+class _Probes:
+    """The connections on which a watch asks the other nodes, by their addresses."""
+
+    def __init__(self) -> None:
+        self._links: dict[str, SocketLink] = {}
+
+    def ask(self, watch: LeaderWatch, attempt: Attempt, latest: float) -> None:
+        health = self._health_at(attempt, watch.login, latest)
+        is_kept = watch.on_health(attempt.node, health, time.monotonic())
+        if not is_kept and (link := self._links.pop(attempt.node.address, None)) is not None:
+            link.abort(_GIVEN_UP)
+
+    def close(self) -> None:
+        while self._links:
+            self._links.popitem()[1].abort(_GIVEN_UP)
+
+    def _health_at(self, attempt: Attempt, login: Login, latest: float) -> Outcome:
+        now = time.monotonic()
+        seconds = max(0.001, min(attempt.limited.connect_timeout_seconds, latest - now))
+        node = replace(attempt.limited, connect_timeout_seconds=seconds)
+        try:
+            if node.address not in self._links:
+                self._links[node.address] = dial(node, login, attempt.hello_seconds, attempt.number)
+            return health_of(self._links[node.address], node, now + seconds)
+        except ClientError as error:
+            return error
 
 
 def _is_interruption(error: Exception, deadline: float) -> bool:
@@ -234,7 +256,8 @@ def _shake_hands(link: SocketLink, settings: Settings, deadline: float) -> None:
         link.handshake(deadline)
     except ConnectError:
         assert link.lost is not None, "no hello, and still connected"
-        raise hello_error(link.lost, settings) from None
+        error = hello_error(link.lost, settings)
+        raise error from error.__cause__
 
 
 def _log_in(link: SocketLink, login: tuple[str, str], deadline: float) -> None:

@@ -14,12 +14,13 @@ import socket
 import ssl
 import time
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from vaylix_client._base.os_errors import describe_os_error, is_from_system
 from vaylix_client._base.request_limit import depends_on_server
+from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
 from vaylix_client._connection.wire import new_connection, new_request_ids
@@ -27,18 +28,17 @@ from vaylix_client._locks import lock_clock
 from vaylix_protocol import Health, Info
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call, Outcome
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
     from vaylix_client._connection.lost_requests import LostRequests
-    from vaylix_client._connection.session import Ticket
+    from vaylix_client._connection.search import Attempt
+    from vaylix_client._connection.session import Backlog, Ticket
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Command, ExecResults
-
-    _AskHealth = Callable[[Settings, tuple[str, str] | None], Outcome]
 
 
 _READ_BYTES: Final = 1 << 16
@@ -51,6 +51,16 @@ class RawCommand:
 
     command: Command
     reads_only: bool = False
+
+
+class Probes(Protocol):
+    """The connections on which the other nodes are asked."""
+
+    def ask(self, watch: LeaderWatch, attempt: Attempt, latest: float) -> None:
+        """Ask one node, until the monotonic time `latest` at most."""
+
+    def close(self) -> None:
+        """Close the connections; the next round opens new ones."""
 
 
 class _Slot:
@@ -83,9 +93,9 @@ class SocketLink:
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
         self._watch: LeaderWatch | None = None
-        self._ask: _AskHealth | None = None
+        self._probes: Probes | None = None
         self.address = settings.address
-        self.expects_prompt_reply = self._session.expects_prompt_reply
+        self.note_health = self._session.note_health
 
     @property
     def recovers(self) -> bool:
@@ -103,6 +113,11 @@ class SocketLink:
         return self._session.lost is None
 
     @property
+    def is_watched(self) -> bool:
+        """Whether `watch_leader` was called."""
+        return self._watch is not None
+
+    @property
     def lost(self) -> Cause | None:
         """Why the connection is over, or `None` while it is not."""
         return self._session.lost
@@ -115,12 +130,14 @@ class SocketLink:
             if not self._step(deadline):
                 raise TimeoutError
 
-    def watch_leader(self, watch: LeaderWatch, ask: _AskHealth) -> None:
-        """Give the connection up if its node stops answering and another one leads.
+    def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
+        """Give the connection up if its node stops answering and another one leads."""
+        self._watch, self._probes = watch, probes
 
-        `ask` returns the answer of a node to HEALTH, on a connection of its own.
-        """
-        self._watch, self._ask = watch, ask
+    def backlog(self) -> Backlog:
+        """Describe the requests that are not answered."""
+        in_kernel = unacknowledged_bytes(self._socket.fileno())
+        return self._session.backlog(len(self._output) + in_kernel)
 
     def note_login(self, login: tuple[str, str]) -> None:
         """Record that the connection has logged in anew."""
@@ -211,6 +228,7 @@ class SocketLink:
         self._session.lose(cause)
         self._deliver()
         self._output = memoryview(b"")
+        self._stop_asking()
         self._socket.close()
 
     def shut_down(self) -> None:
@@ -281,24 +299,30 @@ class SocketLink:
             self._read()
             return True
         if asks_first:
-            self._ask_others(deadline)
+            self._ask_others(inf if deadline is None else deadline)
+        else:
+            self._stop_asking()
         return asks_first
 
-    def _ask_others(self, deadline: float | None) -> None:
+    def _ask_others(self, deadline: float) -> None:
         """Give the connection up if another node leads; an answer that arrives meanwhile wins."""
-        watch, ask = self._watch, self._ask
+        watch, probes = self._watch, self._probes
         assert watch is not None
-        assert ask is not None
-        for node in watch.nodes_to_ask():
-            now = time.monotonic()
-            seconds = min(node.connect_timeout_seconds, inf if deadline is None else deadline - now)
-            if seconds <= 0 or self._wait(now):
+        assert probes is not None
+        for attempt in watch.nodes_to_ask() if watch.begin_round(time.monotonic()) else ():
+            if (now := time.monotonic()) >= deadline or self._wait(now):
                 break
-            health = ask(replace(node, connect_timeout_seconds=seconds), watch.login)
-            watch.on_health(node, health, time.monotonic())
+            probes.ask(watch, attempt, deadline)
         watch.on_round_end(time.monotonic())
         if watch.is_replaced and not self._wait(time.monotonic()):
             self.abort(REPLACED)
+        elif not watch.is_asking:
+            probes.close()
+
+    def _stop_asking(self) -> None:
+        if self._watch is not None and self._probes is not None:
+            self._watch.stop_asking()
+            self._probes.close()
 
     def _wait(self, deadline: float | None) -> bool:
         if self._leave_to_parent() or (self._tls is not None and self._tls.pending()):
@@ -352,7 +376,10 @@ class SocketLink:
         else:
             self._session.receive_eof()
         if self._watch is not None:
+            was_asking = self._watch.is_asking
             self._watch.on_input(time.monotonic(), is_waiting=self._session.unanswered > 0)
+            if was_asking:
+                self._stop_asking()
         if self._session.lost is None:
             self._deliver()
         else:

@@ -11,18 +11,13 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import FAILURES, Failover, is_redirected
-from vaylix_client._connection.leader_watch import LeaderWatch
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
+from vaylix_client._connection.search import Search
 from vaylix_client._connection.session import Cause
+from vaylix_client._connection.wire import is_dial_timeout
 from vaylix_client.blocking import Client
-from vaylix_client.blocking._dial import (
-    dial,
-    dial_for_health,
-    dial_leader,
-    health_of,
-    watch_balancer,
-)
+from vaylix_client.blocking._dial import dial, dial_leader, health_of, watch_node
 from vaylix_client.blocking._failover import fail_over
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
@@ -90,6 +85,8 @@ class ShellConnection:
         self._route.nodes = list(settings.connections)
         # The monotonic time from which `follow_leader` asks again.
         self._next_check = 0.0
+        # Of dials at other nodes; later ones wait longer.
+        self._timeouts = 0
         # After a command about one node, no failover may hide a change of the node.
         self._is_pinned = False
         # Whether a failover has closed the connection, and ended with an ordinary error.
@@ -115,22 +112,32 @@ class ShellConnection:
     def open(self) -> None:
         """Connect to the first server that accepts. Raise the error of the last one."""
         is_first, self._is_left = self._link is None, False
-        for number, settings in enumerate(self._settings.connections, start=1):
-            tls = "false" if settings.tls is None else "true"
-            self._screen.log("client.startup", f"connecting to {settings.address} ssl={tls}")
+        self._link, self._node = self._dial_any()
+        self._screen.log("client.startup", "connection established")
+        self.address = self._node.address
+        self._next_check, self._queued, self._is_pinned = 0.0, None, False
+        if is_first and self._node.authenticate:
+            self._login = Auth(self._node.user, self._node.password)
+
+    def _dial_any(self) -> tuple[SocketLink, Settings]:
+        search = Search(
+            self._route, None, lambda: inf, inf, now=time.monotonic, random=random_fraction
+        )
+        for attempt in search.attempts_at_any_node():
+            node = attempt.node
+            tls = "false" if node.tls is None else "true"
+            if attempt.number == 0:
+                self._screen.log("client.startup", f"connecting to {node.address} ssl={tls}")
             try:
-                self._link = dial(settings, login=None)
+                link = dial(attempt.limited, None, attempt.hello_seconds, attempt.number)
             except ConnectError as error:
-                if number == len(self._settings.connections):
-                    raise
-                self._screen.log("client.startup", str(error))
+                search.on_failure(error)
+                if not self._route.is_single:
+                    self._screen.log("client.startup", str(error))
             else:
-                self._screen.log("client.startup", "connection established")
-                self._node, self.address = settings, settings.address
-                self._next_check, self._queued, self._is_pinned = 0.0, None, False
-                if is_first and settings.authenticate:
-                    self._login = Auth(settings.user, settings.password)
-                return
+                search.on_success()
+                return link, node
+        raise search.failure
 
     def log_in(self) -> Reply | None:
         """Send the login, if there shall be one, and return its reply."""
@@ -148,6 +155,9 @@ class ShellConnection:
         if isinstance(reply, ErrorReply):
             # The next connection must not repeat it: failures lock the user out.
             self._login = None
+        elif self._link is not None and self._link.recovers:
+            # Now, since the node may hang before the first command.
+            self._status_of_node()
         return reply
 
     def hint_for(self, refusal: ErrorReply) -> str:
@@ -254,18 +264,15 @@ class ShellConnection:
         assert self._link is not None, "not connected"
         if time.monotonic() < self._next_check or isinstance(command, Auth):
             return
-        if self._route.is_single:
-            watch_balancer(self._link, self._route, self._credentials)
-            self._next_check = inf
+        if self._route.is_single and (self._link.is_watched or not self._link.recovers):
             return
         try:
-            status = NodeStatus.of(self.exchange(Health()))
+            status = self._status_of_node()
         except ConnectError:
             if not self._link.recovers or self._link.lost == _INTERRUPTED:
                 raise
             self._reconnect()
             return
-        self._watch(self._link, status)
         if not status.accepts_writes and status.leader_address is not None:
             self._route.note_leader(status.leader_address)
             self._move_to_leader()
@@ -330,11 +337,16 @@ class ShellConnection:
             if node.address == self.address:
                 continue
             limited = replace(node, connect_timeout_seconds=seconds)
+            deadline = time.monotonic() + seconds
             try:
-                link, health = dial_for_health(limited, self._credentials)
+                link = dial(
+                    limited, self._credentials, route.findings.hello_seconds(self._timeouts)
+                )
+                health = health_of(link, limited, deadline)
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise
+                self._timeouts += is_dial_timeout(error)
                 continue
             if route.accepts(node, NodeStatus.of(health)):
                 self.close()
@@ -345,11 +357,18 @@ class ShellConnection:
             link.abort(Cause.io_error("the node does not lead"))
         return False
 
+    def _status_of_node(self) -> NodeStatus:
+        health = self.exchange(Health())
+        status = NodeStatus.of(health)
+        assert self._link is not None
+        self._link.note_health(health)
+        self._watch(self._link, status)
+        return status
+
     def _watch(self, link: SocketLink, status: NodeStatus) -> None:
         """Let a leader that hangs be given up, where that loses no outcome."""
         if link.recovers:
-            watch = LeaderWatch(self._route, self._node, status, self._credentials)
-            link.watch_leader(watch, health_of)
+            watch_node(link, self._route, self._node, status, self._credentials)
 
     def close(self) -> None:
         """Close the connection."""

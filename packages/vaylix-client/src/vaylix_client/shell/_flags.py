@@ -1,7 +1,7 @@
 """From flags, URL, context and environment to settings. Pure, but for the password file.
 
 The first source that has a value wins: flag, then URL or context, then environment, then default.
-TLS, "no auth" and "no compression" are on when flag or URL asks for them.
+TLS, "no auth", "no compression" and "no recovery" are on when flag or URL asks for them.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class Flags:
     password_file: str | None = None
     disable_auth: bool = False
     disable_compression: bool = False
+    disable_recovery: bool = False
     output: str | None = None
 
 
@@ -172,6 +173,8 @@ def _options(flags: Flags) -> ConnectOptions:
     }
     if flags.disable_compression:
         options["compression"] = False
+    if flags.disable_recovery:
+        options["recover"] = False
     if flags.tls_ca_cert is not None:
         options["ca_cert"] = flags.tls_ca_cert
     if flags.tls_client_cert is not None:

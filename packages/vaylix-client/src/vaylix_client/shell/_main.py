@@ -131,6 +131,11 @@ class _Work:
 @click.option("--disable-auth", is_flag=True, help="Send no AUTH on connect.")
 @click.option("--disable-compression", is_flag=True, help="Ask the server for no compression.")
 @click.option(
+    "--disable-recovery",
+    is_flag=True,
+    help="Report a command that loses its node in a cluster, instead of recovering its outcome.",
+)
+@click.option(
     "--output",
     type=click.Choice([mode.value for mode in OutputMode]),
     help="plain, table, json: how entries are shown. jsonl: a line of JSON for every reply. "

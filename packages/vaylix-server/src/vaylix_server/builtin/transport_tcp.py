@@ -9,8 +9,9 @@ from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 from vaylix_server.system.listening import close_server
 
-# How many connections the kernel may finish before the loop picks them up.
-_BACKLOG = 512
+# How many connections the kernel may finish before the loop picks them up. After a failover all
+# clients come at once, and one that does not fit waits a second.
+_BACKLOG = 4096
 
 
 class TcpListener:

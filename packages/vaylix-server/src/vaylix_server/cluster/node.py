@@ -210,6 +210,7 @@ class ClusterNode(Application):
             catch_up=self._catch_up,
             voters=self._voters,
             view=self._views.current,
+            silent_members=self._views.silent,
             secret=self._secret,
             peers=peers,
         )

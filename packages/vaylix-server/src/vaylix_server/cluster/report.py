@@ -158,6 +158,17 @@ class ClusterReport:
             ("last_applied_index", self._applied),
         ]
 
+    def liveness(self) -> _Pairs:
+        """Return the fields of HEALTH by which a client knows when to leave a node that hangs."""
+        if self._node is None:
+            return []
+        return [
+            ("node_id", self.node_id),
+            ("election_timeout_min_ms", self._settings.replication_election_timeout_min_ms),
+            ("election_timeout_max_ms", self._settings.replication_election_timeout_max_ms),
+            ("silent_nodes", ",".join(self._node.silent_members())),
+        ]
+
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""
         return [

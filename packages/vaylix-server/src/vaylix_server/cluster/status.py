@@ -64,5 +64,6 @@ class ClusterStatus:
     catch_up: _CatchUp
     voters: _Voters
     view: Callable[[], ClusterView | None]
+    silent_members: Callable[[], list[str]]
     secret: _Secret
     peers: _Peers

@@ -106,7 +106,7 @@ class Diagnostics:
             pairs.append(("maintenance_scope", scope))
         if self._settings.data_engine is not None:
             pairs.append(("data_engine", self._settings.data_engine))
-        return _entries(pairs)
+        return _entries(pairs + report.liveness())
 
     @property
     def is_ready(self) -> bool:

@@ -6,6 +6,9 @@ its own view, in which these figures are unknown.
 
 A member is reachable while the link to it is open and its messages arrive. Raft's time of contact
 does not suffice: a new leader counts it from the election, also for a dead member.
+
+A member is silent much earlier, after the shortest election timeout. HEALTH lists those, so that a
+client behind a load balancer can tell a node that hangs from a slow cluster.
 """
 
 from __future__ import annotations
@@ -45,6 +48,7 @@ class ViewExchange:
     ) -> None:
         self._version = options.program
         self._timeout_ms = max(options.election_max_ms, _TIMEOUT_MS_MIN)
+        self._silent_ms = options.election_min_ms
         self._driver = driver
         self._peers = peers
         self._voters = voters
@@ -72,6 +76,16 @@ class ViewExchange:
         aged = {name: _aged(each, age_ms) for name, each in view.members.items() if name in own}
         return replace(view, members=own | aged)
 
+    def silent(self) -> list[str]:
+        """Return the members from which the present leader hears nothing, as far as is known."""
+        status, view = self._driver.raft, self._received
+        if status is None:
+            return []
+        if self._driver.is_leader:
+            return self._silent_among(self._members(status))
+        is_current = view is not None and view.term == status.term
+        return self._silent_among(view.members) if view is not None and is_current else []
+
     def receive(self, sender: str, view: ClusterView) -> None:
         """Keep the view of the present leader."""
         if sender == self._driver.leader_id:
@@ -83,7 +97,8 @@ class ViewExchange:
         if status is None:
             return
         members = self._members(status)
-        summary = (status.term, self._maintenance.scope, [each.state for each in members.values()])
+        states = [each.state for each in members.values()]
+        summary = (status.term, self._maintenance.scope, states, self._silent_among(members))
         if summary == self._sent_summary and self._ms_since(self._sent_at) < _SEND_INTERVAL_MS:
             return
         self._sent_summary, self._sent_at = summary, self._driver.now()
@@ -92,6 +107,13 @@ class ViewExchange:
             contact = self._peers.contact(name)
             if contact is not None and contact.hello is not None and contact.hello.accepts_views:
                 self._peers.request(name, view)
+
+    def _silent_among(self, members: dict[str, MemberView]) -> list[str]:
+        return [
+            name
+            for name, member in members.items()
+            if member.is_reachable is False or (member.contact_ms or 0) >= self._silent_ms
+        ]
 
     def _ms_since(self, seconds: float) -> int:
         return round(1000 * (self._driver.now() - seconds))
