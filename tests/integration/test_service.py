@@ -97,7 +97,7 @@ def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
     assert all(path in section for path in (*writable, "/var/lib/restored"))
 
 
-def test_the_command_of_the_timer_writes_a_verified_dump_or_fails(tmp_path: Path) -> None:
+def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: Path) -> None:
     text = UNIT.with_name("vaylix-backup.service").read_text()
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))
     assert f"User={unit['User']}\n" in UNIT.read_text()
@@ -110,5 +110,6 @@ def test_the_command_of_the_timer_writes_a_verified_dump_or_fails(tmp_path: Path
         nightly.write_text("in the way")
         assert subprocess.run(command, capture_output=True, check=False).returncode == 1
         nightly.unlink()
-        assert b"status=ok" in subprocess.check_output(command)
-    assert len(list(nightly.glob("????-??-??.json"))) == 1
+        for _ in range(2):
+            assert b"status=ok" in subprocess.check_output(command)
+    assert len(list(nightly.glob("????-??-??T*Z.json"))) == 2

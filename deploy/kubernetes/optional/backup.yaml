@@ -49,10 +49,13 @@ spec:
                 - |
                   umask 077
                   cd /var/backups/vaylix
-                  trap 'rm -f dump.partial' EXIT
-                  vaylix-client ${VAYLIX_SSL:+--ssl --tls-ca-cert "$VAYLIX_TLS_PEER_CA"} backup >dump.partial
-                  sync dump.partial
-                  mv dump.partial "nightly-$(date -u +%Y%m%dT%H%M%SZ).json"
+                  # A job that was started by hand may run at the same time.
+                  find . -maxdepth 1 -name '*.partial' -mmin +120 -delete
+                  partial=$(mktemp XXXXXX.partial)
+                  trap 'rm -f "$partial"' EXIT
+                  vaylix-client ${VAYLIX_SSL:+--ssl --tls-ca-cert "$VAYLIX_TLS_PEER_CA"} backup >"$partial"
+                  sync "$partial"
+                  mv "$partial" "nightly-$(date -u +%Y%m%dT%H%M%S.%3NZ).json"
                   sync .
                   ls -1t nightly-*.json | tail -n +8 | xargs -r rm --
               envFrom:
