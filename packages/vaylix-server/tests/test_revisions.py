@@ -278,6 +278,27 @@ async def test_a_recovery_around_the_restore_of_a_dump_that_is_ahead_gives_highe
         assert await write(await server.login()) > lost
 
 
+@pytest.mark.parametrize("is_saved", [True, False], ids=["in a snapshot", "in the log"])
+async def test_a_recovery_to_a_point_in_cluster_maintenance_gives_higher_revisions(
+    tmp_path, is_saved
+) -> None:
+    async with serve_in_memory(tmp_path / "old") as server:
+        client = await server.login()
+        assert await client.ask(vtp.ClusterMaintenanceOn("moving")) == vtp.Ok()
+        if is_saved:
+            assert await client.ask(vtp.Save()) == vtp.Ok()
+        point = await last_entry(client)
+        assert await client.ask(vtp.ClusterMaintenanceOff()) == vtp.Ok()
+        await restore(client, dump_ahead(DAY_MS))
+        lost = await write(client)
+    await recover(tmp_path / "old", tmp_path / "new", point)
+    async with serve_in_memory(tmp_path / "new") as server:
+        client = await server.login()
+        assert "moving" in (await client.ask(vtp.Set(b"k", b"v"))).message
+        assert await client.ask(vtp.ClusterMaintenanceOff()) == vtp.Ok()
+        assert await write(client) > lost
+
+
 async def test_all_nodes_advance_their_revisions_with_a_restore(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, *followers = await cluster.roles()

@@ -25,10 +25,9 @@ from vaylix_server.cli.tools._common import (
     provider_of,
 )
 from vaylix_server.cli.tools._config_file import configured
-from vaylix_server.state.keyspace_payload import decode_payload, encode_items, join_payload
-from vaylix_server.state.machine import SEMANTICS_VERSION, cut_batch, encode_semantics_version
-from vaylix_storage import BatchKind, RealVfs
-from vaylix_storage.internal import advance_past
+from vaylix_server.state.machine import cut_batch
+from vaylix_server.state.recovery_epilogue import RecoveryEpilogue
+from vaylix_storage import RealVfs
 from vaylix_storage.offline import (
     Point,
     RestoreOptions,
@@ -40,7 +39,6 @@ from vaylix_storage.offline import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
     from pathlib import Path
 
     from vaylix_storage import Batch, KeyProvider
@@ -188,6 +186,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     point = _point(to_sequence, to_timestamp_ms, to_time)
     target_provider = provider_for(key_provider, target_key_file, flag="--target-key-file")
     with errors_reported():
+        epilogue = RecoveryEpilogue()
         result = restore(
             source_dir,
             target_dir,
@@ -204,7 +203,9 @@ def restore_command(  # noqa: PLR0913 - one for each flag
                 dry_run=dry_run,
                 free_bytes=free_bytes,
                 progress=progress(),
-                epilogue=_epilogue,
+                epilogue=lambda discarded: epilogue.entries(discarded, now_ms()),
+                on_chunk=epilogue.note_chunk,
+                on_batch=epilogue.note_batch,
             ),
         )
         _show(result, output, target_provider(target_dir))
@@ -230,23 +231,6 @@ def _cut(batch: Batch, count: int) -> bytes:
         return cut_batch(batch, count)
     except msgspec.MsgspecError:
         return cut_store_batch(batch, count)
-
-
-def _epilogue(discarded: Iterable[Batch]) -> list[tuple[int, bytes]]:
-    """Return the entries that keep the revisions of the target above the discarded ones."""
-    try:
-        advance = advance_past(
-            discarded, lambda batch: decode_payload(batch.payload).commands, now_ms()
-        )
-    except msgspec.MsgspecError:
-        # An embedded store has written this log.
-        return []
-    if advance is None:
-        return []
-    return [
-        (BatchKind.SEMANTICS, encode_semantics_version(SEMANTICS_VERSION)),
-        (BatchKind.KEYSPACE, join_payload(0, [("", 1)], 1, [encode_items([advance])])),
-    ]
 
 
 def _point(sequence: int | None, timestamp_ms: int | None, time: str | None) -> Point:

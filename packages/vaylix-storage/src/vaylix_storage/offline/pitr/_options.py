@@ -63,7 +63,8 @@ class RestoreOptions:
     that are durable but not known to be committed are restored only with `include_unconfirmed`.
     With `force`, an old target is kept beside under another name. `free_bytes` returns how much
     space there is where a path is. `epilogue` gets the batches that the restore discards, and
-    returns kind and payload of entries to append to the target.
+    returns kind and payload of entries to append to the target. Before that, `on_chunk` gets the
+    chunks of the target's snapshot with their sections, and `on_batch` each batch that is kept.
     """
 
     now_ms: int
@@ -76,3 +77,5 @@ class RestoreOptions:
     free_bytes: Callable[[Path], int] | None = None
     progress: Progress = no_progress
     epilogue: Callable[[Iterator[Batch]], Sequence[tuple[int, bytes]]] | None = None
+    on_chunk: Callable[[str, bytes], None] = lambda _section, _plain: None
+    on_batch: Callable[[Batch], None] = lambda _batch: None

@@ -180,6 +180,7 @@ class RestorePlan:
             batch = self._restored(found)
             term, timestamp_ms = batch.term, batch.timestamp_ms
             _note(self.digest, batch)
+            self._options.on_batch(batch)
             yield batch
             advance(batch.count)
         epilogue = self._options.epilogue
@@ -220,7 +221,8 @@ class RestorePlan:
         """Yield the sections of a snapshot that has been read through and found whole."""
         advance = self._progress_reporter("restoring a snapshot", self._chunk_count)
         with closing(self._history.open(base)) as reader:
-            by_section = groupby(_with_progress(reader.chunks(), advance), key=itemgetter(0))
+            copied = _reported(reader.chunks(), self._options.on_chunk, advance)
+            by_section = groupby(copied, key=itemgetter(0))
             for part in self._sections:
                 chunks: Iterable[tuple[str, bytes]] = ()
                 if part.chunk_count:
@@ -258,11 +260,14 @@ def _note(digest: hashlib._Hash, batch: Batch) -> None:
     digest.update(batch.payload)
 
 
-def _with_progress(
-    chunks: Iterable[tuple[str, bytes]], advance: Callable[[int], None]
+def _reported(
+    chunks: Iterable[tuple[str, bytes]],
+    on_chunk: Callable[[str, bytes], None],
+    advance: Callable[[int], None],
 ) -> Iterator[tuple[str, bytes]]:
     """Pass chunks on, and report progress once each has been consumed."""
     for chunk in chunks:
+        on_chunk(*chunk)
         yield chunk
         advance(1)
 
