@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import time
 from contextlib import ExitStack, closing, suppress
@@ -29,12 +30,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _RUNTIME: Final = Runtime(time.monotonic, time.monotonic, random_fraction, lambda: False, None)
+# A field of the header, behind numbers only.
+_WARNING: Final = re.compile(rb'\{(?:"\w+":\d+,)*"warning":"([ !#-~]*)"')
 
 
 def download(exchange: Callable[[Command], Reply], screen: Screen) -> ErrorReply | None:
     """Write a dump to the output, or return the refusal. Raise what `exchange` raises."""
     advance: Callable[[int], None] | None = None
     shown = 0
+    head = b""
+
+    def write_part(data: bytes) -> None:
+        nonlocal head
+        head = head or data
+        write(data)
 
     def progress(keys: int, keys_expected: int) -> None:
         nonlocal advance, shown
@@ -47,9 +56,11 @@ def download(exchange: Callable[[Command], Reply], screen: Screen) -> ErrorReply
 
     try:
         with exit_on_termination(), screen.long_value() as write, ExitStack() as bar:
-            _run(dumps.download(_RUNTIME, write, progress), exchange)
+            _run(dumps.download(_RUNTIME, write_part, progress), exchange)
     except ServerError as error:
         return as_reply(error)
+    if warning := _WARNING.match(head):
+        complain(f"warning: {warning[1].decode()}; take another on the leader")
     return None
 
 
