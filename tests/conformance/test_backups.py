@@ -67,6 +67,7 @@ def test_live_entries_are_counted_and_only_verifying_needs_a_sidecar(node, admin
     assert admin.ask(BackupVerify(dump)).pairs == (
         *((b"status", b"ok"), (b"entries", b"1"), (b"entry_count", b"2")),
         (b"sha256", hashlib.sha256(dump.encode()).hexdigest().encode()),
+        (b"checksum", b"missing"),
     )
     assert admin.ask(RestoreCheck(dump)) == CountReply(1)
     (node.data / "backups/bare.json").write_text(dump, encoding="utf-8")

@@ -20,6 +20,7 @@ from vaylix_client.blocking import connect
 from vaylix_client.errors import BackupError, ClientError, NotLeaderError
 from vaylix_client.testing import toy_server_thread
 from vaylix_server.testing import ClusterProcesses, ServerProcess
+from vaylix_storage.logical_backup import BackupHeader, DocumentWriter
 
 SHELL = Path(sys.executable).with_name("vaylix-client")
 KEYS = 36
@@ -70,7 +71,7 @@ def test_the_shell_moves_a_large_dump_with_a_bar_only_on_a_terminal(url, client,
         assert any(b"36/36" in line for line in shown)
     dump = path.read_bytes()
     assert len(dump) > vtp.FRAME_BYTES_MAX
-    assert dump.endswith(b"]}\n")
+    assert dump.endswith(b'"}\n')
     client.clear()
     assert shell(url, "restore", "check", input=dump.decode().encode("utf-16")).stdout == b"36\n"
     assert b"status=ok" in shell(url, "backup", "verify", input=dump).stdout
@@ -109,6 +110,16 @@ def test_the_shell_sends_the_plain_commands_to_a_server_without_the_extensions()
         url = f"vaylix://127.0.0.1:{toy.port}"
         assert shell(url, "restore", input=shell(url, "backup").stdout).stdout == b"3\n"
         assert toy.received[-1] == vtp.Restore("[1]")
+
+
+def test_the_shell_shows_the_warning_of_a_dump():
+    writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=2, warning="may be old"))
+    dump = writer.begin() + writer.end()
+    with toy_server_thread() as toy:
+        toy.replies[vtp.Backup] = vtp.Value(dump)
+        done = shell(f"vaylix://127.0.0.1:{toy.port}", "backup")
+    assert (done.returncode, done.stdout) == (0, dump + b"\n")
+    assert b"warning: may be old" in done.stderr
 
 
 def test_a_client_that_ends_during_an_upload_restores_nothing(url, client):

@@ -309,11 +309,10 @@ def back_up(recipe: Recipe) -> None:
         job = recipe.sh()
         assert job.returncode == 0, job
         assert "status=ok" in job.stdout
-        assert len(list(nightly.glob("????-??-??.json"))) == 1
-        # A dump of this day is there and good, but a new one cannot be written.
-        sidecars = list(nightly.glob("*.manifest.json"))
-        kept = sidecars[0].rename(nightly / "elsewhere")
-        sidecars[0].symlink_to(kept)
+        assert recipe.again().returncode == 0
+        assert len(list(nightly.glob("????-??-??T*Z.json"))) == 2
+        # A new dump cannot be written, since its directory leads outside.
+        nightly.symlink_to(nightly.rename(nightly.parents[1] / "elsewhere"))
         failed = recipe.again()
         assert "ERROR [SRV-027]" in failed.stderr
         assert failed.returncode == 1
@@ -344,7 +343,7 @@ def check_dump(recipe: Recipe) -> None:
     result = recipe.python()
     assert (result.stdout, result.stderr) == ("1 of 2 entries are alive\n", "")
     path.write_bytes(path.read_bytes().replace(b'"a"', b'"c"'))
-    assert f"{path}: backup manifest does not match dump" in recipe.again().stderr
+    assert f"{path}: the dump does not match its checksum" in recipe.again().stderr
 
 
 def configure(recipe: Recipe) -> None:

@@ -70,6 +70,7 @@ async def test_a_dump_holds_what_was_sent_before_it_and_nothing_behind(tmp_path:
             "source_engine_version",
             "source_sequence",
             "entries",
+            "content_sha256",
         ]
         assert document["entries"] == [
             {"key": "a", "value_base64": "MQ==", "expires_at_ms": None, "version": 1},

@@ -101,8 +101,8 @@ async def test_a_bad_upload_changes_nothing(tmp_path):
         await client.ask(vtp.Clear())
         for bad, code in (
             (dump[:-100], "SRV-029"),
-            (dump[:-2], "ENG-004"),
-            (dump[:-100] + b"!" + dump[-99:], "ENG-004"),
+            (dump[: dump.rindex(b"]")], "ENG-004"),
+            (dump[:-300] + b"!" + dump[-299:], "ENG-004"),
             (dump.replace(b'"key":"9"', b'"key":"%b"' % (b"9" * 70_000)), "ENG-004"),
         ):
             assert (await client.ask(vtp.Restore(await upload(client, bad)))).code == code

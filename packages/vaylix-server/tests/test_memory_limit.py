@@ -153,7 +153,8 @@ async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp
         await client.ask_all([vtp.Set(b"%d" % number, bytes(1000)) for number in range(100)])
         assert await client.ask(vtp.BackupTo("a.json")) == Ok()
         inline = vtp.Restore((tmp_path / "data/backups/a.json").read_text())
-        assert await client.ask(vtp.Clear()) == Ok()
+        kept = [vtp.Set(key, bytes(100_000)) for key in (b"a", b"b", b"c")]
+        assert await client.ask_all([vtp.Clear(), *kept]) == [Ok()] * 4
         # Memory for the keys, but not to read the file.
         held[0] = 10 * MIB - 200_000
         for kind in (vtp.RestoreFrom, vtp.RestoreCheckFrom, vtp.BackupVerifyFrom):
@@ -161,7 +162,7 @@ async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp
             assert (refusal.code, str(10 * MIB) in refusal.message) == ("SRV-013", True)
         held[0] = 10 * MIB - 100_000
         assert (await client.ask(inline)).code == "SRV-013"
-        assert await client.ask(vtp.DbSize()) == vtp.CountReply(0)
+        assert await client.ask(vtp.DbSize()) == vtp.CountReply(3)
         held[0] = 10 * MIB - 300_000
         assert await client.ask(vtp.RestoreFrom("a.json")) == vtp.CountReply(100)
 

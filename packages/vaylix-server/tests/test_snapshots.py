@@ -34,6 +34,14 @@ def snapshot_files(server: MemoryServer) -> list[str]:
     return sorted(path.name for path in (server.settings.data_dir / "snapshots").iterdir())
 
 
+async def log_restore(server: MemoryServer, *commands: log.Command) -> None:
+    """Log a part of a restore, as one that is running would."""
+    restorer = server.server.services.backups.restorer
+    if not restorer._lock.locked():
+        await restorer._lock.acquire()
+    await restorer._submit(list(commands), "")
+
+
 def is_busy(server: MemoryServer) -> bool:
     return server.server.services.snapshotter.is_busy
 
@@ -212,15 +220,14 @@ async def test_a_snapshot_waits_until_no_restore_is_open(tmp_path: Path) -> None
         await client.ask(vtp.Set(b"k", b"v"))
         services = server.server.services
         keyspace = services.keyspace
-        backups = services.backups
-        await backups._submit([log.RestoreBegin(ID)], "")
+        await log_restore(server, log.RestoreBegin(ID))
         client.send(vtp.Save())
         for _ in range(20):
             await asyncio.sleep(0)
             services.snapshotter.poll()
         assert keyspace.is_being_restored
         assert services.metrics.snapshots == 0
-        await backups._submit([log.RestoreCommit(ID, 0)], "")
+        await log_restore(server, log.RestoreCommit(ID, 0))
         services.snapshotter.poll()
         assert await client.receive() == Ok()
 
@@ -236,12 +243,12 @@ async def test_no_snapshot_stands_in_the_middle_of_a_restore(tmp_path: Path) -> 
             client.send(vtp.Save())
             while not is_busy(server):
                 await asyncio.sleep(0)
-            await backups._submit([log.RestoreBegin(ID)], "")
+            await log_restore(server, log.RestoreBegin(ID))
         while is_busy(server):
             await asyncio.sleep(0)
         assert services.metrics.snapshots == 0
         new = log.RestoreChunk(ID, ((b"new", b"2", 0, 0),))
-        await backups._submit([new, log.RestoreCommit(ID, 1)], "")
+        await log_restore(server, new, log.RestoreCommit(ID, 1))
         services.snapshotter.poll()
         assert await client.receive() == Ok()
         assert await other.ask(vtp.Get(b"new")) == Value(b"2")
@@ -256,7 +263,7 @@ async def test_a_stop_does_not_wait_for_a_restore_that_was_abandoned(tmp_path: P
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         await client.ask(vtp.Set(b"k", b"v"))
-        await server.server.services.backups._submit([log.RestoreBegin(ID)], "")
+        await log_restore(server, log.RestoreBegin(ID))
         client.send(vtp.Save())
         while not server.server.services.snapshotter._waiting:
             await asyncio.sleep(0)
@@ -274,7 +281,7 @@ async def test_a_stop_does_not_wait_for_a_restore_that_was_abandoned(tmp_path: P
 async def test_a_cancelled_waiter_does_not_hinder_the_stop(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         snapshotter = server.server.services.snapshotter
-        await server.server.services.backups._submit([log.RestoreBegin(ID)], "")
+        await log_restore(server, log.RestoreBegin(ID))
         asking = asyncio.create_task(snapshotter.take())
         while not snapshotter._waiting:
             await asyncio.sleep(0)

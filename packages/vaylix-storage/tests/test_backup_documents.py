@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from hashlib import sha256
 from pathlib import Path
 
 import msgspec
@@ -131,14 +132,18 @@ def write(header: BackupHeader, entries: list[BackupEntry], step: int) -> tuple[
 
 @pytest.mark.parametrize("recorded", DOCUMENTS, ids=lambda d: d.file)
 @pytest.mark.parametrize("step", [1, 7, 1000])
-def test_documents_and_sidecars_are_written_byte_for_byte(
+def test_documents_are_written_as_recorded_with_a_checksum_behind(
     recorded: RecordedDocument, step: int
 ) -> None:
     expected = (DATA / recorded.file).read_bytes()
     header = parse_document(expected).header
     document, sidecar = write(header, entries_of(recorded), step)
-    assert document == expected
-    assert sidecar.encode() == (DATA / recorded.manifest).read_bytes()
+    head, _, entries = expected[:-2].partition(b',"entries":[')
+    checksum = sha256(head + b"}," + (entries and entries + b",")).hexdigest()
+    assert document == expected[:-1] + b',"content_sha256":"%s"}' % checksum.encode()
+    assert (sidecar.byte_len, sidecar.sha256) == (len(document), sha256(document).hexdigest())
+    as_recorded = msgspec.structs.replace(sidecar, byte_len=len(expected), sha256=recorded.sha256)
+    assert as_recorded.encode() == (DATA / recorded.manifest).read_bytes()
 
 
 @pytest.mark.parametrize("recorded", DOCUMENTS, ids=lambda d: d.file)
@@ -199,7 +204,8 @@ def test_recorded_verifications(case: RestoreCase) -> None:
         pairs = dict(verify_document(case.document.encode(), NOW).pairs())
     except StorageError as error:
         code = error.code
-    assert (code, pairs) == (expected.code, expected.entries)
+    report = expected.entries and expected.entries | {"checksum": "missing"}
+    assert (code, pairs) == (expected.code, report)
 
 
 @pytest.mark.parametrize(
@@ -346,9 +352,9 @@ def test_what_is_written_is_read_back_by_both_readers(
     header: BackupHeader, entries: list[BackupEntry]
 ) -> None:
     data, sidecar = write(header, entries, 2)
-    expected = BackupDocument(header, entries, {})
+    expected = BackupDocument(header, entries, {}, has_checksum=True)
     assert parser._read_written(data) == expected
-    assert parse_document(data + b" ") == expected
+    assert parse_document(b" " + data) == expected
     assert verify_document(data, 0, sidecar.encode()).entry_count == len(entries)
     document = {
         "version": header.version,
@@ -371,10 +377,15 @@ def test_the_quick_reader_never_accepts_what_the_strict_one_refuses(
 ) -> None:
     data = bytearray(write(BackupHeader(created_at_ms=1, source_sequence=2), entries, 9)[0])
     data[position % len(data)] = change
-    quick = parser._read_written(bytes(data))
     try:
-        # The white space at the end keeps the quick reader away.
-        strict = parse_document(bytes(data) + b" ")
+        quick = parser._read_written(bytes(data))
+    except BackupVerificationError:
+        with pytest.raises(BackupVerificationError):
+            parse_document(b" " + data)
+        return
+    try:
+        # The white space at the start keeps the quick reader away.
+        strict = parse_document(b" " + data)
     except StorageError:
         strict = None
     assert quick is None or quick == strict
@@ -411,6 +422,37 @@ def test_every_flipped_byte_and_every_cut_of_a_dump_is_found_by_its_sidecar() ->
     for changed in damaged:
         with pytest.raises(BackupVerificationError):
             verify_document(changed, NOW, sidecar)
+
+
+LAYOUTS: dict[str, Callable[[object], str]] = {
+    "as written": lambda value: json.dumps(value, ensure_ascii=False, separators=(",", ":")),
+    "reformatted": lambda value: json.dumps(value, indent=2, sort_keys=True),
+}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_the_checksum_covers_the_content_in_any_layout(layout: str) -> None:
+    entries = [BackupEntry(f"ü{number:04}".encode(), bytes(99), None, 1) for number in range(600)]
+    data, _ = write(BackupHeader(created_at_ms=1, source_sequence=2), entries, 7)
+    fields = json.loads(data)
+    first, *rest = fields["entries"]
+
+    def changed(**change: object) -> bytes:
+        return LAYOUTS[layout](fields | change).encode()
+
+    for harmless in (changed(), changed(source_revision=7)):
+        assert parse_document(harmless).entries == entries
+        assert "checksum" not in dict(verify_document(harmless, NOW).pairs())
+    changes = {"key": "a", "value_base64": "", "expires_at_ms": 1, "version": 2}
+    for damaged in (
+        *(changed(entries=[first | {name: value}, *rest]) for name, value in changes.items()),
+        *(changed(entries=left) for left in ([], rest, [first, *rest[:-1]])),
+        changed(created_at_ms=2),
+    ):
+        for read in (parse_document, lambda data: verify_document(data, NOW)):
+            with pytest.raises(BackupVerificationError, match="remove the field content_sha256"):
+                read(damaged)
+    assert parse_document(changed(entries=rest, content_sha256=None)).entries == entries[1:]
 
 
 JSON_FRAGMENTS = [

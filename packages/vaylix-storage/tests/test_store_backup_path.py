@@ -122,7 +122,12 @@ def test_only_an_earlier_backup_of_the_same_store_is_replaced(tmp_path: Path) ->
         assert store.get(b"k") == b"v"
 
 
-def test_a_backup_that_another_store_finishes_meanwhile_is_kept(tmp_path: Path) -> None:
+def test_a_backup_that_another_store_finishes_meanwhile_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only a file system without locks lets it begin."""
+    monkeypatch.delattr(RealVfs, "hold_lock_file")
+
     def slowly(chunks: list[bytes]) -> Iterator[bytes]:
         yield chunks[0]
         BackupDirectory(tmp_path, vfs=RealVfs()).write("dump.json", *document("b" * 32))

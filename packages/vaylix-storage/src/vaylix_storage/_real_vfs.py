@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR})
+_CANNOT_LOCK: Final = frozenset({errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS})
 _CANNOT_ALLOCATE: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM})
 
 
@@ -179,6 +180,27 @@ class RealVfs:
             raise
         return lock
 
+    def hold_lock_file(self, path: Path) -> Callable[[], None]:
+        """Create and lock a file, but not its directory; return the function that removes it."""
+        lock = _RealLock()
+
+        def remove() -> None:
+            # While it is locked, so that it is nobody else's by now.
+            with suppress(OSError):
+                path.unlink()
+            lock.release()
+
+        try:
+            lock.acquire(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK)
+            if not lock.is_at(path):
+                # Its holder has removed it between the opening and the locking.
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+        except OSError as error:
+            if error.errno not in _CANNOT_LOCK:
+                lock.release()
+                raise
+        return remove
+
 
 class _RealLock:
     __slots__ = ("_descriptors", "_process_id")
@@ -193,6 +215,9 @@ class _RealLock:
         if flags & os.O_CREAT:
             _hand_over(descriptor, path.parent)
         fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+
+    def is_at(self, path: Path) -> bool:
+        return _RealFile(self._descriptors[-1]).is_at(path)
 
     def release(self) -> None:
         while self._descriptors:

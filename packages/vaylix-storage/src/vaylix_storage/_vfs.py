@@ -86,7 +86,8 @@ class Lock(Protocol):
 class Vfs(Protocol):
     """A file system. Calls on different files may come from different threads.
 
-    It may also have the methods that the functions `adopt_owner` and `disk_space` call.
+    It may also have the methods that the functions `adopt_owner`, `disk_space` and
+    `hold_lock_file` call.
     """
 
     def create(self, path: Path) -> File:
@@ -188,6 +189,15 @@ def disk_space(vfs: Vfs, path: Path) -> DiskSpace:
     """Return the capacity and the free space of the file system of a directory."""
     ask: Callable[[Path], DiskSpace] | None = getattr(vfs, "disk_space", None)
     return DiskSpace(0, 0) if ask is None else ask(path)
+
+
+def hold_lock_file(vfs: Vfs, path: Path) -> Callable[[], None]:
+    """Create and lock a file; return the function that removes it. BlockingIOError if it is locked.
+
+    Where a file system has no locks, nobody is kept out.
+    """
+    hold: Callable[[Path], Callable[[], None]] | None = getattr(vfs, "hold_lock_file", None)
+    return (lambda: None) if hold is None else hold(path)
 
 
 def create_file_durably(vfs: Vfs, path: Path, content: bytes) -> None:

@@ -35,6 +35,7 @@ from vaylix_server.snapshots.backups import Backups
 from vaylix_server.snapshots.dump_retention import DumpRetention
 from vaylix_server.snapshots.dump_space import DumpSpace
 from vaylix_server.snapshots.iteration_lock import IterationLock
+from vaylix_server.snapshots.restorer import Restorer
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
@@ -380,6 +381,17 @@ class ServerBuilder:
             wall_ms=wall_ms,
             before_removal=None if cluster is None else cluster.compact_log,
         )
+        space = DumpSpace(self.settings, storage.disk)
+        restorer = Restorer(
+            machine=machine,
+            write_path=write_path,
+            iteration_lock=iteration_lock,
+            memory=memory,
+            space=space,
+            history_bytes=storage.history_bytes,
+            wall_ms=wall_ms,
+            new_id=lambda: secrets.token_bytes(16),
+        )
         backups = Backups(
             machine=machine,
             write_path=write_path,
@@ -389,12 +401,11 @@ class ServerBuilder:
             retention=DumpRetention(
                 self.settings.backup_directory, storage.node_id, self.settings.backup_retain
             ),
-            space=DumpSpace(self.settings, storage.disk),
+            restorer=restorer,
+            space=space,
             problems=self.problems,
             iteration_lock=iteration_lock,
-            memory=memory,
             wall_ms=wall_ms,
-            new_id=lambda: secrets.token_bytes(16),
             log=self.log,
         )
         return snapshotter, backups

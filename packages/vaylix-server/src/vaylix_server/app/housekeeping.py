@@ -40,6 +40,7 @@ class Housekeeping:
             delay = self._services.loop.time() - self._handle.when()
             self._histograms.loop_delays.observe(delay)
         has_more = self._remove_expired_keys()
+        self._services.backups.restorer.poll()
         self._services.snapshotter.poll()
         self._services.backups.transfers.poll()
         self._tick_cluster()

@@ -22,11 +22,16 @@ class Trimmer:
         self._malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         self._next_at = 0.0
 
+    def trim(self) -> None:
+        """Return all free pages of the heap."""
+        if self._malloc_trim is not None:
+            self._malloc_trim(ctypes.c_size_t(0))
+
     def trim_if_due(self, now_seconds: float) -> None:
-        """Return all free pages of the heap, unless that was done a short while ago."""
-        if self._malloc_trim is None or now_seconds < self._next_at:
+        """Trim, unless that was done a short while ago."""
+        if now_seconds < self._next_at:
             return
         started = thread_time()
-        self._malloc_trim(ctypes.c_size_t(0))
+        self.trim()
         seconds = thread_time() - started
         self._next_at = now_seconds + max(_INTERVAL_SECONDS_MIN, _INTERVAL_FACTOR * seconds)

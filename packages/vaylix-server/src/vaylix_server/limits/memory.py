@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -35,6 +36,9 @@ _RECOVERED_SHARE: Final = 0.85
 # Above the limit, the process may vary by this share of it without counting as rising.
 _NOISE_SHARE: Final = 0.02
 _RETRY_SHARE: Final = 0.75
+# A full server passes its limit between two polls, and its data must fit an empty one. This share
+# of the limit stays below the rest of a container's memory.
+_OVERSHOOT_SHARE: Final = 0.08
 _PROBLEM: Final = "memory_low"
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -66,6 +70,8 @@ class MemoryLimit:
         # when it was last seen below that.
         self._held_max = 0.0
         self._fitting_bytes = 0
+        # The least that the process has held beside keys and values.
+        self._base_bytes = inf
         self.is_full = False
         # Whether the process is close to the limit or above it.
         self.is_low = False
@@ -74,10 +80,8 @@ class MemoryLimit:
         """Compare the memory of the process with the limit."""
         if self._limit_bytes is None:
             return
-        held, table = self._held(), self._keyspace.table
-        data_bytes = table.content_bytes + ENTRY_OVERHEAD_BYTES * table.entry_count
-        if table.index is not None:
-            data_bytes += INDEX_BYTES_PER_KEY * table.entry_count
+        held, data_bytes = self._held(), self._data_bytes()
+        self._base_bytes = min(self._base_bytes, held - self._keyspace.table.content_bytes)
         self.is_full = self._is_full(self._limit_bytes, held, data_bytes)
         self.is_low = held >= _WARNING_SHARE * self._limit_bytes
         if self.is_low:
@@ -88,6 +92,11 @@ class MemoryLimit:
             )
         elif held < _RECOVERED_SHARE * self._limit_bytes:
             self._problems.resolve(_PROBLEM)
+
+    def _data_bytes(self) -> int:
+        table = self._keyspace.table
+        entry_bytes = ENTRY_OVERHEAD_BYTES + (0 if table.index is None else INDEX_BYTES_PER_KEY)
+        return table.content_bytes + entry_bytes * table.entry_count
 
     def _is_full(self, limit_bytes: int, held: int, data_bytes: int) -> bool:
         if held < limit_bytes:
@@ -120,6 +129,18 @@ class MemoryLimit:
             f"bytes; raise --max-memory-bytes, or use an empty server"
         )
         return code.reply(why)
+
+    def refuse_restore(self, content_bytes: int, entry_count: int) -> ErrorReply | None:
+        """Do as `refuse_more`, but let a server without much data take what a full one has held.
+
+        What its removed keys have left in the process is used again, so it does not count.
+        """
+        limit_bytes, data_bytes = self._limit_bytes, self._data_bytes()
+        if limit_bytes is not None and data_bytes <= _NOISE_SHARE * limit_bytes:
+            needed = data_bytes + content_bytes + ENTRY_OVERHEAD_BYTES * entry_count
+            if min(self._base_bytes, self._held()) + needed <= (1 + _OVERSHOOT_SHARE) * limit_bytes:
+                return None
+        return self.refuse_more(content_bytes, entry_count)
 
     def find_shortage(self, content_bytes: int, entry_count: int) -> str | None:
         """Return why a second keyspace of this size does not fit, None if it does. Any thread."""

@@ -15,13 +15,11 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 import vaylix_protocol as vtp
-from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.snapshots.transfers import PART_BYTES, Download, Transfers, Upload
-from vaylix_server.write.run import FutureOwner, Run
-from vaylix_storage import CommandFailure, RealVfs
-from vaylix_storage.errors import BackupVerificationError
-from vaylix_storage.internal import revision_advance, with_revision
+from vaylix_storage import RealVfs
+from vaylix_storage.errors import BackupError, BackupVerificationError
+from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
@@ -34,24 +32,21 @@ from vaylix_storage.logical_backup import (
     verify_document,
 )
 from vaylix_storage.logical_backup.internal import CheckedDump
-from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
     from pathlib import Path
 
-    from vaylix_server.access import Principal
-    from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.snapshots.dump_retention import DumpRetention
     from vaylix_server.snapshots.dump_space import DumpSpace
     from vaylix_server.snapshots.iteration_lock import IterationLock
+    from vaylix_server.snapshots.restorer import Restorer
     from vaylix_server.snapshots.transfers import Client
-    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.paths import DirectPath
     from vaylix_server.write.write_path import WritePath
-    from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup import BackupDirectory, BackupFile
 
 
@@ -60,8 +55,6 @@ _T = TypeVar("_T")
 _REPLY_OVERHEAD_BYTES = 64
 # What no request can name, or no reply can carry: clients could neither read nor remove it.
 _LIMITS = EntryLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE_BYTES_MAX)
-# The approximate size of a batch of a restore, which is submitted by itself.
-_RESTORE_BATCH_BYTES = 1024 * 1024
 _WITH_DUMP = (vtp.Restore, vtp.RestoreCheck, vtp.BackupVerify)
 
 
@@ -76,12 +69,11 @@ class Backups:
         direct_path: DirectPath,
         directory: BackupDirectory,
         upload_directory: Path,
+        restorer: Restorer,
         retention: DumpRetention,
         space: DumpSpace,
         iteration_lock: IterationLock,
-        memory: MemoryLimit,
         wall_ms: Callable[[], int],
-        new_id: Callable[[], bytes],
         log: EventLog,
         problems: Problems,
     ) -> None:
@@ -91,21 +83,18 @@ class Backups:
         self._direct_path = direct_path
         self._directory = directory
         self._iteration_lock = iteration_lock
-        self._memory = memory
         self._wall_ms = wall_ms
-        self._new_id = new_id
         self._log = log
         self._problems = problems
         self._upload_directory = upload_directory
         self._retention = retention
         self._space = space
+        self.restorer = restorer
         self.transfers = Transfers()
         # Retention must not remove a dump that is being replaced.
         self._files_lock = asyncio.Lock()
         # Why this node may lack writes of its cluster; set once the server can tell.
         self.stale_reason: Callable[[], str | None] = lambda: None
-        # Another restore would replace one that is being built.
-        self._restore_lock = asyncio.Lock()
         # When the newest dump in the backup directory was made, as far as that is known.
         self.last_at_ms: int | None = None
 
@@ -220,7 +209,7 @@ class Backups:
             removed = await self._in_thread(
                 partial(self._retention.prune, self._wall_ms(), written)
             )
-        except OSError as error:
+        except (OSError, BackupError) as error:
             self._problems.report(
                 "backup_retention_failed", f"old dumps could not be removed: {error}"
             )
@@ -270,7 +259,7 @@ class Backups:
     ) -> VerifyReport | ErrorReply:
         directory, path = self._directory, command.path
         report = await self._in_thread(lambda: directory.verify_in_blocks(path, now_ms, _LIMITS))
-        if (outcome := report or await self._refuse_reading(command)) is not None:
+        if (outcome := report or await self._refuse_reading(path)) is not None:
             return outcome
         return await self._in_thread(lambda: directory.verify(path, now_ms, _LIMITS))
 
@@ -294,71 +283,33 @@ class Backups:
             await self._in_thread(partial(upload.append, command.data))
 
     async def check(self, command: vtp.Command, client: Client) -> Reply:
-        """Count the keys that a restore would bring."""
+        """Count the keys that a restore would bring; refuse if memory or disk would not suffice."""
         with self._upload_of(command, client) as upload:
             dump = await self._read(command, upload)
-        return dump if isinstance(dump, ErrorReply) else vtp.CountReply(dump.live_count)
+            if isinstance(dump, ErrorReply):
+                return dump
+            return await self.restorer.refusal(dump) or vtp.CountReply(dump.live_count)
 
     async def restore(self, command: vtp.Command, client: Client) -> Reply:
-        """Write the dump into the log, chunk by chunk; the last entry makes it count."""
+        """Replace all keys by those of a dump."""
         principal = client.principal
         # The role comes first: a client that gets another error does not try the leader.
         if (refusal := self._write_path.refusal()) is not None:
             return refusal
         with self._upload_of(command, client) as upload:
             dump = await self._read(command, upload)
-            return dump if isinstance(dump, ErrorReply) else await self._restore(dump, principal)
+            if isinstance(dump, ErrorReply):
+                return dump
+            return await self.restorer.restore(dump, principal)
 
-    async def _restore(self, dump: CheckedDump, principal: Principal) -> Reply:
-        async with self._restore_lock, self._iteration_lock.gc_paused():
-            # The new keyspace is built beside the live one.
-            refusal = self._memory.refuse_more(dump.content_bytes, dump.live_count)
-            if refusal is not None:
-                return refusal
-            result = await self._advance_revisions(dump.header, principal)
-            if isinstance(result, ErrorReply):
-                return result
-            batches = dump.batches(self._new_id())
-            while commands := await self._in_thread(lambda: next(batches, None)):
-                result = await self._submit(commands, principal)
-                if isinstance(result, ErrorReply):
-                    return result
-                if isinstance(result, CommandFailure):
-                    detail = "the restore was aborted before it was complete; try again"
-                    return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
-        assert isinstance(result, int)
-        return vtp.CountReply(result)
-
-    async def _advance_revisions(self, header: BackupHeader, principal: Principal) -> Outcome:
-        """Put the revisions of this log above those of the dump's source, unless they are."""
-        keyspace, now_ms = self._machine.keyspace, self._write_path.read_time_ms()
-        advance = revision_advance(header, keyspace, now_ms=now_ms, wall_ms=self._wall_ms())
-        if advance is None:
-            return 0
-        since, active = OPERATIONS[type(advance)].since, self._machine.semantics_version
-        if since <= active:
-            return await self._submit([advance], principal)
-        if advance.ms <= REPORTED_OFFSET_MS:
-            # Clocks that are right differ by that much.
-            return 0
-        code = ErrorCode.UNSUPPORTED_COMMAND
-        why = (
-            f"the revisions of this dump are {advance.ms // 1000} s ahead; keeping them from going "
-            f"back needs state machine version {since}, and the cluster is at version {active}; "
-            f"finish upgrading all nodes, then try again"
-        )
-        return code.reply(why)
-
-    async def _refuse_reading(self, command: vtp.Command) -> ErrorReply | None:
+    async def _refuse_reading(self, path: str) -> ErrorReply | None:
         """Refuse a file for which there is no memory: its text is held beside its entries."""
-        if not isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom | vtp.BackupVerifyFrom):
-            return None
-        size, count = await self._in_thread(partial(self._directory.measure, command.path))
-        return self._refuse_parsing(size, count)
+        size, count = await self._in_thread(partial(self._directory.measure, path))
+        return await self._refuse_parsing(size, count)
 
-    def _refuse_parsing(self, size: int, count: int = 0) -> ErrorReply | None:
+    async def _refuse_parsing(self, size: int, count: int = 0) -> ErrorReply | None:
         # Base64 has four bytes for three.
-        return self._memory.refuse_more(size + size * 3 // 4, count)
+        return await self.restorer.refuse_memory(size + size * 3 // 4, count)
 
     @contextmanager
     def _upload_of(self, command: vtp.Command, client: Client) -> Iterator[Upload | None]:
@@ -375,10 +326,12 @@ class Backups:
             yield upload
 
     async def _read(self, command: vtp.Command, upload: Upload | None) -> CheckedDump | ErrorReply:
-        if (refusal := await self._refuse_reading(command)) is not None:
-            return refusal
         now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom):
+            stream = partial(self._directory.read_in_blocks, command.path, now_ms, _LIMITS)
+            outcome = await self._in_thread(stream) or await self._refuse_reading(command.path)
+            if outcome is not None:
+                return outcome
             parse = partial(self._directory.read_checked, command.path)
         else:
             assert isinstance(command, vtp.Restore | vtp.RestoreCheck)
@@ -396,25 +349,10 @@ class Backups:
             return text.encode()
         if upload.offset > PART_BYTES:
             check = partial(CheckedDump.of_blocks, upload.blocks, now_ms, _LIMITS)
-            outcome = await self._in_thread(check) or self._refuse_parsing(upload.offset)
+            outcome = await self._in_thread(check) or await self._refuse_parsing(upload.offset)
             if outcome is not None:
                 return outcome
         return await self._in_thread(lambda: b"".join(upload.blocks()))
-
-    async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
-        """Log and apply commands; return the result of the last one, or why none was applied."""
-        if self._write_path.data_refusal is not None:
-            return self._write_path.data_refusal
-        owner = FutureOwner()
-        run = Run(owner, principal)
-        for command in commands:
-            run.add_write(b"", command, _RESTORE_BATCH_BYTES // len(commands))
-        self._write_path.submit(run)
-        outcome = await owner.outcome
-        if isinstance(outcome, ErrorReply):
-            return outcome
-        failed = (one for one in outcome if isinstance(one, CommandFailure | ErrorReply))
-        return next(failed, outcome[-1])
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         return await self._loop.run_in_executor(None, work)

@@ -95,6 +95,23 @@ class DiskSpaceWatch:
         freed = await self._write_path.between_batches(lambda: disk.plan_room(missing_bytes))
         return max(missing_bytes - freed, 0)
 
+    async def plan_snapshot(self, size_bytes: int) -> bool:
+        """Plan to remove history until such a snapshot fits; return whether any will go.
+
+        Raises StorageError and OSError.
+        """
+        disk = self._disk
+        if disk is None:
+            return False
+
+        def plan() -> int:
+            total, free = disk.space()
+            missing_bytes = wanted_bytes(size_bytes, total, self._snapshot_wal_bytes) - free
+            # A quota does not show in the free space.
+            return disk.plan_room(missing_bytes if missing_bytes > 0 else size_bytes)
+
+        return await self._write_path.between_batches(plan) > 0
+
     def _end(self, done: asyncio.Future[DiskSpace]) -> None:
         self._is_polling = False
         if done.cancelled():
@@ -121,7 +138,7 @@ class DiskSpaceWatch:
 
     def _note(self, space: DiskSpace) -> None:
         assert self._disk is not None
-        wanted = wanted_bytes(self._disk, space.total, self._snapshot_wal_bytes)
+        wanted = wanted_bytes(self._disk.snapshot_bytes, space.total, self._snapshot_wal_bytes)
         # Some file systems do not know their size.
         self.missing_bytes = max(wanted - space.free, 0) if space.total else 0
         self._metrics.disk_free_bytes, self._metrics.disk_total_bytes = space.free, space.total
@@ -129,9 +146,9 @@ class DiskSpaceWatch:
         self._metrics.disk_used_percent = used_percent if self.missing_bytes else 0
 
 
-def wanted_bytes(disk: DiskPort, total_bytes: int, log_bytes: int) -> int:
-    """Return the space for the log until the next snapshot, and for one as large as the last."""
-    return disk.snapshot_bytes + min(log_bytes, total_bytes // _LOG_PART)
+def wanted_bytes(snapshot_bytes: int, total_bytes: int, log_bytes: int) -> int:
+    """Return the space for the log until the next snapshot, and for that snapshot."""
+    return snapshot_bytes + min(log_bytes, total_bytes // _LOG_PART)
 
 
 def _poll(disk: DiskPort) -> DiskSpace:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage import RealVfs
-from vaylix_storage.logical_backup import SIDECAR_SUFFIX, list_backups
+from vaylix_storage.logical_backup import BackupDirectory, list_backups
 from vaylix_storage.logical_backup.internal import STAGING
 
 if TYPE_CHECKING:
@@ -49,9 +49,10 @@ class DumpRetention:
         return msgspec.structs.replace(sidecar, retention_id=retention_id)
 
     def prune(self, now_ms: int, written: Path | None) -> list[Path]:
-        """Remove old dumps and what crashes have left; return their paths. Raises OSError.
+        """Remove old dumps and what crashes have left; return their paths.
 
         The dump that was just `written` counts as the newest, also if the `prune` before it failed.
+        Raises OSError and BackupError.
         """
         if self._count is None:
             return []
@@ -67,9 +68,8 @@ class DumpRetention:
         if old:
             good = next((path for path in newest_first if _is_good(path, own[path])), None)
             old = [path for path in old if path != good]
-        for path in old:
-            path.unlink(missing_ok=True)
-            path.with_name(path.name + SIDECAR_SUFFIX).unlink(missing_ok=True)
+        files = BackupDirectory(base, vfs=RealVfs())
+        old = [path for path in old if files.remove(str(path), own[path])]
         for path in base.rglob("*.tmp"):
             with suppress(FileNotFoundError):
                 is_abandoned = now_ms / 1000 - path.lstat().st_mtime > _ABANDONED_SECONDS

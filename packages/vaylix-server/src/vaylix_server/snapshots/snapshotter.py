@@ -11,25 +11,28 @@ Life of a snapshot
 4. Files that the retention policy does not keep are archived, if there is an archive, and removed.
 
 When the disk is nearly full (`disk_watch`), more history is removed than the policy says, also
-between two snapshots.
+between two snapshots. The size of a compressed snapshot is not known beforehand. So one that finds
+the disk full removes more history, and begins again.
 
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
 
 No snapshot is taken while a restore builds its keyspace: what was built so far would be in neither
-the snapshot nor the log behind it. Requests wait until the restore is complete or aborted. Only a
-server that stops refuses them; its next start replays the log.
+the snapshot nor the log behind it. Requests wait until the restore is complete or aborted. They
+are refused if it stands still, or if the server stops; its next start replays the log.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
+from vaylix_server.write.write_path import errno_of
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
@@ -50,6 +53,11 @@ RETRY_SECONDS = 10.0
 # While the disk is nearly full, the log is cut by a snapshot once it has grown by this, or by the
 # size of the state if that is more.
 _SHORT_LOG_BYTES = 4 * 1024 * 1024
+# More than a snapshot has for an entry beside its key and value.
+_ENTRY_BYTES = 40
+# A restore without a new chunk for so long has lost its sender, and could not be aborted yet.
+STALLED_SECONDS = 10.0
+_STOPPING = "the server is stopping"
 
 
 class Snapshotter:
@@ -93,13 +101,16 @@ class Snapshotter:
         self._retry_at = 0.0
         # In a cluster: called before the log is shortened.
         self._before_removal = before_removal
+        # The id and the chunks of the open restore, and since when they are the same.
+        self._restore_progress: tuple[bytes, int] | None = None
+        self._progressed_at = 0.0
         self.last_duration_ms: int | None = None
 
     async def take(self) -> None:
         """Take a snapshot of everything that is submitted now; return when it counts.
 
-        Raises StorageError, also for a restore that is in progress while the server stops. Does
-        nothing when the last snapshot holds everything already.
+        Raises StorageError, also for a restore that is stalled, or open while the server stops.
+        Does nothing when the last snapshot holds everything already.
         """
         done: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append(done)
@@ -125,6 +136,7 @@ class Snapshotter:
     def poll(self) -> None:
         """Begin a snapshot that is due, and poll the disk; to be called regularly."""
         self._disk.poll(self._loop.time())
+        self._watch_restore()
         if self._task is None and not self._waiting and self._is_due():
             self.request()
         self._begin()
@@ -143,7 +155,7 @@ class Snapshotter:
 
     async def close(self) -> None:
         """Cancel the snapshot in progress, refuse those that wait, and stop the thread."""
-        self._refuse_waiting()
+        self._refuse_waiting(_STOPPING)
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait((self._task,))
@@ -180,19 +192,30 @@ class Snapshotter:
         if not self._machine.keyspace.is_being_restored:
             self._task = self._loop.create_task(self._serve_waiting())
         elif self._is_stopping:
-            self._refuse_waiting()
+            self._refuse_waiting(_STOPPING)
 
-    def _refuse_waiting(self) -> None:
+    def _watch_restore(self) -> None:
+        restore, now = self._machine.keyspace.restore, self._loop.time()
+        progress = None if restore is None else (restore.restore_id, restore.chunk_count)
+        if progress is None or progress != self._restore_progress:
+            self._restore_progress, self._progressed_at = progress, now
+        elif now - self._progressed_at >= STALLED_SECONDS:
+            self._refuse_waiting(
+                "an unfinished restore prevents a snapshot; a leader ends it, unless the cluster "
+                "is in maintenance; try again then, or in five minutes"
+            )
+
+    def _refuse_waiting(self, why: str) -> None:
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             if not done.done():
-                done.set_exception(StorageError("the server is stopping"))
+                done.set_exception(StorageError(why))
 
     async def _serve_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
         failure: Exception | None = None
         try:
-            if not await self._take():
+            if not await self._take_with_room():
                 self._waiting = waiting + self._waiting
                 waiting = []
         except StateReplacedError as error:
@@ -235,6 +258,21 @@ class Snapshotter:
             )
         self._task = None
         self._begin()
+
+    async def _take_with_room(self) -> bool:
+        """Do as `_take`; on a full disk, remove history and do it once more."""
+        try:
+            return await self._take()
+        except (StorageError, OSError) as error:
+            if self._write_path.failure or errno_of(error) not in {errno.ENOSPC, errno.EDQUOT}:
+                raise
+            table = self._machine.keyspace.table
+            if not await self._disk.plan_snapshot(
+                table.content_bytes + _ENTRY_BYTES * table.entry_count
+            ):
+                raise
+        await self._retain()
+        return await self._take()
 
     async def _take(self) -> bool:
         """Take a snapshot; False when a restore has begun meanwhile."""

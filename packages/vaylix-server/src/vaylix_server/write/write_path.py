@@ -77,7 +77,7 @@ _OUT_OF_MEMORY: Final = ErrorCode.ENGINE_UNAVAILABLE.reply(
 )
 
 
-def _errno_of(error: BaseException | None) -> int | None:
+def errno_of(error: BaseException | None) -> int | None:
     """Return the number of the system's error among an exception and its causes."""
     while error is not None and not isinstance(error, (MemoryError, OSError)):
         error = error.__cause__
@@ -562,7 +562,7 @@ class WritePath(DirectPath):
             runs = runs + proposal.runs
         self._in_flight.clear()
         self.failure = str(cause) or type(cause).__name__
-        self.failure_errno = _errno_of(cause)
+        self.failure_errno = errno_of(cause)
         reply = error_reply(ErrorCode.STORAGE_IO_FAILED, err=str(cause))
         if self.failure_errno == errno.ENOMEM:
             self.failure, reply = "the server ran out of memory in a write", _OUT_OF_MEMORY

@@ -331,3 +331,5 @@ class Storage:
     disk: DiskPort | None = None
     # None where no append ever removes what is kept for other nodes.
     history: HistoryPort | None = None
+    # Returns how much of the log a full disk would remove; called while nothing is appended.
+    history_bytes: Callable[[], int] | None = None

@@ -50,6 +50,7 @@ def wal_storage(
         keep_log_from=snapshots.keep_log_from,
         disk=snapshots,
         history=_History(engine),
+        history_bytes=lambda: engine.plan_room(engine.log.size_bytes).segment_bytes,
     )
 
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.errors import BackupFormatError, BackupVerificationError
+from vaylix_storage.errors import BackupError, BackupFormatError, BackupVerificationError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.logical_backup._parser import (
+    CanonicalReader,
     CutOffError,
     NotCanonicalError,
     VerifyReport,
     check_document,
-    read_canonical,
 )
 from vaylix_storage.logical_backup._restore_batches import batches_of
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 # Base64 has four bytes for three.
 _ENTRY_TEXT_BYTES_MAX: Final = ENTRY_BYTES_MAX * 4 // 3
+CHANGED: Final = "the dump has changed while it was read; no key was changed, try again"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,6 +43,7 @@ class CheckedDump:
     entry_count: int
     live_count: int
     content_bytes: int
+    has_checksum: bool
     entries: Callable[[], Iterable[BackupEntry]]
 
     @classmethod
@@ -52,27 +54,40 @@ class CheckedDump:
             now_ms=now_ms,
             entry_count=len(document.entries),
             live_count=check_document(document, now_ms, limits),
-            content_bytes=sum(len(entry.key) + len(entry.value) for entry in document.entries),
+            content_bytes=sum(
+                len(entry.key) + len(entry.value)
+                for entry in document.entries
+                if entry.is_live(now_ms)
+            ),
+            has_checksum=document.has_checksum,
             entries=lambda: document.entries,
         )
 
     @classmethod
     def of_blocks(
-        cls, blocks: Callable[[], Iterator[bytes]], now_ms: int, limits: EntryLimits
+        cls,
+        blocks: Callable[[], Iterator[bytes]],
+        now_ms: int,
+        limits: EntryLimits,
+        cut_off: type[BackupError] = BackupVerificationError,
     ) -> CheckedDump | None:
-        """Check a dump in bounded memory; each call of `blocks` must give the same bytes.
+        """Check a dump in bounded memory; `blocks` must raise at the end if its bytes have changed.
 
-        Returns None for a layout that only `parse_document` reads. Raises BackupFormatError, and
-        BackupVerificationError for a dump that lacks its end.
+        Returns None for a layout that only `parse_document` reads. Raises BackupFormatError,
+        BackupVerificationError for a wrong checksum, and `cut_off` for a dump that lacks its end.
         """
 
         def entries() -> Iterator[BackupEntry]:
-            return chain.from_iterable(read_canonical(blocks(), _ENTRY_TEXT_BYTES_MAX)[1])
+            try:
+                for chunk in CanonicalReader(blocks(), _ENTRY_TEXT_BYTES_MAX).chunks():
+                    yield from chunk
+            except NotCanonicalError:
+                raise BackupVerificationError(CHANGED) from None
 
         entry_count = live_count = content_bytes = 0
         try:
-            header, chunks = read_canonical(blocks(), _ENTRY_TEXT_BYTES_MAX)
-            for entry in chain.from_iterable(chunks):
+            reader = CanonicalReader(blocks(), _ENTRY_TEXT_BYTES_MAX)
+            for entry in chain.from_iterable(reader.chunks()):
                 if entry.is_live(now_ms):
                     if (fault := limits.fault_of(entry)) is not None:
                         raise BackupFormatError(f"entry {entry_count}: {fault}")
@@ -80,23 +95,30 @@ class CheckedDump:
                     content_bytes += len(entry.key) + len(entry.value)
                 entry_count += 1
         except CutOffError:
-            raise BackupVerificationError(
+            raise cut_off(
                 f"the dump has no proper end after {entry_count} entries; use a complete one"
             ) from None
         except NotCanonicalError:
             return None
         return cls(
-            header=header,
+            header=reader.header,
             now_ms=now_ms,
             entry_count=entry_count,
             live_count=live_count,
             content_bytes=content_bytes,
+            has_checksum=reader.has_checksum,
             entries=entries,
         )
 
     def report(self, sha256: str) -> VerifyReport:
         """Return the answer to VERIFY."""
-        return VerifyReport(self.live_count, self.entry_count, sha256, self.header.warning or None)
+        return VerifyReport(
+            self.live_count,
+            self.entry_count,
+            sha256,
+            self.header.warning or None,
+            self.has_checksum,
+        )
 
     def batches(self, restore_id: bytes) -> Iterator[list[Command]]:
         """Yield the batches of `restore_batches`; each step may read blocks."""

@@ -1,7 +1,7 @@
 """The documents of logical backups, and writing them.
 
 A document of version 2 is compact JSON with the entries in key order. It is made chunk by chunk, so
-that it need not be in memory as a whole.
+that it need not be in memory as a whole. So its checksum is the last field.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from vaylix_storage.errors import BackupEncodingError
+from vaylix_storage.errors import BackupEncodingError, BackupVerificationError
 from vaylix_storage.logical_backup._sidecar import Sidecar
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ VERSION_WRITTEN: Final = 2
 SOURCE_ENGINE_VERSION: Final = 3
 # The beginning of each document that is written here.
 DUMP_HEAD: Final = b'{"version":'
+CHECKSUM_NAME: Final = "content_sha256"
 # Of a key in an error.
 _SHOWN_BYTES: Final = 40
 
@@ -83,12 +84,14 @@ class BackupDocument(msgspec.Struct, frozen=True):
     """A document that was read. Every rule holds but one: a value that is not base64 is empty.
 
     `bad_values` says which entries those are, and why. `check_document` refuses a document with a
-    live one; in an expired entry it does not matter.
+    live one; in an expired entry it does not matter. `has_checksum` is false for a document of an
+    earlier release or of another program; a checksum that is there has been compared.
     """
 
     header: BackupHeader
     entries: list[BackupEntry]
     bad_values: dict[int, str]
+    has_checksum: bool = False
 
 
 class WireEntry(msgspec.Struct, gc=False):
@@ -103,13 +106,70 @@ class WireEntry(msgspec.Struct, gc=False):
 _ENCODER: Final = msgspec.json.Encoder()
 
 
+def encode_entries(entries: Sequence[BackupEntry]) -> bytes:
+    """Return the text of entries, with commas between them. Raises BackupEncodingError."""
+    try:
+        wire = [
+            WireEntry(entry.key.decode(), entry.value, entry.expires_at_ms, entry.version)
+            for entry in entries
+        ]
+    except UnicodeDecodeError as error:
+        raise BackupEncodingError(
+            f"the key {error.object!r} is not UTF-8",
+            remedy="a logical backup holds text keys only; take a snapshot instead",
+        ) from error
+    return _ENCODER.encode(wire)[1:-1]
+
+
+class ContentChecksum:
+    """The SHA-256 of the header and of each entry, as they are written here, each with a comma.
+
+    A reader encodes what it has read, so the layout of a document does not matter.
+    `source_revision` is left out, since operators may set it.
+    """
+
+    __slots__ = ("_digest",)
+
+    def __init__(self, header: BackupHeader) -> None:
+        covered = msgspec.structs.replace(
+            header, source_revision=UNSET, warning=header.warning or UNSET
+        )
+        self._digest = sha256()
+        self.add(_ENCODER.encode(covered))
+
+    def add(self, text: bytes | memoryview) -> None:
+        """Add the next entries, as `encode_entries` returns them."""
+        self._digest.update(text)
+        self._digest.update(b",")
+
+    def hex(self) -> str:
+        """Return the checksum of what has been added."""
+        return self._digest.hexdigest()
+
+    def require(self, stated: object) -> None:
+        """Raise BackupVerificationError unless a document states this checksum."""
+        if stated != self.hex():
+            raise BackupVerificationError(
+                "the dump does not match its checksum; use another copy, or remove the field "
+                f"{CHECKSUM_NAME} and any sidecar if you have edited the dump on purpose"
+            )
+
+
 class DocumentWriter:
     """Writes one document: `begin`, `feed` in key order any number of times, `end`.
 
     With `source_node_id` the sidecar says whose it is, and it replaces no dump of another node.
     """
 
-    __slots__ = ("_digest", "_last_key", "byte_count", "entry_count", "header", "source_node_id")
+    __slots__ = (
+        "_checksum",
+        "_digest",
+        "_last_key",
+        "byte_count",
+        "entry_count",
+        "header",
+        "source_node_id",
+    )
 
     def __init__(self, header: BackupHeader, source_node_id: str | None = None) -> None:
         self.header = header
@@ -117,6 +177,7 @@ class DocumentWriter:
         self.entry_count = 0
         self.byte_count = 0
         self._digest = sha256()
+        self._checksum = ContentChecksum(header)
         self._last_key: bytes | None = None
 
     def begin(self) -> bytes:
@@ -132,17 +193,8 @@ class DocumentWriter:
             return b""
         assert self._last_key is None or self._last_key < entries[0].key
         self._last_key = entries[-1].key
-        try:
-            wire = [
-                WireEntry(entry.key.decode(), entry.value, entry.expires_at_ms, entry.version)
-                for entry in entries
-            ]
-        except UnicodeDecodeError as error:
-            raise BackupEncodingError(
-                f"the key {error.object!r} is not UTF-8",
-                remedy="a logical backup holds text keys only; take a snapshot instead",
-            ) from error
-        chunk = _ENCODER.encode(wire)[1:-1]
+        chunk = encode_entries(entries)
+        self._checksum.add(chunk)
         if self.entry_count:
             chunk = b"," + chunk
         self.entry_count += len(entries)
@@ -150,7 +202,7 @@ class DocumentWriter:
 
     def end(self) -> bytes:
         """Return the last bytes of the document."""
-        return self._count(b"]}")
+        return self._count(f'],"{CHECKSUM_NAME}":"{self._checksum.hex()}"}}'.encode())
 
     def sidecar(self) -> Sidecar:
         """Describe the document; call it after `end`."""

@@ -3,29 +3,34 @@
 Paths are validated before anything is touched. A dump is written under a temporary name, synced and
 renamed, so a file with its name is always whole. Its sidecar follows it; the old one is removed
 first. So a crash leaves the old dump or the new one, with the sidecar that belongs to it or with
-none, never with one of the other.
+none, never with one of the other. A lock file keeps other processes from writing the same name
+meanwhile; on a file system without locks, only the writers of one `BackupDirectory` are kept apart.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from codecs import getincrementaldecoder
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from hashlib import sha256
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._text import as_utf8
+from vaylix_storage._vfs import NO_SPACE, hold_lock_file
 from vaylix_storage.errors import (
     BackupError,
     BackupFileError,
+    BackupFormatError,
     BackupNameError,
     BackupPathError,
     BackupVerificationError,
     ForeignBackupError,
 )
-from vaylix_storage.logical_backup._checked_dump import CheckedDump
+from vaylix_storage.logical_backup._checked_dump import CHANGED, CheckedDump
 from vaylix_storage.logical_backup._document import DUMP_HEAD
 from vaylix_storage.logical_backup._parser import (
     describe,
@@ -47,6 +52,9 @@ if TYPE_CHECKING:
 _TOKEN_BYTES: Final = 8
 # The end of the name of a file until it is whole; no other file has such a name.
 STAGING: Final = re.compile(r"\.[0-9a-f]{16}\.tmp\Z")
+# The lock file has such a name, too, so that no dump can take it.
+_LOCK_TOKEN: Final = "f" * 2 * _TOKEN_BYTES
+_UNDER_WAY: Final = "another backup to this file is under way"
 # PATH_MAX of Linux. Resolving a path costs memory for each of its parts.
 _PATH_LENGTH_MAX: Final = 4095
 _SIDECAR_BYTES_MAX: Final = 64 * 1024
@@ -164,6 +172,14 @@ class BackupDirectory:
                 Sidecar.parse(sidecar).verify(actual)
         return document
 
+    def read_in_blocks(self, text: str, now_ms: int, limits: EntryLimits) -> CheckedDump | None:
+        """Do as `read_checked`, in bounded memory: the result reads the file again for its entries.
+
+        Return None for a dump that is small, or has another layout than is written here.
+        """
+        checked = self._check_in_blocks(text, now_ms, limits, BackupFormatError)
+        return checked and checked[0]
+
     def verify(self, text: str, now_ms: int, limits: EntryLimits | None = None) -> VerifyReport:
         """Verify a dump that must have a sidecar, for VERIFY FROM.
 
@@ -184,22 +200,41 @@ class BackupDirectory:
 
         That is one which is small, has no sidecar, or has another layout than is written here.
         """
-        path, digest = self.resolve_for_reading(text), sha256()
-        with self._opened(path) as file, _naming(path):
-            size = file.size()
-            if size <= _DECODED_BYTES or (sidecar := self._read_sidecar(path, text)) is None:
-                return None
+        path = self.resolve_for_reading(text)
+        if self._read_sidecar(path, text) is None:
+            return None
+        checked = self._check_in_blocks(text, now_ms, limits, BackupVerificationError)
+        return checked and replace(checked[0], has_checksum=True).report(checked[1])
 
-            def blocks() -> Iterator[bytes]:
-                for offset in range(0, size, _BLOCK_BYTES):
+    def _check_in_blocks(
+        self, text: str, now_ms: int, limits: EntryLimits, cut_off: type[BackupError]
+    ) -> tuple[CheckedDump, str] | None:
+        """Return a large dump that fits its sidecar, if it has one, and the digest of the file."""
+        path = self.resolve_for_reading(text)
+        with self._opened(path) as file:
+            size = file.size()
+        if size <= _DECODED_BYTES:
+            return None
+        sidecar = self._read_sidecar(path, text)
+        digests: list[str] = []
+
+        def blocks() -> Iterator[bytes]:
+            digest = sha256()
+            with self._opened(path) as file:
+                for offset in range(0, file.size(), _BLOCK_BYTES):
                     digest.update(block := file.read_at(offset, _BLOCK_BYTES))
                     yield block
+            digests.append(digest.hexdigest())
+            if digests[-1] != digests[0]:
+                raise BackupVerificationError(CHANGED, path=path)
 
-            if (dump := CheckedDump.of_blocks(blocks, now_ms, limits)) is None:
+        with _naming(path):
+            if (dump := CheckedDump.of_blocks(blocks, now_ms, limits, cut_off)) is None:
                 return None
-            actual = sidecar_of(dump.header, dump.entry_count, size, digest.hexdigest())
-            Sidecar.parse(sidecar).verify(actual)
-        return dump.report(actual.sha256)
+            if sidecar is not None:
+                actual = sidecar_of(dump.header, dump.entry_count, size, digests[0])
+                Sidecar.parse(sidecar).verify(actual)
+        return dump, digests[0]
 
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)
@@ -247,10 +282,11 @@ class BackupDirectory:
         what `resolve_for_writing` raises, ForeignBackupError, and BackupFileError.
         """
         path = self.resolve_for_writing(text)
+        with _as_backup_error(path):
+            self._vfs.make_directory(path.parent)
         release = self._claim(path)
         try:
             with _as_backup_error(path):
-                self._vfs.make_directory(path.parent)
                 self._prepare(path, text)
                 self._require_own(path, owner)
                 token = self._random_bytes(_TOKEN_BYTES).hex()
@@ -274,15 +310,48 @@ class BackupDirectory:
             raise
         return file.path
 
+    def remove(self, text: str, sidecar: Sidecar) -> bool:
+        """Remove a dump and its sidecar, unless another one has taken its name, or is about to.
+
+        Return whether it is gone. Raises OSError, and what `resolve_for_writing` raises.
+        """
+        path = self.resolve_for_writing(text)
+        try:
+            release = self._claim(path)
+        except BackupFileError as error:
+            if error.reason == _UNDER_WAY:
+                return False
+            if not isinstance(cause := error.__cause__, OSError) or cause.errno not in NO_SPACE:
+                raise
+            # A disk without room for the lock file needs the removal most.
+            release = None
+        try:
+            if Sidecar.parse(self._read_sidecar(path, text) or b"") != sidecar:
+                return False
+            self._vfs.unlink(path)
+            self._vfs.unlink(_sidecar_path(path))
+        except (BackupVerificationError, FileNotFoundError):
+            return False
+        finally:
+            if release is not None:
+                release()
+        return True
+
     def _claim(self, path: Path) -> Callable[[], None]:
         """Reserve the path of a dump for one writer; return the function that releases it."""
         with self._lock:
             if path in self._claimed:
-                raise BackupFileError("another backup to this file is under way", path=path)
+                raise BackupFileError(_UNDER_WAY, path=path)
+            with _as_backup_error(path):
+                try:
+                    unlock = hold_lock_file(self._vfs, _lock_path(path))
+                except BlockingIOError:
+                    raise BackupFileError(_UNDER_WAY, path=path) from None
             self._claimed.add(path)
 
         def release() -> None:
             with self._lock:
+                unlock()
                 self._claimed.discard(path)
 
         return release
@@ -316,7 +385,10 @@ class BackupDirectory:
                 raise BackupFileError("not a regular file", path=target)
         for name in names:
             stem = STAGING.sub("", name)
-            if stem != name and stem in {path.name, _sidecar_path(path).name}:
+            if name not in {stem, _lock_path(path).name} and stem in {
+                path.name,
+                _sidecar_path(path).name,
+            }:
                 self._vfs.unlink(path.with_name(name))
 
 
@@ -416,6 +488,10 @@ def _create_file(vfs: Vfs, path: Path, content: bytes) -> None:
         file.close()
 
 
+def _lock_path(path: Path) -> Path:
+    return path.with_name(f"{path.name}.{_LOCK_TOKEN}.tmp")
+
+
 def _sidecar_path(path: Path) -> Path:
     return path.with_name(path.name + SIDECAR_SUFFIX)
 
@@ -436,4 +512,10 @@ def _as_backup_error(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         reason = f"{error.strerror or error} (os error {error.errno or 0})"
+        if error.errno == errno.EACCES:
+            # Clients get only the reason.
+            reason += (
+                f" for {error.filename or path}; give user {os.geteuid()}, who runs this process, "
+                "access to it and to its directory, for example with chown"
+            )
         raise BackupFileError(reason, path=path) from error

@@ -7,7 +7,7 @@ mistake) takes the strict reader, which is ten times slower and knows every rule
 
 The order of checks is fixed, since it decides which error a client sees. RESTORE and
 CHECK: JSON, version given, version known, the rest. VERIFY: JSON and header, version known, the
-sidecar, the entries.
+sidecar, the entries. The checksum is compared as soon as the entries have been read.
 """
 
 from __future__ import annotations
@@ -29,10 +29,13 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.keyspace._entry import REVISION_MAX
 from vaylix_storage.logical_backup._document import (
+    CHECKSUM_NAME,
     BackupDocument,
     BackupEntry,
     BackupHeader,
+    ContentChecksum,
     EntryLimits,
+    encode_entries,
 )
 from vaylix_storage.logical_backup._sidecar import Sidecar
 from vaylix_storage.logical_backup._strict_json import (
@@ -55,6 +58,7 @@ _HEADER_NAMES: Final = (
     "source_sequence",
     "source_revision",
     "entries",
+    CHECKSUM_NAME,
 )
 _ENTRY_NAMES: Final = {
     1: ("key", "value", "expires_at_ms"),
@@ -70,11 +74,14 @@ _WRITTEN_HEAD: Final = re.compile(
     rb'(?:"warning":"([ !#-\[\]-~]{1,1000})",)?'
     rb'(?:"source_revision":(0|[1-9][0-9]{0,19}),)?"entries":\['
 )
-_WRITTEN_TAIL: Final = b"]}"
+# Earlier releases write no checksum.
+_WRITTEN_TAIL: Final = re.compile(rb'\](?:,"%s":"([0-9a-f]{64})")?\}\Z' % CHECKSUM_NAME.encode())
+_TAIL_BYTES_MAX: Final = 128
 # Inside a string the second quote would be escaped, so in JSON this is always between two objects.
 _BORDER: Final = b'},{"key":"'
 # Bytes that are decoded in one call, during which no other thread runs.
 _CHUNK_BYTES: Final = 64 * 1024
+_CHUNK_ENTRIES: Final = 256
 
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -91,12 +98,16 @@ _ENCODER: Final = msgspec.json.Encoder()
 
 
 class VerifyReport(msgspec.Struct, frozen=True):
-    """The answer to VERIFY: live entries, all entries, digest, and the writer's warning."""
+    """The answer to VERIFY: live entries, all entries, digest, and the writer's warning.
+
+    `has_checksum` is false if neither the dump nor a sidecar had one, so only its form is checked.
+    """
 
     entries: int
     entry_count: int
     sha256: str
     warning: str | None = None
+    has_checksum: bool = True
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return the lines of the answer, in their order."""
@@ -106,14 +117,16 @@ class VerifyReport(msgspec.Struct, frozen=True):
             ("entry_count", str(self.entry_count)),
             ("sha256", self.sha256),
             *([] if self.warning is None else [("warning", self.warning)]),
+            *([] if self.has_checksum else [("checksum", "missing")]),
         ]
 
 
 def parse_document(data: bytes) -> BackupDocument:
     """Read a document of version 1 or 2.
 
-    Raises BackupFormatError or BackupVersionError. Values that are not base64 are the one thing
-    that `check_document` validates, since it depends on the time.
+    Raises BackupFormatError, BackupVersionError, and BackupVerificationError for a wrong checksum.
+    Values that are not base64 are the one thing that `check_document` validates, since it depends
+    on the time.
     """
     written = _read_written(data)
     if written is not None:
@@ -123,10 +136,10 @@ def parse_document(data: bytes) -> BackupDocument:
         version = _version(fields)
         if version not in _ENTRY_NAMES:
             raise BackupVersionError(f"backup version {version}")
-        header, values = _header(fields)
+        header, values, stated = _header(fields)
     except JsonError as error:
         raise BackupFormatError(str(error)) from error
-    return _read_entries(header, values)
+    return _read_entries(header, values, stated)
 
 
 def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> int:
@@ -163,15 +176,16 @@ def verify_document(
         if sidecar is not None:
             Sidecar.parse(sidecar).verify(describe(data, written.header, len(written.entries)))
     else:
-        header, values = _read_header_to_verify(data)
+        header, values, stated = _read_header_to_verify(data)
         if sidecar is not None:
             Sidecar.parse(sidecar).verify(describe(data, header, len(values)))
-        document = _read_entries(header, values)
+        document = _read_entries(header, values, stated)
     return VerifyReport(
         check_document(document, now_ms, limits),
         len(document.entries),
         sha256(data).hexdigest(),
         document.header.warning or None,
+        document.has_checksum or sidecar is not None,
     )
 
 
@@ -212,25 +226,59 @@ def _read_written(data: bytes) -> BackupDocument | None:
     blocks = chain([head[0]], (data[at : at + _CHUNK_BYTES] for at in starts))
     entries: list[BackupEntry] = []
     try:
-        header, chunks = read_canonical(blocks, len(data))
-        for chunk in chunks:
+        reader = CanonicalReader(blocks, len(data))
+        for chunk in reader.chunks():
             entries += chunk
     except NotCanonicalError:
         return None
-    return BackupDocument(header, entries, {})
+    return BackupDocument(reader.header, entries, {}, reader.has_checksum)
 
 
-def read_canonical(
-    blocks: Iterator[bytes], entry_bytes_max: int
-) -> tuple[BackupHeader, Iterator[list[BackupEntry]]]:
-    """Return the header, which the first block must hold, and the entries block by block.
+class CanonicalReader:
+    """Reads a document block by block; the first block must hold the header.
 
-    The call and the iterator raise NotCanonicalError, also for an entry with a longer text.
+    Raises NotCanonicalError, also for an entry whose text is longer than `entry_bytes_max`.
+    `has_checksum` is known after the last chunk.
     """
-    first = next(blocks, b"")
-    head = _WRITTEN_HEAD.match(first)
-    if head is None:
-        raise NotCanonicalError
+
+    def __init__(self, blocks: Iterator[bytes], entry_bytes_max: int) -> None:
+        first = next(blocks, b"")
+        if (head := _WRITTEN_HEAD.match(first)) is None:
+            raise NotCanonicalError
+        self.header = _written_header(head)
+        self.has_checksum = False
+        self._blocks = chain([first[head.end() :]], blocks)
+        self._entry_bytes_max = entry_bytes_max
+        self._checksum = ContentChecksum(self.header)
+
+    def chunks(self) -> Iterator[list[BackupEntry]]:
+        """Yield the entries; at their end, raise BackupVerificationError for a wrong checksum."""
+        pending = bytearray()
+        for block in self._blocks:
+            searched = max(len(pending) - len(_BORDER), 0)
+            pending += block
+            if (border := pending.rfind(_BORDER, searched)) >= 0:
+                yield self._read(pending[: border + 1])
+                del pending[: border + 2]
+            elif len(pending) > self._entry_bytes_max:
+                raise NotCanonicalError
+        # The shell ends a dump with a newline.
+        rest = pending.rstrip(b" \t\r\n")
+        tail = _WRITTEN_TAIL.search(rest, max(len(rest) - _TAIL_BYTES_MAX, 0))
+        if tail is None:
+            raise NotCanonicalError if rest.endswith(b"}") else CutOffError
+        if tail.start():
+            yield self._read(rest[: tail.start()])
+        if tail[1] is not None:
+            self._checksum.require(tail[1].decode())
+            self.has_checksum = True
+
+    def _read(self, text: bytearray) -> list[BackupEntry]:
+        self._checksum.add(memoryview(text))
+        return _read_written_chunk(b"[" + text + b"]")
+
+
+def _written_header(head: re.Match[bytes]) -> BackupHeader:
     header = BackupHeader(
         version=2,
         created_at_ms=int(head[1]),
@@ -243,25 +291,7 @@ def read_canonical(
         raise NotCanonicalError
     if header.source_engine_version > U32_MAX or (header.source_revision or 0) > REVISION_MAX:
         raise NotCanonicalError
-    return header, _written_chunks(chain([first[head.end() :]], blocks), entry_bytes_max)
-
-
-def _written_chunks(blocks: Iterator[bytes], entry_bytes_max: int) -> Iterator[list[BackupEntry]]:
-    pending = bytearray()
-    for block in blocks:
-        searched = max(len(pending) - len(_BORDER), 0)
-        pending += block
-        if (border := pending.rfind(_BORDER, searched)) >= 0:
-            yield _read_written_chunk(b"[" + pending[: border + 1] + b"]")
-            del pending[: border + 2]
-        elif len(pending) > entry_bytes_max:
-            raise NotCanonicalError
-    # The shell ends a dump with a newline.
-    rest = pending.rstrip(b" \t\r\n")
-    if not rest.endswith(_WRITTEN_TAIL):
-        raise NotCanonicalError if rest.endswith(b"}") else CutOffError
-    if rest != _WRITTEN_TAIL:
-        yield _read_written_chunk(b"[" + rest[:-1])
+    return header
 
 
 def _read_written_chunk(chunk: bytes) -> list[BackupEntry]:
@@ -297,8 +327,8 @@ def _version(fields: Fields) -> int:
     return fields.number("version", U32_MAX)
 
 
-def _header(fields: Fields) -> tuple[BackupHeader, list[JsonValue]]:
-    """Read the header, version included, and the entries as they are."""
+def _header(fields: Fields) -> tuple[BackupHeader, list[JsonValue], str | None]:
+    """Read the header, version included, the entries as they are, and the checksum."""
     fields.require_once(_HEADER_NAMES)
     revision = fields.number_or_none("source_revision", REVISION_MAX)
     header = BackupHeader(
@@ -309,21 +339,23 @@ def _header(fields: Fields) -> tuple[BackupHeader, list[JsonValue]]:
         warning=fields.text_or_none("warning") or msgspec.UNSET,
         source_revision=msgspec.UNSET if revision is None else revision,
     )
-    return header, fields.array("entries")
+    return header, fields.array("entries"), fields.text_or_none(CHECKSUM_NAME)
 
 
-def _read_header_to_verify(data: bytes) -> tuple[BackupHeader, list[JsonValue]]:
+def _read_header_to_verify(data: bytes) -> tuple[BackupHeader, list[JsonValue], str | None]:
     try:
-        header, values = _header(Fields(parse_json(_text(data)), "the document"))
+        header, values, stated = _header(Fields(parse_json(_text(data)), "the document"))
     except JsonError as error:
         raise BackupVerificationError(str(error)) from error
     if header.version not in _ENTRY_NAMES:
         raise BackupVerificationError(f"unsupported backup version {header.version}")
-    return header, values
+    return header, values, stated
 
 
-def _read_entries(header: BackupHeader, values: list[JsonValue]) -> BackupDocument:
-    document = BackupDocument(header, [], {})
+def _read_entries(
+    header: BackupHeader, values: list[JsonValue], stated: str | None
+) -> BackupDocument:
+    document = BackupDocument(header, [], {}, stated is not None)
     for index, value in enumerate(values):
         what = f"entry {index}"
         try:
@@ -332,6 +364,14 @@ def _read_entries(header: BackupHeader, values: list[JsonValue]) -> BackupDocume
             document.entries.append(_read_entry(fields, header.version, document, what))
         except JsonError as error:
             raise BackupFormatError(f"{what}: {error}") from error
+    if stated is not None:
+        if document.bad_values:
+            # The more exact error. With a checksum, expired entries have to be intact, too.
+            raise BackupFormatError(next(iter(document.bad_values.values())))
+        checksum = ContentChecksum(header)
+        for start in range(0, len(values), _CHUNK_ENTRIES):
+            checksum.add(encode_entries(document.entries[start : start + _CHUNK_ENTRIES]))
+        checksum.require(stated)
     return document
 
 

@@ -148,7 +148,8 @@ def _restore(source: str) -> ServerCommand:
         names=(),
         values=[source],
         in_maintenance=False,
-        grows=any(operation.grows for operation in _RESTORE),
+        # A restore compares its size with the limit. A server that was full may be empty by now.
+        grows=False,
         since=max(operation.since for operation in _RESTORE),
     )
 

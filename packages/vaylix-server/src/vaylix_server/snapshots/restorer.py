@@ -1,0 +1,176 @@
+"""Writes a checked dump into the log, and ends the restores that nobody will finish.
+
+A restore that is open holds a second keyspace, and prevents snapshots. Only the node that has begun
+it continues it. So a node that takes writes aborts an open restore that it is not writing, as after
+a crash or a failover. The abort is a commit with a wrong number of chunks, which every state
+machine version applies alike.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
+from vaylix_protocol import CountReply, ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_server.limits.allocator import Trimmer
+from vaylix_server.write.run import FutureOwner, Run
+from vaylix_storage import CommandFailure
+from vaylix_storage.commands import RestoreCommit
+from vaylix_storage.internal import revision_advance
+from vaylix_storage.operations import OPERATIONS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.access import Principal
+    from vaylix_server.limits.memory import MemoryLimit
+    from vaylix_server.snapshots.dump_space import DumpSpace
+    from vaylix_server.snapshots.iteration_lock import IterationLock
+    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.write.write_path import WritePath
+    from vaylix_storage.commands import Command
+    from vaylix_storage.logical_backup import BackupHeader
+    from vaylix_storage.logical_backup.internal import CheckedDump
+
+
+# The approximate size of a batch of a restore, which is submitted by itself.
+_BATCH_BYTES: Final = 1024 * 1024
+# What a chunk in the log has for an entry beside its key and value.
+_LOGGED_ENTRY_BYTES: Final = 20
+# Freeing so many takes about a millisecond.
+_FREED_KEYS_PER_TURN: Final = 500
+# No restore has that many chunks.
+_ABORTING_CHUNK_COUNT: Final = 2**62
+# The server itself, which has all rights.
+_SERVER: Final = ""
+
+
+class Restorer:
+    """Runs one restore at a time. All methods run on the loop's thread."""
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        write_path: WritePath,
+        iteration_lock: IterationLock,
+        memory: MemoryLimit,
+        space: DumpSpace,
+        history_bytes: Callable[[], int] | None,
+        wall_ms: Callable[[], int],
+        new_id: Callable[[], bytes],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._machine = machine
+        self._write_path = write_path
+        self._iteration_lock = iteration_lock
+        self._memory = memory
+        self._space = space
+        self._history_bytes = history_bytes
+        self._wall_ms = wall_ms
+        self._new_id = new_id
+        self._trimmer = Trimmer()
+        # Another restore would replace one that is being built.
+        self._lock = asyncio.Lock()
+        self._abort: FutureOwner | None = None
+
+    def poll(self) -> None:
+        """Abort a restore that nobody continues; to be called regularly."""
+        restore, path = self._machine.keyspace.restore, self._write_path
+        if (
+            restore is None
+            or self._lock.locked()
+            or not (self._abort is None or self._abort.outcome.done())
+        ):
+            return
+        is_refused = path.failure or path.refusal() or path.data_refusal
+        if not is_refused and self._machine.maintenance_reason is None:
+            abort = RestoreCommit(restore.restore_id, _ABORTING_CHUNK_COUNT)
+            self._abort = self._begin([abort], _SERVER)
+
+    async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
+        """Return why the memory of this node does not suffice for a restore, None if it does.
+
+        Raises BackupFileError if its disk does not.
+        """
+        # The new keyspace is built beside the live one.
+        refusal = await self.refuse_memory(dump.content_bytes, dump.live_count)
+        if refusal is not None:
+            return refusal
+        history_bytes = 0
+        if self._history_bytes is not None and self._write_path.failure is None:
+            history_bytes = await self._write_path.between_batches(self._history_bytes)
+        log_bytes = dump.content_bytes + _LOGGED_ENTRY_BYTES * dump.live_count
+        await asyncio.to_thread(self._space.require_restore, log_bytes, history_bytes)
+        return None
+
+    async def refuse_memory(self, content_bytes: int, entry_count: int) -> ErrorReply | None:
+        """Return why so much more does not fit, even after removed keys have left the memory."""
+        if self._memory.refuse_more(content_bytes, entry_count) is None:
+            return None
+        keyspace, path = self._machine.keyspace, self._write_path
+        freed = _FREED_KEYS_PER_TURN
+        while freed >= _FREED_KEYS_PER_TURN:
+            freed = keyspace.expire_step(path.sweep_time_ms(), _FREED_KEYS_PER_TURN)
+            await asyncio.sleep(0)
+        self._trimmer.trim()
+        return self._memory.refuse_restore(content_bytes, entry_count)
+
+    async def restore(self, dump: CheckedDump, principal: Principal) -> Reply:
+        """Write the dump into the log, chunk by chunk; the last entry makes it count."""
+        async with self._lock, self._iteration_lock.gc_paused():
+            result = await self.refusal(dump) or await self._advance_revisions(
+                dump.header, principal
+            )
+            if isinstance(result, ErrorReply):
+                return result
+            next_batch = partial(next, dump.batches(self._new_id()), None)
+            while commands := await self._loop.run_in_executor(None, next_batch):
+                result = await self._submit(commands, principal)
+                if isinstance(result, ErrorReply):
+                    return result
+                if isinstance(result, CommandFailure):
+                    detail = "the restore was aborted before it was complete; try again"
+                    return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
+        assert isinstance(result, int)
+        return CountReply(result)
+
+    async def _advance_revisions(self, header: BackupHeader, principal: Principal) -> Outcome:
+        """Put the revisions of this log above those of the dump's source, unless they are."""
+        keyspace, now_ms = self._machine.keyspace, self._write_path.read_time_ms()
+        advance = revision_advance(header, keyspace, now_ms=now_ms, wall_ms=self._wall_ms())
+        if advance is None:
+            return 0
+        since, active = OPERATIONS[type(advance)].since, self._machine.semantics_version
+        if since <= active:
+            return await self._submit([advance], principal)
+        if advance.ms <= REPORTED_OFFSET_MS:
+            # Clocks that are right differ by that much.
+            return 0
+        code = ErrorCode.UNSUPPORTED_COMMAND
+        why = (
+            f"the revisions of this dump are {advance.ms // 1000} s ahead; keeping them from going "
+            f"back needs state machine version {since}, and the cluster is at version {active}; "
+            f"finish upgrading all nodes, then try again"
+        )
+        return code.reply(why)
+
+    async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
+        """Log and apply commands; return the result of the last one, or why none was applied."""
+        if self._write_path.data_refusal is not None:
+            return self._write_path.data_refusal
+        outcome = await self._begin(commands, principal).outcome
+        if isinstance(outcome, ErrorReply):
+            return outcome
+        failed = (one for one in outcome if isinstance(one, CommandFailure | ErrorReply))
+        return next(failed, outcome[-1])
+
+    def _begin(self, commands: list[Command], principal: Principal) -> FutureOwner:
+        owner = FutureOwner()
+        run = Run(owner, principal)
+        for command in commands:
+            run.add_write(b"", command, _BATCH_BYTES // len(commands))
+        self._write_path.submit(run)
+        return owner

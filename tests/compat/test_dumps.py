@@ -1,0 +1,43 @@
+"""Every release reads the dumps of the present code, as a rollback needs."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from compat.record import export, git
+from vaylix_storage import Store
+
+RELEASES = sorted(path.name for path in Path(__file__).with_name("releases").iterdir())
+PROGRAM = """
+import sys
+from pathlib import Path
+import vaylix_storage
+from vaylix_storage.logical_backup import parse_document, verify_document
+
+assert Path(vaylix_storage.__file__).is_relative_to(sys.argv[1])
+dump = Path("dump").read_bytes()
+verify_document(dump, 0, Path("dump.manifest.json").read_bytes())
+print([(entry.key, entry.value) for entry in parse_document(dump).entries])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES)
+def test_a_release_reads_a_dump_with_a_checksum(commit: str, tmp_path: Path) -> None:
+    if git("rev-parse", "--is-shallow-repository").strip() == b"true":
+        pytest.skip("this shallow clone lacks the release")
+    with Store.open(tmp_path / "store") as store:
+        store.set(b"k", b"v")
+        store.backup(tmp_path / "dump")
+    assert b'],"content_sha256":"' in (tmp_path / "dump").read_bytes()
+    export(commit, tmp_path / "release", "packages/vaylix-storage/src/*")
+    sources = str(tmp_path / "release/packages/vaylix-storage/src")
+    read = subprocess.check_output(
+        [sys.executable, "-c", PROGRAM, sources],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": sources},
+    )
+    assert read == b"[(b'k', b'v')]\n"
