@@ -6,6 +6,8 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from vaylix_node import Node
+from vaylix_node.internal.member import Member
+from vaylix_node.internal.network.wire import StreamError
 from vaylix_server.testing import free_ports
 
 SECRET = "the secret of a test cluster"
@@ -27,6 +29,18 @@ async def until_compacted(directories: list[Path], pad) -> None:
     newest = {directory: max(find_starts(directory)) for directory in directories}
     while any(min(find_starts(directory)) <= start for directory, start in newest.items()):
         await pad()
+
+
+def lose_state(patch, name: str) -> None:
+    """Let a node miss the cluster state, as if it had stopped just before that arrived."""
+    accept = Member.accept_state
+
+    def accept_elsewhere(member, received) -> None:
+        if member.hello().node_id == name:
+            raise StreamError("lost")
+        accept(member, received)
+
+    patch.setattr(Member, "accept_state", accept_elsewhere)
 
 
 class Journal:

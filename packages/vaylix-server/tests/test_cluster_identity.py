@@ -13,6 +13,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, stop_all, until
+from support.nodes import lose_state
 from vaylix_node.internal.network import peers
 from vaylix_server.app import housekeeping
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
@@ -378,3 +379,16 @@ async def test_a_damaged_fence_keeps_the_node_from_starting(tmp_path) -> None:
         (node.settings.data_dir / "fence.json").write_text("{")
         with pytest.raises(StartupError, match=r"fence\.json says that this node must not serve"):
             await node.start()
+
+
+async def test_a_node_that_has_missed_the_bootstrap_joins_without_the_coordinator(
+    tmp_path, monkeypatch
+) -> None:
+    lose_state(monkeypatch, "n3")
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        first, second, third = cluster.nodes
+        await write((await cluster.roles([first, second]))[0], b"1")
+        await stop_all([first])
+        monkeypatch.undo()
+        await cluster.roles()
+        await wait_for_value(third, b"1")

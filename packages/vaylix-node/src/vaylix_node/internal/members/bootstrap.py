@@ -2,7 +2,8 @@
 
 initial member  The settings name all of them. The *coordinator*, whose name sorts first, dials
                 the others. Once each has authenticated as a new node with the same settings, it
-                stores the members with the ids of their directories, and sends that to the others.
+                dials all again. If they are still new, it stores the members with the ids of their
+                directories, and sends that to the others. Each of those passes it on to the rest.
 join            The node waits. The leader logs it as a member, dials it and sends the state.
 read replica    The node dials its upstream and asks to be added as a learner. The rest is as with
                 a join.
@@ -10,7 +11,8 @@ read replica    The node dials its upstream and asks to be added as a learner. T
 An empty node that is the only initial member listens for a while first. It may be the first node of
 a grown cluster that has lost its directory; then the members dial it and say so, see `identity`.
 
-The log of a node that is added later begins without members.
+The log of a node that is added later begins without members. replication.md says why these rules
+let any majority go on, and admit no second cluster.
 
 The application checks the node's own directory, `handshake.authorize` the other nodes, and
 `join_cluster` the state that the node is sent.
@@ -78,6 +80,7 @@ def join_cluster(own: NewNode, received: InitialState) -> ClusterState:
         node_id=own.node_id,
         members=tuple(StoredMember(*member) for member in received.members),
         initial_members=None if received.begins_log else (),
+        awaited=received.awaited,
     )
     member = state.find(own.node_id)
     if member is None or member.directory_id != own.directory_id:
@@ -140,6 +143,8 @@ class Bootstrap:
         self._timer: asyncio.TimerHandle | None = None
         # Of the initial members that have authenticated, by name.
         self._directory_ids = {store.node_id: store.own.directory_id}
+        # Those that have authenticated again since all were known; None before that round.
+        self._confirmed: set[str] | None = None
 
     def start(self, own: NewNode) -> None:
         """Dial the nodes that this one needs, or wait to be dialed."""
@@ -170,9 +175,17 @@ class Bootstrap:
         """Register an authenticated peer; return the first message for it."""
         if hello.cluster_id and dialed:
             return AddLearner(own.node_id, self._address, own.directory_id)
-        if not hello.cluster_id and own.is_coordinator:
+        if hello.cluster_id or not own.is_coordinator:
+            return None
+        if self._directory_ids.get(hello.node_id) != hello.directory_id:
             self._directory_ids[hello.node_id] = hello.directory_id
+            self._confirmed = None
             if self._has_all(own):
+                # After this handshake, which would otherwise count as failed and delay the next.
+                asyncio.get_running_loop().call_soon(self._dial_again, own)
+        elif dialed and self._confirmed is not None:
+            self._confirmed.add(hello.node_id)
+            if self._confirmed >= own.initial_members.keys():
                 self._create(own)
         return None
 
@@ -185,6 +198,12 @@ class Bootstrap:
 
     def _has_all(self, own: NewNode) -> bool:
         return self._directory_ids.keys() >= own.initial_members.keys()
+
+    def _dial_again(self, own: NewNode) -> None:
+        """Begin new handshakes: a node may have joined another cluster since its last one."""
+        self._confirmed = {own.node_id}
+        for name in own.initial_members:
+            self._peers.restart(name)
 
     def _create_alone(self, own: NewNode) -> None:
         state = create_cluster(own, self._directory_ids)

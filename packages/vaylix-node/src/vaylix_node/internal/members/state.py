@@ -151,12 +151,16 @@ class ClusterState(
         """Return what an awaited member has to store."""
         is_initial_member = self.find(node_id) in self._first_members
         members = self._first_members if is_initial_member else self.members
+        # Only voters: the join of any other member may not be committed.
+        voters = {m.directory_id for m in self.members if m.voter and m.node_id in self.awaited}
+        awaited = [m.node_id for m in members if m.directory_id in voters and m.node_id != node_id]
         return InitialState(
             cluster_name=self.cluster_name,
             cluster_id=self.cluster_id,
             secret=self.secret,
             members=tuple((m.node_id, m.advertise_addr, m.directory_id) for m in members),
             begins_log=is_initial_member,
+            awaited=tuple(awaited),
         )
 
     def with_members(self, configuration: Configuration) -> ClusterState:

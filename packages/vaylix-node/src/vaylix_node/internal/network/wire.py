@@ -123,7 +123,7 @@ class InitialState(Control, frozen=True, tag=4, kw_only=True):
     """The cluster state that a new node has to store: it is a member from now on.
 
     `members` are (name, address, directory id), ordered by name. `begins_log` says whether the log
-    of the recipient begins with them.
+    of the recipient begins with them. `awaited` are the other voters that may still lack the state.
     """
 
     cluster_name: _Name
@@ -131,6 +131,7 @@ class InitialState(Control, frozen=True, tag=4, kw_only=True):
     secret: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     members: Annotated[tuple[tuple[_Name, _Address, _Name], ...], msgspec.Meta(max_length=255)]
     begins_log: bool = True
+    awaited: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=255)] = ()
 
 
 class TransferLeader(Control, frozen=True, tag=5):
