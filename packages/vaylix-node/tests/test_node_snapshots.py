@@ -8,6 +8,7 @@ import pytest
 
 from support.nodes import MIB, Cluster, Journal, until
 from vaylix_node import NodeError, NodeStoppedError, OutcomeUnknownError, _snapshots
+from vaylix_node.internal.raft.backlog import BATCHES_MAX
 
 
 class Fixed(Journal):
@@ -91,6 +92,24 @@ async def test_other_tasks_run_between_two_chunks_but_no_command_is_applied(tmp_
         await cluster.start(machine=Endless())
         cluster.machines["n1"].lingers = False
         assert await cluster.words() == [b"before", b"during", b"after"]
+
+
+async def test_the_others_go_on_during_a_snapshot_of_the_leader(tmp_path) -> None:
+    async with Cluster(tmp_path, machine=Endless) as cluster:
+        leader, *others = await cluster.start_all()
+        machine, words = cluster.machines[leader.node_id], [b"%d" % n for n in range(40)]
+        await leader.propose(b"before")
+        snapshot = asyncio.create_task(leader.take_snapshot(timeout_seconds=100))
+        await until(lambda: machine.is_iterating)
+        # One batch each, and more of them than a leader has in flight.
+        assert len(words) > BATCHES_MAX
+        for number, word in enumerate(words):
+            assert await others[number % 2].propose(word) == number + 2
+        await others[0].read_barrier()
+        assert machine.is_iterating
+        machine.lingers = False
+        await snapshot
+        assert await cluster.words() == [b"before", *words]
 
 
 async def test_a_node_that_lags_gets_a_snapshot_which_ends_its_own_and_its_proposals(tmp_path):

@@ -236,7 +236,7 @@ class Runtime(Application):
 
     def apply(self, batch: Batch) -> bool:
         """Apply a committed batch, and give the callers on this node their results."""
-        self._sequencer.on_committed(batch)
+        self._sequencer.on_committed(batch.last_index)
         self.proposer.on_term(batch.term)
         return self._replica.apply(batch, self.proposer.on_applied)
 
@@ -265,6 +265,8 @@ class Runtime(Application):
             if not self._lags:
                 self._lags = True
                 self.barrier.wait(self._on_caught_up, timeout_seconds=inf, retry=True)
+        # During its snapshot this node applies nothing, but the others do.
+        self._sequencer.on_committed(self.driver.status.commit)
         self._sequencer.flush()
         self.proposer.flush_soon()
         if self.has_replayed.is_set():

@@ -36,8 +36,8 @@ class Sequencer:
         self._expected: dict[str, dict[bytes, int]] = {}
         self._queue: deque[tuple[str, CommandSequence, int]] = deque()
         self._queue_bytes = 0
-        # The last index of each batch that is not applied yet, and the members that wait for it.
-        self._logged: deque[tuple[int, set[str]]] = deque()
+        # Last index and term of each uncommitted batch, and the members that wait for it.
+        self._logged: deque[tuple[int, int, set[str]]] = deque()
 
     def receive(self, sender: str, submit: Submit) -> None:
         """Accept the commands of a run that are next."""
@@ -78,14 +78,15 @@ class Sequencer:
                 timestamp_ms=time_ms,
                 payload=msgspec.msgpack.encode(runs),
             )
-            self._logged.append((batch.last_index, senders - {driver.status.node_id}))
+            self._logged.append((batch.last_index, term, senders - {driver.status.node_id}))
             driver.propose(batch)
 
-    def on_committed(self, batch: Batch) -> None:
-        """Notify the members whose commands a batch holds."""
-        if self._logged and self._logged[0][0] == batch.last_index:
-            for sender in self._logged.popleft()[1]:
-                self._send(sender, Committed(batch.last_index, batch.term))
+    def on_committed(self, index: int) -> None:
+        """Notify the members that have commands in the batches up to this entry."""
+        while self._logged and self._logged[0][0] <= index:
+            last_index, term, senders = self._logged.popleft()
+            for sender in senders:
+                self._send(sender, Committed(last_index, term))
 
     def clear(self) -> None:
         """Forget the term: this node does not lead any more."""

@@ -2,6 +2,7 @@
 
 So the work for snapshots is in proportion to the log, and the directory in proportion to the state.
 While the state machine yields its chunks, the node goes on with Raft, but applies nothing.
+A leader also goes on logging the proposals of the others.
 Each member multiplies the size by a factor of its own, so that a majority rarely pauses together.
 """
 

@@ -45,9 +45,13 @@ class Backlog:
         self._batches.append((last_index, size_bytes, now))
         self._bytes += size_bytes
 
+    def has_batch_until(self, index: int) -> bool:
+        """Return whether a batch in flight ends at this entry, or before it."""
+        return bool(self._batches) and self._batches[0][0] <= index
+
     def commit(self, index: int, now: float) -> None:
         """Record that everything up to an entry is committed."""
-        while self._batches and self._batches[0][0] <= index:
+        while self.has_batch_until(index):
             _, size_bytes, began = self._batches.popleft()
             self._bytes -= size_bytes
             self._committed_count += 1

@@ -160,6 +160,8 @@ class Driver:
         self._log_damage: Failure | None = None
         # Committed batches that wait for the next turn; the first may be applied in part.
         self._unapplied: Sequence[vaylix_replication.Batch] = ()
+        # From `hold_state` until all that was committed meanwhile is applied.
+        self._is_held = self._lags_after_hold = False
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
         self.is_following.set()
@@ -378,8 +380,14 @@ class Driver:
             self._wake()
 
     def hold_state(self, *, is_held: bool) -> None:
-        """Apply nothing, whatever the role, or do so again. Not to be combined with `pause`."""
+        """Apply nothing, whatever the role, or do so again. Not to be combined with `pause`.
+
+        A leader goes on logging batches: until it has caught up, their commit ends its
+        backpressure, and not that it applies them.
+        """
+        self._is_held = is_held
         if is_held:
+            self._lags_after_hold = True
             self._node.pause_applying()
         else:
             self._node.resume_applying()
@@ -544,6 +552,10 @@ class Driver:
                 self._wake()
 
     def _notify(self, node: RaftNode) -> None:
+        if self._lags_after_hold:
+            self._lags_after_hold = self._is_held or bool(self._unapplied) or node.has_ready
+            if self._state.backlog.has_batch_until(node.commit):
+                self._on_commit(node.commit)
         configuration, is_settled = node.configuration, node.is_settled
         if configuration is not self._configuration or is_settled != self._is_settled:
             self._configuration, self._is_settled = configuration, is_settled
@@ -571,12 +583,14 @@ class Driver:
             self._read_requests.resolve(ready)
 
     def _apply(self, node: RaftNode, ready: Ready) -> None:
-        last_index = ready.committed[-1].last_index
         if self._state.lead is not None:
-            now = self._now()
-            self._state.backlog.commit(last_index, now)
-            self._commit_timer.on_commit(now)
+            self._on_commit(ready.committed[-1].last_index)
         self._apply_batches(node, ready.committed)
+
+    def _on_commit(self, index: int) -> None:
+        now = self._now()
+        self._state.backlog.commit(index, now)
+        self._commit_timer.on_commit(now)
 
     def _apply_batches(self, node: RaftNode, batches: Sequence[vaylix_replication.Batch]) -> None:
         self._unapplied = ()

@@ -143,6 +143,12 @@ class DriverStatus:
         return node.term_at(index) or 0, index
 
     @property
+    def commit(self) -> int:
+        """The commit index, which may be ahead of the applied state."""
+        node = self._state.node
+        return 0 if node is None else node.commit
+
+    @property
     def logged_version(self) -> int:
         """The state machine version under which the next entry will be applied."""
         node = self._state.node
