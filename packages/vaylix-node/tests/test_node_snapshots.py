@@ -112,6 +112,23 @@ async def test_the_others_go_on_during_a_snapshot_of_the_leader(tmp_path) -> Non
         assert await cluster.words() == [b"before", *words]
 
 
+async def test_a_leader_hands_over_before_a_call_of_snapshot_if_the_last_was_slow(tmp_path):
+    leaders = []
+
+    class Slow(Journal):
+        def snapshot(self):
+            leaders.append(leader.leader)
+            time.sleep(0.2)
+            return b""
+
+    async with Cluster(tmp_path, machine=Slow) as cluster:
+        leader, *_ = await cluster.start_all()
+        for _ in range(2):
+            await leader.propose(b"")
+            await leader.take_snapshot()
+        assert [name == leader.node_id for name in leaders] == [True, False]
+
+
 async def test_a_node_that_lags_gets_a_snapshot_which_ends_its_own_and_its_proposals(tmp_path):
     # The first chunk of the snapshot may be lost, and is sent again after an election timeout.
     async with Cluster(tmp_path, election_timeout_seconds=2) as cluster:

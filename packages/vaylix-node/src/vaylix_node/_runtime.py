@@ -86,7 +86,7 @@ class Runtime(Application):
         self.changes = Changes(member, self._send)
         self.barrier: ReadBarrier[str] = ReadBarrier(self, driver.read_index, "unconfirmed")
         self._sequencer = Sequencer(driver, self._send)
-        self.snapshotter: Snapshotter = Snapshotter(replica, storage, driver)
+        self.snapshotter: Snapshotter = Snapshotter(replica, storage, driver, member.hand_over)
         self._leader: tuple[str, int] | None = None
         # From a change of the leader until a read barrier. Proposals are not sent meanwhile, since
         # this node may catch up by a snapshot, which would leave their outcome unknown.

@@ -2,7 +2,8 @@
 
 So the work for snapshots is in proportion to the log, and the directory in proportion to the state.
 While the state machine yields its chunks, the node goes on with Raft, but applies nothing.
-A leader also goes on logging the proposals of the others.
+A leader also goes on logging the proposals of the others. It cannot while `snapshot` itself blocks
+the loop, so it hands over first if the last such call was slow.
 Each member multiplies the size by a factor of its own, so that a majority rarely pauses together.
 """
 
@@ -24,7 +25,7 @@ from vaylix_storage import Log
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterator
 
     from vaylix_node._replica import Replica
     from vaylix_node.internal.raft.driver import Driver
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 LOG_BYTES_MIN: Final = 4 * 1024 * 1024
 RETRY_SECONDS = 10.0
+# A call of `snapshot` that takes this long delays the others more than a leader transfer does.
+_SLOW_CALL_SECONDS: Final = 0.2
 # How long a snapshot waits for the last entries of the old log, which may never be committed.
 _OLD_LOG_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.002
@@ -46,10 +49,18 @@ class _InterruptedError(Exception):
 class Snapshotter:
     """Takes one snapshot at a time. Used on the loop's thread only."""
 
-    def __init__(self, replica: Replica, storage: Storage, driver: Driver) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        storage: Storage,
+        driver: Driver,
+        hand_over: Callable[[], Awaitable[None]],
+    ) -> None:
         self._replica = replica
         self._storage = storage
         self._driver = driver
+        self._hand_over = hand_over
+        self._was_slow = False
         self._task: asyncio.Task[Exception | None] | None = None
         self._factor = 1.0
         # The snapshot whose log `prune` has removed.
@@ -154,6 +165,8 @@ class Snapshotter:
         """Return the reason if the snapshot fails."""
         driver, self._is_interrupted = self._driver, False
         try:
+            if self._was_slow and self._has_new_state():
+                await self._hand_over()
             if self._has_new_state():
                 await self._hold_state()
             if self._has_new_state():
@@ -175,7 +188,9 @@ class Snapshotter:
         driver, replica, snapshots = self._driver, self._replica, self._storage.snapshots
         meta, log_bytes = replica.describe(wall_ms()), replica.log_bytes
         entry = with_command_index(driver.describe_entry(meta.index), replica.command_index)
+        began = monotonic()
         snapshot = replica.machine.snapshot()
+        self._was_slow = monotonic() - began >= _SLOW_CALL_SECONDS
         if isinstance(snapshot, bytes):
             self._iteration.close()
         if isinstance(snapshot, Generator):

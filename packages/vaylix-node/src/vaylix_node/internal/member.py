@@ -165,7 +165,7 @@ class Member(Observer):
             self._bootstrap.start(self._store.own)
 
     async def hand_over(self) -> None:
-        """Hand leadership over ahead of `stop`, and go on as a follower. May be cancelled."""
+        """Hand leadership over, and go on as a follower. May be cancelled."""
         await self._leadership.step_down()
 
     async def stop(self) -> None:
