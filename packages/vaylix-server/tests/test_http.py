@@ -9,7 +9,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster
+from support.local_cluster import LocalCluster, stop_all, until
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
@@ -272,3 +272,33 @@ async def test_nodes_show_who_leads_and_count_a_lost_quorum_as_a_problem(tmp_pat
             await follower.stop()
         await leader.wait_for(ready="false")
         assert await shown(leader) == [0, 0, 1]
+
+
+async def test_a_balancer_sees_the_maintenance_of_a_node_but_not_an_election(tmp_path, monkeypatch):
+    async def statuses(path):
+        return [(await fetch(node, path))[0] for node in nodes]
+
+    async with LocalCluster(tmp_path, http_bind="127.0.0.1:0") as cluster:
+        nodes = leader, follower, other = await cluster.roles()
+        assert await follower.ask(vtp.MaintenanceOn()) == vtp.Ok()
+        assert await statuses("/trafficz") == [200, 503, 200]
+        assert await statuses("/readyz") == await statuses("/livez") == [200] * 3
+        assert await follower.ask(vtp.MaintenanceOff()) == vtp.Ok()
+        assert await leader.ask(vtp.ClusterMaintenanceOn()) == vtp.Ok()
+        assert await statuses("/trafficz") == [200] * 3
+
+        # Readiness is recorded at each tick.
+        async def was_seen_ready():
+            return leader.server.services.diagnostics._ready_at > 0
+
+        await until(was_seen_ready)
+        monkeypatch.setattr(info, "_ELECTION_GRACE_SECONDS", 600.0)
+        await stop_all([follower, other])
+        await leader.wait_for(ready="false")
+        assert (await fetch(leader, "/trafficz"))[0] == 200
+        monkeypatch.setattr(info, "_ELECTION_GRACE_SECONDS", 0.0)
+
+        async def fails():
+            return (await fetch(leader, "/trafficz"))[0] == 503
+
+        await until(fails)

@@ -51,7 +51,7 @@ _COMMON_FLAGS = {
     "--ssl": "Serve TLS; needs --tls-cert and --tls-key.",
     "--backup-dir PATH": "Directory that BACKUP TO writes to.",
     "--max-memory-bytes SIZE": "Refuse new data at this much memory, such as 8Gi.",
-    "--http-bind HOST:PORT": "Serve /metrics, /livez and /readyz.",
+    "--http-bind HOST:PORT": "Serve /metrics and the probes.",
     "--cluster-peers LIST": "ID@HOST:PORT of each node; needs --node-id.",
     "--config PATH": "TOML file with settings.",
     "--version": "Show the version.",

@@ -29,7 +29,7 @@ class Operations:
     http_bind: str | None = field(
         default=None,
         metadata=setting(
-            Text(1), "HOST:PORT of an HTTP listener for /metrics, /livez and /readyz."
+            Text(1), "HOST:PORT of an HTTP listener for /metrics, /livez, /readyz and /trafficz."
         ),
     )
     log_format: str = field(

@@ -1,4 +1,4 @@
-"""An HTTP listener for monitoring: `/metrics`, `/livez` and `/readyz`.
+"""An HTTP listener for monitoring: `/metrics`, `/livez`, `/readyz` and `/trafficz`.
 
 It answers one GET or HEAD a connection, to anyone who reaches it, and shows no keys, values or
 names of users. So it belongs on an address that only the monitoring can reach.
@@ -142,7 +142,21 @@ class HttpListener:
             health = dict(self._diagnostics.health(extensions=()).pairs)
             status = "200 OK" if self._diagnostics.is_ready else "503 Service Unavailable"
             return _Response(status, b"%s: %s\n" % (health[b"status"], health[b"reason"]))
-        return _Response("404 Not Found", b"there are /metrics, /livez and /readyz\n")
+        if path == "/trafficz":
+            return self._traffic()
+        return _Response("404 Not Found", b"there are /metrics, /livez, /readyz and /trafficz\n")
+
+    def _traffic(self) -> _Response:
+        """Say whether a balancer should send clients here.
+
+        An election and the maintenance of the cluster do not count: no other node is better then.
+        """
+        diagnostics = self._diagnostics
+        if diagnostics.maintenance_scopes()["node"]:
+            return _Response("503 Service Unavailable", b"this node is in maintenance\n")
+        if not diagnostics.is_available(asyncio.get_running_loop().time()):
+            return _Response("503 Service Unavailable", b"not ready; /readyz says why\n")
+        return _Response("200 OK", b"ok\n")
 
     def _report(self, error: Exception) -> None:
         self._log.error("server.http", f"a request failed: {trace_of(error)}")
