@@ -6,6 +6,7 @@ import asyncio
 import errno
 import socket
 import struct
+import time
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from itertools import count, pairwise
 from math import inf
@@ -305,6 +306,31 @@ async def turning_away(server, how):
 async def test_a_connection_that_ends_before_the_hello_is_dialed_again(kind, how):
     async with ToyServer() as server, turning_away(server, how) as url, opened(kind, url) as client:
         assert await call(client.ping) == "PONG"
+
+
+async def test_a_connection_that_ends_before_its_dial_goes_on_is_dialed_again(monkeypatch):
+    loop = asyncio.get_running_loop()
+    connect, numbers = loop.create_connection, count()
+
+    async def connect_and_lose_the_first(*arguments, **options):
+        transport, protocol = await connect(*arguments, **options)
+        if next(numbers) == 0:
+            transport.abort()
+            await asyncio.sleep(0)
+        return transport, protocol
+
+    monkeypatch.setattr(loop, "create_connection", connect_and_lose_the_first)
+    async with ToyServer() as server, opened("asyncio", server.url) as client:
+        assert await client.ping() == "PONG"
+
+
+async def test_a_blocking_client_whose_clock_lags_passes_over_a_hung_node(monkeypatch):
+    real, began = time.monotonic, time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: began + 0.9 * (real() - began))
+    async with hung_and_healthy() as (hung, server):
+        with closing(Balancer({"hung": hung, "healthy": server.port})) as balancer:
+            async with opened("blocking", f"vaylix://127.0.0.1:{balancer.address[1]}") as client:
+                assert await call(client.ping) == "PONG"
 
 
 async def shell(url, *words):

@@ -124,7 +124,8 @@ class Link(asyncio.Protocol):
         `asyncio.run` ends the asynchronous generators that are left, while the loop still works.
         A transport that is left would stay open, since it cannot be closed without its loop.
         """
-        await anext(self._until_loop_ends)
+        # The generator has ended if the connection is lost already.
+        await anext(self._until_loop_ends, None)
 
     def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
         """Give the connection up if its node stops answering and another one leads."""

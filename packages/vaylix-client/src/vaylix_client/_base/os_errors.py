@@ -7,6 +7,10 @@ import socket
 import ssl
 
 
+class DeadlineError(TimeoutError):
+    """A timeout of the client itself, which no handler of a signal has raised."""
+
+
 def is_from_system(error: OSError) -> bool:
     """Return false for what the handler of a signal raised, which mostly is a bare TimeoutError."""
     return error.errno is not None or isinstance(error, ssl.SSLError)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
-from vaylix_client._base.os_errors import is_from_system
+from vaylix_client._base.os_errors import DeadlineError, is_from_system
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client._connection.search import Attempt, Search
@@ -178,6 +178,7 @@ def _is_interruption(error: Exception, deadline: float) -> bool:
     """Whether the handler of a signal raised a TimeoutError, before the time given was over."""
     return (
         isinstance(error, TimeoutError)
+        and not isinstance(error, DeadlineError)
         and not is_from_system(error)
         and time.monotonic() < deadline - _CLOCK_SECONDS
     )
@@ -232,7 +233,7 @@ def _connected_socket(host: str, port: int, deadline: float, number: int) -> soc
     for tried, (family, kind, protocol, _, address) in enumerate(addresses):
         left_seconds = deadline - time.monotonic()
         if left_seconds <= 0:
-            raise TimeoutError from failure
+            raise DeadlineError from failure
         sock = socket.socket(family, kind, protocol)
         share_seconds = left_seconds / (len(addresses) - tried)
         try:
@@ -265,7 +266,7 @@ def _log_in(link: SocketLink, login: tuple[str, str], deadline: float) -> None:
     (outcome,) = link.exchange_all([auth], max(0.0, deadline - time.monotonic()))
     if isinstance(outcome, CallTimeoutError | NotSentTimeoutError):
         # Report the whole time to connect, not the part that was left for the login.
-        raise TimeoutError from outcome
+        raise DeadlineError from outcome
     failure = login_failure(outcome)
     if failure is not None:
         raise failure

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from vaylix_client._base.os_errors import describe_os_error, is_from_system
+from vaylix_client._base.os_errors import DeadlineError, describe_os_error, is_from_system
 from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
@@ -128,7 +128,7 @@ class SocketLink:
             if self._session.lost is not None:
                 raise self._session.lost.not_connected()
             if not self._step(deadline):
-                raise TimeoutError
+                raise DeadlineError
 
     def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
         """Give the connection up if its node stops answering and another one leads."""
