@@ -7,6 +7,7 @@ import itertools
 import signal
 import subprocess
 import sys
+import time
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 
@@ -17,13 +18,16 @@ from support.balancer import Balancer
 from support.client_kinds import KINDS, call, commit, kinds, opened
 from support.faults import Links
 from support.local_cluster import until
-from vaylix_client import connect
+from vaylix_client import Pool, blocking, connect
 from vaylix_client._connection.failover import LOSSES_MAX
 from vaylix_client.errors import (
+    CallTimeoutError,
     InvalidIntegerError,
+    NotLeaderError,
     NotSentError,
     OutcomeUnknownError,
     QuotaExceededError,
+    UnconfirmedError,
 )
 from vaylix_protocol import Opcode
 from vaylix_server.testing import ClusterProcesses, free_ports
@@ -40,9 +44,9 @@ applied = pytest.mark.parametrize("is_applied", [False, True], ids=["request", "
 
 
 @contextmanager
-def serving_cluster(directory):
+def serving_cluster(directory, *flags):
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    flags = ("--follower-mode=serve",)
+    flags = ("--follower-mode=serve", *flags)
     with (
         closing(Links(ports)) as links,
         ClusterProcesses(directory, *flags, ports=ports, addresses=links.addresses) as cluster,
@@ -97,7 +101,7 @@ def lose(balancer, opcode, is_applied) -> None:
 async def test_calls_pipelines_and_transactions_get_their_results(balancer, key, kind, is_applied):
     async with opened(kind, balancer.url, **PATIENT) as client:
         lose(balancer, Opcode.INCR, is_applied)
-        lose(balancer, Opcode.RECOVER, is_applied)
+        lose(balancer, Opcode.RECOVER_AFTER, is_applied)
         assert await call(client.incr, key) == 1
 
         lose(balancer, Opcode.GET, is_applied)
@@ -237,6 +241,160 @@ def test_the_shell_stays_with_a_node_that_it_has_paused(cluster):
         assert "paused" in done.stdout + done.stderr
         assert balancer.latest == next(iter(ports))
     settle(cluster)
+
+
+@kinds
+async def test_a_write_counts_once_while_the_clock_of_its_client_stands_still(
+    balancer, key, kind, monkeypatch
+):
+    monkeypatch.setattr(time, "clock_gettime", lambda _clock: 1000.0)
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        for count in (1, 2):
+            lose(balancer, Opcode.INCR, is_applied=True)
+            assert await call(client.incr, key) == count
+
+
+def test_a_client_of_a_release_gets_its_result_whatever_age_it_states(cluster, balancer, key):
+    with cluster.admin(cluster.wait_for_leader()) as judge:
+        before = int(dict(judge.ask(vtp.Metrics()).pairs)[b"vaylix.server.recovery.unknown.count"])
+        with blocking.connect(balancer.url) as client:
+            client.incr(key)
+            origin = client._link.origin.name
+        assert len(judge.ask(vtp.Recover(origin, bytes(16), 0)).pairs) == 1
+        assert judge.ask(vtp.Recover(bytes(16), bytes(16), 0)).code == "SRV-036"
+        metrics = dict(judge.ask(vtp.Metrics()).pairs)
+        assert int(metrics[b"vaylix.server.recovery.unknown.count"]) == before + 1
+
+
+def lose_replies_behind(balancer, cluster, key) -> None:
+    """Break the connection at its first reply, once the key is written."""
+
+    def is_written(data: bytes) -> bool:
+        if key.encode() in data:
+            return False
+        with cluster.admin(cluster.wait_for_leader()) as admin:
+            while admin.ask(vtp.Get(key.encode())) == vtp.NotFound():
+                pass
+        return True
+
+    balancer.losses.append((is_written, False))
+
+
+@kinds
+async def test_reads_ahead_of_a_lost_write_have_their_results(balancer, key, kind):
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        count = await call(client.dbsize)
+        pipe = client.pipeline()
+        pipe.dbsize(), pipe.get(key), pipe.set(key, "1"), pipe.get(key)
+        # The reply to the listing has left before the write is begun.
+        balancer.losses.append((lambda data: data.endswith(b"\0\0\0\x011"), False))
+        assert await commit(pipe) == [count, None, None, b"1"]
+
+
+@kinds
+async def test_a_pipeline_with_an_applied_write_does_not_invite_its_repetition(
+    cluster, balancer, key, kind
+):
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        await call(client.incr, "earlier")
+        pipe = client.pipeline()
+        refused, applied = pipe.set("k" * 2000, ""), pipe.incr(key)
+        lose_replies_behind(balancer, cluster, key)
+        with pytest.raises(OutcomeUnknownError, match="executed in part") as raised:
+            await commit(pipe)
+        assert not raised.value.retryable
+        assert applied.result() == 1
+        with pytest.raises(NotSentError):
+            refused.result()
+
+
+async def deliver_delayed(balancer) -> None:
+    """Let the delayed request reach its node; return when that has answered."""
+    node, request = balancer.delayed.pop()
+    balancer.losses.append((lambda reply: request[15:OPCODE_AT] in reply, False))
+    node.sendall(request)
+    await until(lambda: asyncio.sleep(0, not balancer.losses))
+
+
+@kinds
+@pytest.mark.parametrize("opcode", [Opcode.SET, Opcode.EXEC], ids=["call", "transaction"])
+async def test_a_write_that_timed_out_cannot_follow_the_next_write(balancer, key, kind, opcode):
+    options = {"call_timeout_seconds": 2.0, "late_reply_seconds": 0.001}
+    async with opened(kind, balancer.url, **options) as client:
+        lose(balancer, opcode, is_applied=None)
+        batch = client.pipeline() if opcode is Opcode.SET else client.transaction()
+        batch.set(key, "old")
+        with pytest.raises(CallTimeoutError):
+            await commit(batch)
+
+        async def has_written() -> bool:
+            try:
+                await call(client.set, key, "new")
+            except (NotSentError, OutcomeUnknownError):
+                return False
+            return True
+
+        await until(has_written)
+        await deliver_delayed(balancer)
+        assert await call(client.get, key) == b"new"
+
+
+async def test_a_cancelled_write_cannot_follow_a_write_on_another_connection(balancer, key):
+    async with Pool(balancer.url, **PATIENT) as pool, pool.acquire() as other:
+        lose(balancer, Opcode.SET, is_applied=None)
+        write = asyncio.create_task(pool.set(key, "old"))
+        await until(lambda: asyncio.sleep(0, not balancer.losses))
+        write.cancel()
+        await asyncio.wait([write])
+        await other.set(key, "new")
+        await deliver_delayed(balancer)
+        assert await other.get(key) == b"new"
+
+
+async def test_an_idle_connection_recovers_at_nodes_that_have_restarted(cluster, key, monkeypatch):
+    leader = settle(cluster)
+    monkeypatch.setattr("vaylix_client._connection.origin.POSITION_SECONDS", 0.1)
+    followers = {name: port for name, port in cluster.ports.items() if name != leader}
+    with closing(Balancer({leader: cluster.ports[leader]} | followers)) as balancer:
+        async with await connect(url_of(balancer.address[1]), **PATIENT) as client:
+            assert await client.incr(key) == 1
+            name = next(iter(followers))
+            with cluster.admin(name) as admin:
+                assert admin.ask(vtp.Save()) == vtp.Ok()
+            cluster.nodes[name].stop()
+            cluster.start(name)
+            cluster.wait_until_current(name)
+            lose(balancer, Opcode.INCR, is_applied=False)
+            assert await client.incr(key) == 2
+            assert balancer.latest == name, "the node that has restarted could not tell"
+
+
+async def test_a_node_without_a_majority_answers_probes_and_its_refusals_stay_certain(tmp_path):
+    with serving_cluster(tmp_path, "--replication-ack-timeout-ms=2000") as cluster:
+        leader = cluster.wait_for_leader()
+        url, others = url_of(cluster.ports[leader]), cluster.nodes.keys() - {leader}
+        async with await connect(url, connect_timeout_seconds=2) as shared:
+            for name in others:
+                cluster.nodes[name].signal(signal.SIGSTOP)
+            write = asyncio.create_task(shared.set("k", "v"))
+            await asyncio.sleep(0)
+            assert await shared.ping() == "PONG"
+            with pytest.raises(UnconfirmedError):
+                await write
+        for name in others:
+            cluster.nodes[name].kill()
+
+        async def has_no_leader() -> bool:
+            return cluster.health(leader)["leader_node_id"] == "none"
+
+        async def is_refused(kind) -> None:
+            # Time for one refusal, and not for two.
+            async with opened(kind, url, call_timeout_seconds=3.9) as client:
+                with pytest.raises(NotLeaderError, match="not executed"):
+                    await call(client.incr, "k")
+
+        await until(has_no_leader)
+        await asyncio.gather(is_refused("asyncio"), is_refused("blocking"))
 
 
 async def count(client, key: str, progress: dict[str, int], is_over: asyncio.Event) -> None:

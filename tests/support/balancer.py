@@ -21,7 +21,9 @@ class Balancer:
         # The node that has got the latest connection.
         self.latest = ""
         # Tests for requests whose connection is to break, and whether their node gets them.
-        self.losses: list[tuple[Callable[[bytes], bool], bool]] = []
+        # With None the connection hangs instead: `delayed` gets the node's socket and the request.
+        self.losses: list[tuple[Callable[[bytes], bool], bool | None]] = []
+        self.delayed: list[tuple[socket.socket, bytes]] = []
         self._muted: set[socket.socket] = set()
         threading.Thread(target=self._accept, daemon=True).start()
 
@@ -57,6 +59,10 @@ class Balancer:
         with suppress(OSError):
             while (data := source.recv(65_536)) and source not in self._muted:
                 if self.losses and self.losses[0][0](data):
+                    if self.losses[0][1] is None:
+                        self.delayed.append((destination, data))
+                        del self.losses[0]
+                        return
                     if not self.losses.pop(0)[1]:
                         break
                     self._muted.add(destination)

@@ -5,6 +5,7 @@ import pytest
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import Failover
 from vaylix_client._connection.lost_requests import LostRequest, LostRequests
+from vaylix_client._connection.origin import Origin
 from vaylix_client._connection.route import Route
 from vaylix_client._connection.session import Cause
 from vaylix_client.errors import NotSentError, OutcomeUnknownError
@@ -15,17 +16,17 @@ FORGOTTEN = ErrorCode.ACK_UNAVAILABLE.reply("this node does not remember")
 READ, WRITE = Get(b"k"), Incr(b"k")
 
 
-def lose(*commands):
+def lose(*commands, index=None):
     errors = [
         Cause.end_of_stream().outcome_unknown(reads_only=each.reads_only) for each in commands
     ]
     requests = [
-        LostRequest(bytes([at] * 16), command, 10.0, errors[at])
+        LostRequest(bytes([at] * 16), command, 10.0, errors[at], index)
         for at, command in enumerate(commands)
         if not isinstance(command, CreateRole)
     ]
     failover = Failover(commands, errors, Route(Settings()), now=0, deadline=30)
-    return LostRequests(bytes(16), requests), failover
+    return LostRequests(Origin(bytes(16), 0), requests), failover
 
 
 def applied(*positions):
@@ -62,10 +63,10 @@ def test_a_transaction_is_not_repeated_if_a_command_has_run_outside_of_it():
     assert isinstance(lost.resolve(failover.outcomes[1], queued), OutcomeUnknownError)
 
 
-def test_several_nodes_are_asked_with_the_age_at_their_hello():
-    lost, _ = lose(WRITE)
+def test_several_nodes_of_a_release_are_asked_with_an_overstated_age():
+    lost, _ = lose(WRITE, index=7)
     for seconds in range(4):
         assert not lost.is_decided
-        assert lost.question(10.0 + seconds).age_ms == 1000 * seconds
+        assert lost.question(Origin(b"", 10.0 + seconds)).age_ms == 2000 * (seconds + 1)
         lost.take(FORGOTTEN)
     assert lost.is_decided

@@ -153,6 +153,11 @@ def test_keys_gives_a_transaction_up_instead_of_showing_one_page(server):
     assert server.store.values == {}
 
 
+def test_the_first_extension_of_a_connection_may_stand_in_a_transaction(server):
+    on(server, "-q", stdin=b"multi\nadd n 5\nexec\n")
+    assert server.store.values == {b"n": b"5"}
+
+
 def test_commands_of_redis_run_and_have_help(server):
     script = b"setex k 60 v\nttl k\nincrby n 5\ndecrby n 2\nget n\n"
     assert on(server, "-q", stdin=script).stdout.splitlines()[1::3] == ["60", "3"]

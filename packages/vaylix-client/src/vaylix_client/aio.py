@@ -102,7 +102,8 @@ class Pipeline(_Block, PipelineCommands):
 
     Each method gives a `Pending` result. The calls are independent of each other: some can fail
     while others succeed. Leaving the block raises the error of the first one that failed, after
-    all have ended. An exception inside the block drops them all unsent.
+    all have ended. If that call was not executed but a write may have been, the block raises
+    `OutcomeUnknownError`. An exception inside the block drops them all unsent.
     """
 
     __slots__ = ()

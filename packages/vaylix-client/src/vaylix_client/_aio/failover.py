@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client.errors import ClientError
+from vaylix_protocol import Health
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -32,7 +33,7 @@ async def fail_over(
     """
     while link.recovers and failover.is_due(lost := link.lost_requests):
         successor = None
-        with suppress(TimeoutError):
+        with suppress(TimeoutError), nullcontext() if lost is None else lost.recovering():
             async with asyncio.timeout(failover.deadline - time.monotonic()):
                 successor = await _reconnect(failover, link, lost, replace)
         if successor is None:
@@ -56,18 +57,33 @@ async def _reconnect(
     if not await _pause(failover):
         return None
     async with link.recovery_lock:
+        is_kept = False
         while True:
             try:
-                link = await replace(link, failover.deadline)
+                if not is_kept:
+                    link = await replace(link, failover.deadline)
+                    failover.on_connected(time.monotonic())
             except ClientError as error:
                 failover.on_dial_error(error, lost)
             else:
-                if lost is not None and not lost.is_decided:
-                    await link.ask_about(lost)
-                if lost is None or lost.is_decided:
+                if await _ask(failover, link, lost):
                     return link
+                is_kept = link.is_usable and failover.keeps_connection(
+                    link.origin, time.monotonic()
+                )
             if not await _pause(failover):
                 return None
+
+
+async def _ask(failover: Failover, link: Link, lost: LostRequests | None) -> bool:
+    """Return whether the calls can go on at the node of a new connection."""
+    if failover.awaits_leader(link.origin):
+        await link.exchange(Health(), reads_only=True)
+    if failover.awaits_leader(link.origin):
+        return False
+    if lost is not None and (question := lost.question(link.origin)) is not None:
+        lost.take(await link.exchange(question, reads_only=False))
+    return lost is None or lost.is_decided
 
 
 async def _pause(failover: Failover) -> bool:

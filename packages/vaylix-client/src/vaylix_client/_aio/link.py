@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
     from vaylix_client._connection.lost_requests import LostRequests
+    from vaylix_client._connection.origin import Origin
     from vaylix_client._connection.session import Backlog, Ticket
     from vaylix_protocol import Command, Connection, ExecResults
 
@@ -88,6 +89,8 @@ class Link(asyncio.Protocol):
         self.address = settings.address
         self.note_health = self._session.note_health
         self._transaction_tasks: set[asyncio.Task[None]] = set()
+        # The latest requests of the transaction that has the connection.
+        self._burst: list[Ticket[_Waiter]] = []
         self._probe: asyncio.Task[None] | None = None
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
@@ -100,7 +103,12 @@ class Link(asyncio.Protocol):
     @property
     def recovers(self) -> bool:
         """Whether the connection has an origin. In a forked process that is the parent's."""
-        return bool(self._session.origin) and self._pid == os.getpid()
+        return self._session.origin is not None and self._pid == os.getpid()
+
+    @property
+    def origin(self) -> Origin | None:
+        """The name of the connection in the log of a cluster."""
+        return self._session.origin
 
     @property
     def lost_requests(self) -> LostRequests | None:
@@ -129,6 +137,8 @@ class Link(asyncio.Protocol):
 
     def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
         """Give the connection up if its node stops answering and another one leads."""
+        if self.origin is not None:
+            self.origin.given_up = watch.given_up
         self._watchdog = Watchdog(watch, probes, partial(self.abort, REPLACED))
 
     def backlog(self) -> Backlog:
@@ -188,10 +198,6 @@ class Link(asyncio.Protocol):
                 self._abandon(ticket)
             raise
 
-    async def ask_about(self, lost: LostRequests) -> None:
-        """Ask what became of the requests of another connection."""
-        lost.take(await self.exchange(lost.question(self._session.hello_at), reads_only=False))
-
     async def transact(
         self, plan: TransactionPlan, latest: float = inf
     ) -> ExecResults | ClientError:
@@ -216,6 +222,8 @@ class Link(asyncio.Protocol):
         finally:
             if not task.done():
                 plan.abandon()
+                for ticket in self._burst:
+                    self._session.give_up(ticket)
                 self._loop.call_later(self._late_seconds, self._give_up_on, task)
         if not task.done():
             assert deadline is not None
@@ -398,7 +406,7 @@ class Link(asyncio.Protocol):
         burst: tuple[Command, ...] | None = plan.first_burst()
         try:
             while burst is not None:
-                tickets = [
+                tickets = self._burst = [
                     self._submit(command, reads_only=False, is_counted=False) for command in burst
                 ]
                 burst = plan.next_burst([await ticket.waiter.future for ticket in tickets])
@@ -406,6 +414,7 @@ class Link(asyncio.Protocol):
             # Left by an exception only when the loop shuts down and cancels everything.
             if burst is not None or plan.must_close:
                 self.abort(Cause.io_error("a transaction was left in an unknown state"))
+            self._burst = []
             self._gate.disown()
 
     def _give_up_on(self, task: asyncio.Task[None]) -> None:
@@ -418,6 +427,9 @@ class Link(asyncio.Protocol):
             self.ready.set_result(None)
         if self._session.lost is not None:
             self._end(self._session.lost)
+        elif self._session.has_waiting and not self._flush_is_scheduled:
+            # A question ahead of a write has its answer.
+            self._flush()
 
     def _deliver(self) -> None:
         for waiter, outcome in self._session.pop_settled():

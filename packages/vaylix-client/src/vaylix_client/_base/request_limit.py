@@ -17,6 +17,7 @@ from vaylix_protocol import (
     Entries,
     ErrorCode,
     ErrorReply,
+    Multi,
     Opcode,
 )
 
@@ -29,8 +30,10 @@ if TYPE_CHECKING:
 
 # A cluster begins to list these when its last member is upgraded, also on open connections.
 COORDINATION: Final = frozenset(
-    {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD, Opcode.RECOVER}
+    {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD}
 )
+# These are small, and the origin of a connection shows which of them its server knows.
+RECOVERIES: Final = frozenset({Opcode.RECOVER, Opcode.RECOVER_AFTER})
 
 # `--max-request-payload-bytes` of a server by default.
 _DEFAULT_BYTES: Final = 1_048_576
@@ -54,11 +57,14 @@ _BYTES_OF: Final[Mapping[type[Command], Callable[..., int]]] = {
 
 
 def depends_on_server(commands: Iterable[Command]) -> bool:
-    """Whether some servers may not accept one of the commands."""
+    """Whether some servers may not accept one of the commands, or one that follows a MULTI."""
     for command in commands:
+        # Inside a transaction the server would refuse the questions.
+        if type(command) is Multi:
+            return True
         bytes_of = _BYTES_OF.get(type(command))
         if bytes_of is None:
-            if command.opcode >= EXTENSION_OPCODE_MIN:
+            if command.opcode >= EXTENSION_OPCODE_MIN and command.opcode not in RECOVERIES:
                 return True
         elif bytes_of(command) > _LARGE_BYTES:
             return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client._base.arguments import to_bytes
@@ -14,7 +15,15 @@ from vaylix_client._commands.transaction import TransactionPlan
 from vaylix_client._commands.writes import checked
 from vaylix_client._connection.pending import Pending
 from vaylix_client._item import Item
-from vaylix_client.errors import ClientError, InvalidCallError, server_error
+from vaylix_client.errors import (
+    CallTimeoutError,
+    ClientError,
+    InvalidCallError,
+    NotLeaderError,
+    NotSentError,
+    OutcomeUnknownError,
+    server_error,
+)
 from vaylix_protocol import (
     GUARDS_MAX,
     ErrorCode,
@@ -82,13 +91,41 @@ class Batch(BatchExecutor):
                 pending.settle(error)
 
     def raise_first_error(self) -> None:
-        """Raise the error of the first call that has one."""
-        for pending in self._calls:
-            pending.result()
+        """Raise the error of the first call that has one.
+
+        If a write may have been applied, the error does not invite a repetition of the block.
+        """
+        try:
+            for pending in self._calls:
+                pending.result()
+        except ClientError as error:
+            is_unexecuted = isinstance(error, NotSentError | NotLeaderError)
+            invites_repeat = is_unexecuted or error.retryable
+            if not (invites_repeat and any(map(_may_have_written, self._calls))):
+                raise
+            if is_unexecuted:
+                raise _partly_executed(error) from error
+            final = copy(error)
+            final.retryable = False
+            raise final from error.__cause__
 
     def _check_open(self) -> None:
         if self._is_closed:
             raise RuntimeError("the block of this batch has ended")
+
+
+def _may_have_written(pending: Pending[object]) -> bool:
+    try:
+        pending.result()
+    except ClientError as error:
+        return isinstance(error, OutcomeUnknownError) and not pending.call.reads_only
+    return not pending.call.reads_only
+
+
+def _partly_executed(first: ClientError) -> OutcomeUnknownError:
+    error_class = CallTimeoutError if isinstance(first, TimeoutError) else OutcomeUnknownError
+    message = "the pipeline was executed in part; check the result of each of its calls"
+    return error_class(first.code, first.name, message)
 
 
 class PipelineCommands(Batch, DataCommands, ReadCommands, AdminCommands):

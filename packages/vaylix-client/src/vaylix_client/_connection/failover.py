@@ -5,6 +5,8 @@ A driver connects anew, asks about the `LostRequests`, and sends the calls of `F
 * Only a call that certainly had no effect is sent again, and never one that has timed out.
 * Nothing is sent again ahead of an applied write, or beside one whose outcome is unknown. So the
   calls of a pipeline keep their order.
+* A write or a refused call goes only to a node that knows a leader. At any other it could time out,
+  which would turn "not executed" into "outcome unknown".
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 
     from vaylix_client._call import Outcome
     from vaylix_client._connection.lost_requests import LostRequests
+    from vaylix_client._connection.origin import Origin
     from vaylix_client._connection.route import Route
     from vaylix_protocol import Command
 
@@ -38,6 +41,8 @@ if TYPE_CHECKING:
 # A request may itself be the reason why its connections end, as by its size. The only address may
 # lead to one node, which goes on refusing.
 LOSSES_MAX: Final = 4
+# A node without a leader is asked for so long, before a load balancer may choose another.
+_NODE_SECONDS: Final = 0.5
 FAILURES: Final = (ClientError, ErrorReply)
 LEFT: Final = Cause.io_error("its node does not lead the cluster any more")
 
@@ -73,7 +78,7 @@ class Failover:
         self._commands = commands
         self._queued = queued
         self._route = route
-        self._began = now
+        self._began = self._connected_at = now
         self._attempts = self._losses = 0
 
     def is_due(self, lost: LostRequests | None) -> bool:
@@ -90,6 +95,21 @@ class Failover:
         seconds = election_pause_seconds(now - self._began, jitter) if self._attempts else 0.0
         self._attempts += 1
         return seconds if now + seconds < self.deadline else None
+
+    def on_connected(self, now: float) -> None:
+        """Record that an attempt has given a connection."""
+        self._connected_at = now
+
+    def awaits_leader(self, origin: Origin | None) -> bool:
+        """Whether the node of a new connection with that origin has to name a leader first."""
+        if origin is None or origin.knows_leader:
+            return False
+        is_refused = any(isinstance(outcome, ErrorReply) for outcome in self.outcomes)
+        return is_refused or not all(command.reads_only for command in self._commands)
+
+    def keeps_connection(self, origin: Origin | None, now: float) -> bool:
+        """Whether the next attempt asks the same node: logins would slow its election down."""
+        return self.awaits_leader(origin) and now < self._connected_at + _NODE_SECONDS
 
     def on_dial_error(self, error: ClientError, lost: LostRequests | None) -> None:
         """End the attempts, unless a load balancer or an election can lead to another node."""
@@ -120,11 +140,13 @@ class Failover:
                 first = position
         if first is None or self._losses >= LOSSES_MAX:
             return None
-        # Other commands may be meant for one node.
-        on_keys = [
-            is_recoverable(each) for each in self._commands[first:] if type(each) is not Ping
+        # Any other command that has left may be meant for its node, or may have been executed.
+        is_safe = [
+            is_recoverable(command) or isinstance(outcome, NotSentError)
+            for command, outcome in zip(self._commands[first:], self.outcomes[first:], strict=True)
+            if type(command) is not Ping or isinstance(outcome, NotSentError)
         ]
-        return first if on_keys and all(on_keys) else None
+        return first if is_safe and all(is_safe) else None
 
     def _is_repeated(self, error: ClientError) -> bool:
         if isinstance(error, NotLeaderError):

@@ -72,6 +72,7 @@ class LeaderWatch:
     ) -> None:
         # For the other nodes.
         self.login = login
+        self.given_up = route.given_up
         self._route = route
         self._status = status
         self._backlog = backlog

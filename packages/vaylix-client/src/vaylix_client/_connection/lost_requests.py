@@ -6,6 +6,7 @@ closes the origin and lists the applied requests. Any other request on keys will
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import ceil
 from typing import TYPE_CHECKING, Final
@@ -23,14 +24,16 @@ from vaylix_protocol import (
     ReadChanges,
     ReadPrefix,
     Recover,
+    RecoverAfter,
     RemoteProtocolError,
 )
 from vaylix_protocol.recovery import entry_key, read_entry
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from vaylix_client._call import Outcome
+    from vaylix_client._connection.origin import Origin
     from vaylix_protocol import Command
 
 
@@ -39,6 +42,9 @@ IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FA
 _ASK_AGAIN: Final = IN_DOUBT | {ErrorCode.NOT_LEADER.code, ErrorCode.RATE_LIMITED.code}
 # A node that has restarted cannot tell, but a load balancer may lead to another next.
 _REFUSALS_MAX: Final = 4
+# A server of version 0.13 trusts the age of a request, so the age allows for a clock that lags.
+_AGE_FACTOR: Final = 2
+_AGE_MARGIN_SECONDS: Final = 2.0
 
 
 def is_recoverable(command: Command) -> bool:
@@ -56,12 +62,14 @@ class LostRequest:
     command: Command
     sent_at: float
     error: ClientError
+    # An entry of the log that it lies behind.
+    index: int | None = None
 
 
 class LostRequests:
     """The lost requests of one origin, oldest first."""
 
-    def __init__(self, origin: bytes, requests: Sequence[LostRequest]) -> None:
+    def __init__(self, origin: Origin, requests: Sequence[LostRequest]) -> None:
         self._origin = origin
         self._refusals = 0
         self._requests = {request.error: request for request in requests}
@@ -69,18 +77,38 @@ class LostRequests:
         """Whether no further question can tell more."""
         # The entries of the answer; None while the outcomes are unknown.
         self._applied: dict[bytes, bytes] | None = None
+        self._has_writes = not self.is_decided
+        if self._has_writes:
+            origin.given_up.add(origin.name)
 
-    def question(self, hello_at: float) -> Recover:
-        """Return the command for a connection that has received its hello at that time."""
+    @contextmanager
+    def recovering(self) -> Iterator[None]:
+        """Count the writes as awaited during the block, so that no other connection closes them."""
+        origin = self._origin
+        if not origin.has_given_up_write:
+            origin.given_up.discard(origin.name)
+        try:
+            yield
+        finally:
+            if self._has_writes and self._applied is None:
+                origin.on_write_given_up()
+
+    def question(self, asker: Origin | None) -> Recover | RecoverAfter | None:
+        """Return the command for a connection with that origin; None if none can tell more."""
+        if asker is None or self.is_decided:
+            self.is_decided = True
+            return None
         first = next(iter(self._requests.values()))
-        return Recover(
-            self._origin, first.request_id, ceil(1000 * max(0, hello_at - first.sent_at))
-        )
+        if first.index is not None and asker.index is not None:
+            return RecoverAfter(self._origin.name, first.request_id, first.index)
+        age = _AGE_FACTOR * max(0, asker.hello_at - first.sent_at) + _AGE_MARGIN_SECONDS
+        return Recover(self._origin.name, first.request_id, ceil(1000 * age))
 
     def take(self, answer: Outcome) -> None:
         """Handle the outcome of the question."""
         if isinstance(answer, Entries):
             self._applied, self.is_decided = dict(answer.pairs), True
+            self._origin.given_up.discard(self._origin.name)
         elif isinstance(answer, ErrorReply):
             self._refusals += answer.code not in _ASK_AGAIN
             self.is_decided = self._refusals >= _REFUSALS_MAX
@@ -114,7 +142,7 @@ class LostRequests:
         if any(entry_key(each.request_id) in self._applied for each in self._among(queued)):
             return outcome
         entry = self._applied.get(entry_key(request.request_id))
-        # A read keeps its error. It would otherwise suggest that its pipeline had no effect.
+        # A read that is not logged may have been executed.
         if entry is None:
             return (
                 outcome

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.logins import RefusedLogins
 from vaylix_client._connection.findings import ElectionTimeouts, findings_at
+from vaylix_client._connection.origin import GivenUpOrigins
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
 from vaylix_client.url import split_address
 from vaylix_protocol import Entries, ErrorCode
@@ -89,6 +90,7 @@ class Route:
         # The monotonic time at which a search first found no leader, until one finds it.
         self.leaderless_since: float | None = None
         self.logins = RefusedLogins()
+        self.given_up = GivenUpOrigins()
         self._leader: Settings | None = None
 
     @property

@@ -18,7 +18,8 @@ end of the connection. A reply with another id ends the connection (CLI-006).
 What an interruption means follows from the state alone, never from guesses about the network:
 WAITING is "not sent", SENT is "outcome unknown". Handing bytes to the kernel counts as sent.
 In a cluster the connection has an origin, and another connection can ask about `lost_requests`.
-A node that cannot tell the outcome of a write is left for that purpose.
+A node that cannot tell the outcome of a write is left for that purpose, once it has answered the
+requests that no other node can. Ahead of a write the session may send a question of its `Origin`.
 
 # What is not here
 
@@ -36,13 +37,14 @@ from enum import Enum
 from math import inf
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
-from vaylix_client._base.request_limit import COORDINATION, extensions, request_limit
+from vaylix_client._base.request_limit import COORDINATION, RECOVERIES, extensions, request_limit
 from vaylix_client._connection.lost_requests import (
     IN_DOUBT,
     LostRequest,
     LostRequests,
     is_recoverable,
 )
+from vaylix_client._connection.origin import Origin
 from vaylix_client.errors import (
     CallTimeoutError,
     ClientError,
@@ -67,6 +69,7 @@ from vaylix_protocol import (
     LocalProtocolError,
     Ping,
     Recover,
+    RecoverAfter,
     Response,
     ServerHello,
     Status,
@@ -78,7 +81,7 @@ if TYPE_CHECKING:
 
     from vaylix_client._base.ids import RequestIds
     from vaylix_client._call import Outcome
-    from vaylix_protocol import Command, Connection, Event, RemoteProtocolError
+    from vaylix_protocol import Command, Connection, Event, RemoteProtocolError, Reply
 
 
 W = TypeVar("W")
@@ -96,9 +99,7 @@ _BAD_ARGUMENTS = (
 )
 
 # Their loss leaves no outcome unknown.
-_PROBES = (Ping, Info, Health, Wait, Recover)
-# They need no INFO for its limits, which would cost a failover more than all the rest.
-_SMALL = (Add, Recover)
+_PROBES = (Ping, Info, Health, Wait, Recover, RecoverAfter)
 
 _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
@@ -124,12 +125,15 @@ class Ticket(Generic[W]):
     __slots__ = (
         "abandoned_at",
         "command",
+        "index",
+        "is_given_up",
         "reads_only",
         "request_id",
         "sent_at",
         "size_bytes",
         "state",
         "waiter",
+        "writes",
     )
 
     def __init__(self, waiter: W, command: Command, *, reads_only: bool) -> None:
@@ -141,6 +145,10 @@ class Ticket(Generic[W]):
         self.sent_at = 0.0
         self.size_bytes = 0
         self.abandoned_at: float | None = None
+        # With an origin: whether the log would name it, and the origin's index when it was sent.
+        self.writes = False
+        self.index: int | None = None
+        self.is_given_up = False
 
 
 class Backlog(NamedTuple):
@@ -250,14 +258,16 @@ class Session(Generic[W]):
     __slots__ = (
         "_abandoned",
         "_connection",
+        "_doubted",
         "_health",
         "_ids",
+        "_leaving",
         "_now",
+        "_question",
         "_sent",
         "_settled",
         "_waiting",
         "has_server_limits",
-        "hello_at",
         "is_ready",
         "lost",
         "lost_requests",
@@ -279,15 +289,20 @@ class Session(Generic[W]):
         # are never more of them here than were sent at the same time.
         self._abandoned: deque[Ticket[W]] = deque()
         self._settled: list[tuple[W, Outcome]] = []
+        # The unanswered question ahead of a write, and why the connection is about to be left.
+        # Either holds back all that waits.
+        self._question: Ticket[W] | None = None
+        self._leaving: Cause | None = None
+        # The requests whose outcome the node cannot tell, with its errors.
+        self._doubted: list[tuple[Ticket[W], ClientError]] = []
         self.is_ready = False
         """Whether the server's hello has come."""
         self.has_server_limits = False
         """Whether HEALTH was answered; inside a transaction the server may refuse it."""
         self.lost: Cause | None = None
         """Why the connection is over, or `None` while it is not."""
-        self.hello_at = 0.0
-        self.origin = b""
-        """The name of this connection in the log of a cluster; empty if it has none."""
+        self.origin: Origin | None = None
+        """Set if a cluster logs the writes of this connection."""
         self.lost_requests: LostRequests | None = None
         """Set when a connection with an origin is over."""
 
@@ -299,7 +314,7 @@ class Session(Generic[W]):
     @property
     def has_waiting(self) -> bool:
         """Whether `pop_output` has something to encode."""
-        return bool(self._waiting)
+        return bool(self._waiting) and self._question is None and self._leaving is None
 
     def backlog(self, undelivered_bytes: int) -> Backlog:
         """Describe what is unanswered, if the server lacks that many bytes of the output."""
@@ -324,15 +339,17 @@ class Session(Generic[W]):
         """Whether to ask for INFO and HEALTH before these commands, which depend on the server."""
         listed = self._connection.extensions
         if not self.has_server_limits:
+            # An ADD is within any limit, and INFO would cost a failover more than all the rest.
             return self._health is None or not all(
-                type(each) in _SMALL and each.opcode in listed for each in commands
+                type(each) is Add and each.opcode in listed for each in commands
             )
         return any(each.opcode in COORDINATION and each.opcode not in listed for each in commands)
 
     def note_health(self, health: Outcome) -> None:
         """Refuse from now on the extensions that this answer to HEALTH does not list."""
         self._health = health
-        self._connection.extensions = extensions(health)
+        # A node that gives origins knows these, also while it does not list them yet.
+        self._connection.extensions = extensions(health) | (RECOVERIES if self.origin else set())
 
     def set_server_limits(self, info: Outcome, health: Outcome) -> None:
         """Refuse from now on what the server does not accept, by its answers to INFO and HEALTH."""
@@ -345,6 +362,8 @@ class Session(Generic[W]):
     def submit(self, waiter: W, command: Command, *, reads_only: bool) -> Ticket[W]:
         """Queue a request. On a connection that is over it is settled at once, as not sent."""
         ticket = Ticket(waiter, command, reads_only=reads_only)
+        if self.origin is not None:
+            ticket.writes = not command.reads_only and is_recoverable(command)
         if self.lost is None:
             self._waiting[ticket] = None
         else:
@@ -361,9 +380,13 @@ class Session(Generic[W]):
         assert self.is_ready, "requests before the hello"
         chunks: list[bytes] = []
         output_bytes = 0
-        now = self._now() if self.origin and self._now is not None else 0.0
-        while self._waiting and output_bytes < bytes_max:
+        origin = self.origin
+        now = 0.0 if origin is None or self._now is None else self._now()
+        while self.has_waiting and output_bytes < bytes_max:
             ticket, _ = self._waiting.popitem(last=False)
+            if origin is not None:
+                ticket = self._question_before(ticket, origin, now) or ticket
+                ticket.index = origin.index
             ticket.request_id = self._ids.next_id()
             try:
                 chunk = self._connection.send_request(ticket.request_id, ticket.command)
@@ -389,21 +412,24 @@ class Session(Generic[W]):
         self._handle_events(self._connection.receive_eof())
         assert self.lost is not None, "the end of input ends the connection"
 
-    def lose(self, cause: Cause, first_error: ClientError | None = None) -> None:
-        """End the connection. Settle each request by its state, the oldest with `first_error`."""
+    def lose(self, cause: Cause) -> None:
+        """End the connection. Settle each request by its state."""
         if self.lost is not None:
             return
         self.lost = cause
-        lost: list[LostRequest] = []
+        unanswered, self._doubted = self._doubted, []
         while self._sent:
             ticket = self._sent.popleft()
-            error = first_error or cause.outcome_unknown(reads_only=ticket.reads_only)
-            first_error = None
-            if self._can_recover(ticket):
-                lost.append(LostRequest(ticket.request_id, ticket.command, ticket.sent_at, error))
-            self._settle(ticket, error)
-        if self.origin:
+            unanswered.append((ticket, cause.outcome_unknown(reads_only=ticket.reads_only)))
+        if self.origin is not None:
+            lost = [
+                LostRequest(ticket.request_id, ticket.command, ticket.sent_at, error, ticket.index)
+                for ticket, error in unanswered
+                if self._can_recover(ticket)
+            ]
             self.lost_requests = LostRequests(self.origin, lost)
+        for ticket, error in unanswered:
+            self._settle(ticket, error)
         while self._waiting:
             ticket, _ = self._waiting.popitem(last=False)
             self._settle(ticket, cause.not_sent())
@@ -424,9 +450,21 @@ class Session(Generic[W]):
         if ticket.state is TicketState.WAITING:
             del self._waiting[ticket]
             self._settle(ticket, Cause.io_error("given up by the caller").not_sent())
-        elif ticket.state is TicketState.SENT and ticket.abandoned_at is None:
+            if self._question is not None:
+                # Its reply is late, too.
+                self.abandon(self._question, now)
+            return
+        self.give_up(ticket)
+        if ticket.state is TicketState.SENT and ticket.abandoned_at is None:
             ticket.abandoned_at = now
             self._abandoned.append(ticket)
+
+    def give_up(self, ticket: Ticket[W]) -> None:
+        """Keep a write that may still be applied ahead of the next writes of its client."""
+        is_certain = ticket.state is TicketState.SETTLED and self.lost is None
+        if self.origin is not None and ticket.writes and not (is_certain or ticket.is_given_up):
+            ticket.is_given_up = True
+            self.origin.on_write_given_up()
 
     def oldest_abandonment(self) -> float | None:
         """When the first one of the abandoned requests that are still unanswered was given up."""
@@ -457,7 +495,43 @@ class Session(Generic[W]):
         return error
 
     def _can_recover(self, ticket: Ticket[W]) -> bool:
-        return bool(self.origin) and ticket.abandoned_at is None and is_recoverable(ticket.command)
+        is_awaited = ticket.abandoned_at is None and not ticket.is_given_up
+        return self.origin is not None and is_awaited and is_recoverable(ticket.command)
+
+    def _question_before(self, ticket: Ticket[W], origin: Origin, now: float) -> Ticket[W] | None:
+        """Return the question that is sent instead of a write, which then waits again."""
+        question = origin.question_before_write(now) if ticket.writes else None
+        if question is not None:
+            self._waiting[ticket] = None
+            self._waiting.move_to_end(ticket, last=False)
+            self._question = Ticket(ticket.waiter, question, reads_only=True)
+        return self._question
+
+    def _handle_cluster_reply(self, ticket: Ticket[W], reply: Reply, origin: Origin) -> None:
+        origin.on_reply(ticket.command, reply, ticket.sent_at, writes=ticket.writes)
+        if type(reply) is not ErrorReply or reply.code not in IN_DOUBT:
+            if ticket.is_given_up:
+                origin.on_late_outcome()
+        elif self._can_recover(ticket):
+            self._doubted.append((ticket, server_error(reply)))
+            self._leaving = self._leaving or Cause(reply.code, reply.name, reply.message)
+            return
+        is_close = ticket is self._question
+        self._settle(ticket, reply)
+        if is_close and isinstance(ticket.command, Recover):
+            self._handle_close(origin.on_close(ticket.command, reply))
+
+    def _handle_close(self, refusal: ErrorReply | None) -> None:
+        """Leave a node that has no leader for a close; give any other refusal to the writes."""
+        if refusal is None:
+            return
+        if refusal.code in IN_DOUBT or refusal.code == ErrorCode.NOT_LEADER.code:
+            why = f"an earlier write was given up, and may still be applied: {refusal.message}"
+            self._leaving = self._leaving or Cause.io_error(why)
+            return
+        for ticket in [each for each in self._waiting if each.writes]:
+            del self._waiting[ticket]
+            self._settle(ticket, refusal)
 
     def _handle_hello(self, hello: ServerHello) -> None:
         self.is_ready = self._connection.negotiation is not None
@@ -465,22 +539,18 @@ class Session(Generic[W]):
             # The codec goes on to say so, too, but not why.
             self.lose(Cause.rejection(hello))
         elif hello.capabilities & Capabilities.RECOVERY and self._now is not None:
-            self.origin, self.hello_at = hello.server_id, self._now()
+            self.origin = Origin(hello.server_id, self._now())
 
     def _handle_events(self, events: list[Event]) -> None:
         while events:
             for event in events:
                 if isinstance(event, Response):
-                    ticket, reply = self._sent[0], event.reply
+                    ticket = self._sent.popleft()
                     assert ticket.request_id == event.request_id, "the codec matches ids"
-                    if (
-                        type(reply) is ErrorReply
-                        and reply.code in IN_DOUBT
-                        and self._can_recover(ticket)
-                    ):
-                        self.lose(Cause(reply.code, reply.name, reply.message), server_error(reply))
-                        return
-                    self._settle(self._sent.popleft(), reply)
+                    if self.origin is None:
+                        self._settle(ticket, event.reply)
+                    else:
+                        self._handle_cluster_reply(ticket, event.reply, self.origin)
                 elif isinstance(event, ServerHello):
                     self._handle_hello(event)
                 elif isinstance(event, ConnectionBroken):
@@ -489,8 +559,13 @@ class Session(Generic[W]):
                     self.lose(Cause.end_of_stream())
             # Compressed input can stand for more than the codec hands out at a time.
             events = self._connection.receive_data(b"") if self._connection.has_more else []
+        if self._leaving is not None and all(is_recoverable(each.command) for each in self._sent):
+            self.lose(self._leaving)
 
     def _settle(self, ticket: Ticket[W], outcome: Outcome) -> None:
         assert ticket.state is not TicketState.SETTLED, "settled twice"
         ticket.state = TicketState.SETTLED
-        self._settled.append((ticket.waiter, outcome))
+        if ticket is self._question:
+            self._question = None
+        else:
+            self._settled.append((ticket.waiter, outcome))

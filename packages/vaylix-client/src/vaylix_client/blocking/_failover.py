@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._connection.failover import LEFT
+from vaylix_client.blocking._link import RawCommand
 from vaylix_client.errors import ClientError
+from vaylix_protocol import Health
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -30,7 +33,8 @@ def fail_over(
     """
     while link.recovers and failover.is_due(lost := link.lost_requests):
         link.abort(LEFT)
-        successor = _reconnect(failover, lost, connect)
+        with nullcontext() if lost is None else lost.recovering():
+            successor = _reconnect(failover, lost, connect)
         # A greenlet goes on in a forked process, too.
         if successor is None or not link.recovers:
             break
@@ -46,16 +50,32 @@ def _reconnect(
     failover: Failover, lost: LostRequests | None, connect: Callable[[float], SocketLink]
 ) -> SocketLink | None:
     """Return a new connection, once the lost requests are decided; None if the time is over."""
+    link: SocketLink | None = None
     while (pause := failover.pause(time.monotonic(), random_fraction())) is not None:
         time.sleep(pause)
-        try:
-            link = connect(failover.deadline)
-        except ClientError as error:
-            failover.on_dial_error(error, lost)
-            continue
-        if lost is not None and not lost.is_decided:
-            link.ask_about(lost, failover.deadline)
-        if lost is None or lost.is_decided:
+        if link is None or not link.is_usable:
+            try:
+                link = connect(failover.deadline)
+            except ClientError as error:
+                failover.on_dial_error(error, lost)
+                continue
+            failover.on_connected(time.monotonic())
+        if _ask(failover, link, lost):
             return link
+        if not failover.keeps_connection(link.origin, time.monotonic()):
+            link.abort(LEFT)
+    # It lacks the open transaction of a shell.
+    if link is not None:
         link.abort(LEFT)
     return None
+
+
+def _ask(failover: Failover, link: SocketLink, lost: LostRequests | None) -> bool:
+    """Return whether the calls can go on at the node of a new connection."""
+    if failover.awaits_leader(link.origin):
+        link.exchange_all([RawCommand(Health(), reads_only=True)], None, failover.deadline)
+    if failover.awaits_leader(link.origin):
+        return False
+    if lost is not None and (question := lost.question(link.origin)) is not None:
+        lost.take(link.exchange_all([RawCommand(question)], None, failover.deadline)[0])
+    return lost is None or lost.is_decided

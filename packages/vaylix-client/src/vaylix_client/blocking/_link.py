@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
     from vaylix_client._connection.lost_requests import LostRequests
+    from vaylix_client._connection.origin import Origin
     from vaylix_client._connection.search import Attempt
     from vaylix_client._connection.session import Backlog, Ticket
     from vaylix_client.errors import ClientError
@@ -100,7 +101,12 @@ class SocketLink:
     @property
     def recovers(self) -> bool:
         """Whether the connection has an origin. In a forked process that is the parent's."""
-        return bool(self._session.origin) and self._pid == os.getpid()
+        return self._session.origin is not None and self._pid == os.getpid()
+
+    @property
+    def origin(self) -> Origin | None:
+        """The name of the connection in the log of a cluster."""
+        return self._session.origin
 
     @property
     def lost_requests(self) -> LostRequests | None:
@@ -132,6 +138,8 @@ class SocketLink:
 
     def watch_leader(self, watch: LeaderWatch, probes: Probes) -> None:
         """Give the connection up if its node stops answering and another one leads."""
+        if self.origin is not None:
+            self.origin.given_up = watch.given_up
         self._watch, self._probes = watch, probes
 
     def backlog(self) -> Backlog:
@@ -196,11 +204,6 @@ class SocketLink:
             raise
         self._is_amid_exchange = False
         return outcomes
-
-    def ask_about(self, lost: LostRequests, latest: float) -> None:
-        """Ask what became of the requests of another connection, until that monotonic time."""
-        question = RawCommand(lost.question(self._session.hello_at))
-        lost.take(self.exchange_all([question], None, latest)[0])
 
     def transact(self, plan: TransactionPlan, seconds: float | None) -> ExecResults | ClientError:
         """Run a transaction and return its outcome. A timeout closes the connection."""
