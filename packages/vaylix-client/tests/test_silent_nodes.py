@@ -6,12 +6,14 @@ import asyncio
 import itertools
 import socket
 import sys
+import time
 from contextlib import AsyncExitStack, closing
 
 import pytest
 
-from support.client_kinds import call, opened
+from support.client_kinds import call, following, kinds, opened
 from vaylix_client import OutcomeUnknownError, connect
+from vaylix_client._aio.dial import dial
 from vaylix_client._aio.pacing import DIALS_PER_TURN_MAX, wait_for_turn
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._base.settings import resolve
@@ -20,7 +22,7 @@ from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client._connection.session import Backlog
 from vaylix_client.testing import Fault, ToyServer
-from vaylix_protocol import Entries, Health, Set
+from vaylix_protocol import Entries, Health, Set, Wait
 
 SHORT = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600}
 NUMBERS = itertools.count()
@@ -145,7 +147,7 @@ async def toy_cluster(stack):
 def elect(leader, nodes, term):
     for node in nodes:
         names = (f"127.0.0.1:{each.port}" for each in (node, leader))
-        node.replies[Health] = health(*names, term, **SHORT)
+        node.replies[Health] = health(*names, term, extensions="read,wait", **SHORT)
 
 
 @pytest.mark.parametrize("kind", ["asyncio", "blocking"])
@@ -182,13 +184,42 @@ async def test_of_many_clients_in_one_process_one_asks_and_all_leave():
         assert sum(isinstance(each, Set) for each in c.received) == len(clients)
 
 
+@kinds
+async def test_short_election_timeouts_shorten_the_waits_of_a_watch(kind):
+    async with AsyncExitStack() as stack:
+        (a, _, _), url = await toy_cluster(stack)
+        client = await stack.enter_async_context(opened(kind, url))
+        watch = client.watch("k")
+        await following(watch)
+        state = following(watch)
+        while not (waits := [each for each in a.received if isinstance(each, Wait)]):
+            await a.arrival(len(a.received) + 1)
+        assert waits[0].timeout_ms == 1200
+        await call(client.set, "k", "v")
+        await state
+
+
+async def test_a_busy_event_loop_does_not_use_up_the_wait_for_a_hello():
+    async def block():
+        while True:
+            time.sleep(0.01)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+
+    async with ToyServer() as server:
+        blocking = asyncio.create_task(block())
+        link = await dial(resolve(server.url, {}), None, hello_seconds=0.005)
+        blocking.cancel()
+        assert link.is_usable
+        await link.close()
+
+
 async def test_only_a_few_dials_begin_in_each_turn_of_the_loop():
-    async def dial():
+    async def begin():
         await wait_for_turn()
         begun.append(None)
 
     begun, counts = [], [0]
-    dials = asyncio.gather(*(dial() for _ in range(5 * DIALS_PER_TURN_MAX)))
+    dials = asyncio.gather(*(begin() for _ in range(5 * DIALS_PER_TURN_MAX)))
     while not dials.done():
         await asyncio.sleep(0)
         counts.append(len(begun))

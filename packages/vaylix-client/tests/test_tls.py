@@ -22,6 +22,8 @@ from vaylix_client import (
     blocking,
     connect,
 )
+from vaylix_client._base.settings import TlsSettings
+from vaylix_client._connection.wire import tls_context
 from vaylix_client.shell import main
 from vaylix_client.testing import ToyServer, toy_server_thread
 
@@ -291,3 +293,14 @@ def test_a_pem_file_with_a_byte_order_mark_is_named(certificates, tmp_path, opti
     marked.write_text(options[option].read_text(), encoding=encoding)
     with pytest.raises(ConfigurationError, match=r"marked\.pem begins with a byte order mark"):
         blocking.connect("vaylix://127.0.0.1:0", **{**options, option: marked})
+
+
+def test_a_context_is_reused_until_one_of_its_files_changes(tmp_path):
+    path, renewed = tmp_path / "ca.pem", tmp_path / "renewed.pem"
+    trustme.CA().cert_pem.write_to_path(path)
+    trustme.CA().cert_pem.write_to_path(renewed)
+    # Of three, two are within the same minute.
+    contexts = [tls_context(TlsSettings(ca_cert=path)) for _ in range(3)]
+    assert len(set(contexts)) < len(contexts)
+    renewed.replace(path)
+    assert tls_context(TlsSettings(ca_cert=path)).get_ca_certs() != contexts[-1].get_ca_certs()

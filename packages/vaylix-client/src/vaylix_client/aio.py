@@ -201,7 +201,7 @@ class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
             assert make is not None, "a watch refers to its client"
             return make(settings)
 
-        return WatchConnections(connect_for_watches, watches.poll_seconds(settings))
+        return WatchConnections(connect_for_watches, watches.poll_limit(settings))
 
     async def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:

@@ -6,12 +6,13 @@ import asyncio
 import socket
 import ssl
 import time
+from contextlib import closing
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._aio.link import Link
-from vaylix_client._aio.pacing import wait_for_turn
+from vaylix_client._aio.pacing import HelloTimer, wait_for_turn
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
@@ -58,10 +59,11 @@ async def dial(
     link = Link(settings, new_connection(settings), new_request_ids())
     try:
         try:
-            async with asyncio.timeout(min(hello_seconds, seconds)):
-                await _connect(link, settings, context, number)
-                await link.close_with_loop()
-                _check(await link.ready, settings)
+            async with asyncio.timeout(seconds) as timeout:
+                with closing(HelloTimer(timeout, min(hello_seconds, seconds))):
+                    await _connect(link, settings, context, number)
+                    await link.close_with_loop()
+                    _check(await link.ready, settings)
             if login is not None:
                 async with asyncio.timeout_at(deadline):
                     await _log_in(link, login)

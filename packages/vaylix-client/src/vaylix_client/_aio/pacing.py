@@ -1,7 +1,8 @@
-"""Lets only a few searches for a connection begin in each turn of an event loop.
+"""Keeps dials from running out of time only because their event loop is busy.
 
 After a failover, thousands of clients may share one loop. If all dialed in the same turn, each step
-of a dial would wait for that step of all others, and all would run out of time together.
+of a dial would wait for that step of all others. So only a few begin in each turn. And a node has
+not failed to answer before the loop has had the turns that a dial needs.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from collections import deque
 from typing import Final
 from weakref import WeakKeyDictionary
 
-DIALS_PER_TURN_MAX: Final = 16
+DIALS_PER_TURN_MAX: Final = 8
+# More than TCP, TLS and the hello need.
+_HELLO_TURNS: Final = 24
 
 # A loop has a queue from one dial until a turn in which none waits. Each client adds one at most.
 _queues: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, deque[asyncio.Future[None]]]] = (
@@ -29,6 +32,25 @@ async def wait_for_turn() -> None:
     else:
         queue.append(turn := loop.create_future())
         await turn
+
+
+class HelloTimer:
+    """Ends `timeout` after `seconds` and some further turns of the loop, unless it is closed."""
+
+    def __init__(self, timeout: asyncio.Timeout, seconds: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._timeout = timeout
+        self._handle: asyncio.Handle = self._loop.call_later(seconds, self._count, _HELLO_TURNS)
+
+    def close(self) -> None:
+        """Leave the timeout as it is."""
+        self._handle.cancel()
+
+    def _count(self, turns: int) -> None:
+        if turns:
+            self._handle = self._loop.call_soon(self._count, turns - 1)
+        elif not self._timeout.expired():
+            self._timeout.reschedule(self._loop.time())
 
 
 def _admit(loop: asyncio.AbstractEventLoop) -> None:

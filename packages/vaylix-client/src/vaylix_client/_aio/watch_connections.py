@@ -57,7 +57,7 @@ class _Client(Protocol):
 class _SharedConnection:
     """One connection, and the task that sends its WAITs."""
 
-    def __init__(self, client: _Client, poll_seconds: float) -> None:
+    def __init__(self, client: _Client, poll_seconds: Callable[[], float]) -> None:
         self.client = client
         self.subscription_count = 0
         self.is_closing = False
@@ -116,7 +116,7 @@ class _SharedConnection:
     async def _wait(self) -> None:
         waiting = dict(self._waiting)
         try:
-            refusal = await self._ask(waiting, 0 if self.failures else self._poll_seconds)
+            refusal = await self._ask(waiting, 0 if self.failures else self._poll_seconds())
             if refusal is not None and not self._is_isolating:
                 await self._isolate(waiting)
             if self.failures:
@@ -185,7 +185,7 @@ def _concerns_all(error: ClientError) -> bool:
 class WatchConnections:
     """The connections of one client or pool. `connect` makes a client with its present login."""
 
-    def __init__(self, connect: Callable[[], _Client], poll_seconds: float) -> None:
+    def __init__(self, connect: Callable[[], _Client], poll_seconds: Callable[[], float]) -> None:
         self._connect = connect
         self._poll_seconds = poll_seconds
         self._connections: list[_SharedConnection] = []

@@ -15,6 +15,7 @@ from vaylix_client._call import call_of, positions
 from vaylix_client._commands.prefix_state import PrefixCopy
 from vaylix_client._commands.read_commands import ReadCommands
 from vaylix_client._connection.client_state import CLOSED
+from vaylix_client._connection.route import Route
 from vaylix_client._connection.steps import Pause, Poll, is_transient, send
 from vaylix_client.errors import (
     ClientError,
@@ -43,6 +44,7 @@ T = TypeVar("T")
 # answer is overdue.
 _POLL_SECONDS_IN_CLUSTER: Final = 1.5
 _POLL_SECONDS: Final = 5.0
+_POLL_SECONDS_MIN: Final = 1.0
 # How much later than that an answer may come, before the connection is given up.
 GRACE_SECONDS = 5.0
 # How long a call waits for a refresh: at least, whatever its timeout is, and at most.
@@ -58,6 +60,18 @@ class WatchClosedError(NotSentError):
 def poll_seconds(settings: Settings) -> float:
     """Return how long one WAIT lasts at most."""
     return _POLL_SECONDS_IN_CLUSTER if settings.other_hosts else _POLL_SECONDS
+
+
+def poll_limit(settings: Settings) -> Callable[[], float]:
+    """Return a function for the time of the next WAIT, which short election timeouts shorten."""
+    findings, seconds_max = Route(settings).findings, poll_seconds(settings)
+
+    def seconds() -> float:
+        if (timeouts := findings.timeouts) is None:
+            return seconds_max
+        return min(seconds_max, max(_POLL_SECONDS_MIN, 2 * timeouts.max_seconds))
+
+    return seconds
 
 
 def watch_settings(settings: Settings, late_reply_seconds: float) -> Settings:

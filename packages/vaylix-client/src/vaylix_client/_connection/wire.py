@@ -8,12 +8,14 @@ import secrets
 import socket
 import ssl
 import time
-from functools import cache
+from dataclasses import replace
+from functools import cache, lru_cache
 from importlib.metadata import version
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_client._base.ids import RequestIds
-from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error, is_from_system
 from vaylix_client._call import nothing
 from vaylix_client.errors import (
     ClientError,
@@ -57,6 +59,8 @@ Address: TypeAlias = tuple[
 ]
 
 _CLIENT_NAME = "vaylix-client"
+# How long a TLS context is reused at most: not every system keeps its roots in a file.
+_CONTEXT_SECONDS = 60
 # A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
 # or a refusal.
 _AT_TLS_SERVER = frozenset(
@@ -200,12 +204,33 @@ def is_turned_away(error: ClientError) -> bool:
 
 
 def tls_context(tls: TlsSettings) -> ssl.SSLContext:
-    """Build the context: TLS 1.2 or 1.3, the server verified. Reads the certificate files.
+    """Return the context: TLS 1.2 or 1.3, the server verified.
 
+    Building one costs many times more than a dial, so it is reused until one of its files changes.
     Raise `ConfigurationError` (CLI-003) for a file that is missing or unusable.
     """
     if tls.context is not None:
         return tls.context
+    roots = ssl.get_default_verify_paths()
+    named = (tls.ca_cert, tls.client_cert, tls.client_key)
+    paths = [None if path is None else os.fspath(path) for path in named]
+    versions = tuple(map(_file_version, (*paths, roots.cafile, roots.capath)))
+    files = replace(tls, ca_cert=paths[0], client_cert=paths[1], client_key=paths[2])
+    return _built_context(files, (versions, time.monotonic() // _CONTEXT_SECONDS))
+
+
+def _file_version(path: str | None) -> object:
+    try:
+        status = None if path is None else Path(path).stat()
+    except OSError as error:
+        if not is_from_system(error):
+            raise
+        return None
+    return status and (status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns)
+
+
+@lru_cache(maxsize=16)
+def _built_context(tls: TlsSettings, _version: object) -> ssl.SSLContext:
     if tls.ca_cert is not None:
         _check_pem_file("CA certificate file", tls.ca_cert)
     try:

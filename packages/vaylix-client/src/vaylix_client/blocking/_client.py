@@ -188,7 +188,7 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
             assert make is not None, "a watch refers to its client"
             return make(settings)
 
-        return WatchConnections(connect_for_watches, watches.poll_seconds(settings))
+        return WatchConnections(connect_for_watches, watches.poll_limit(settings))
 
     def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:

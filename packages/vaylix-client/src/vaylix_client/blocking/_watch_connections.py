@@ -48,7 +48,7 @@ class WatchConnections:
     Without a lock, for the reason that `_semaphore` gives.
     """
 
-    def __init__(self, connect: Callable[[], _Client], poll_seconds: float) -> None:
+    def __init__(self, connect: Callable[[], _Client], poll_seconds: Callable[[], float]) -> None:
         self._connect = connect
         self.poll_seconds = poll_seconds
         self._clients: set[_Client] = set()
@@ -134,7 +134,7 @@ class Subscription:
         if isinstance(step, Send):
             return client.execute(step.call)
         # After a failure the WAIT is answered at once, which shows that the server is back.
-        seconds = 0 if self._has_failed else min(step.seconds, self._connections.poll_seconds)
+        seconds = 0 if self._has_failed else min(step.seconds, self._connections.poll_seconds())
         deadline = time.monotonic() + step.seconds + _LATE_SECONDS
         call = watches.wait_call([step.selector], seconds)
         return bool(client._execute_until(call, deadline))  # noqa: SLF001 - the same family
