@@ -8,7 +8,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -39,6 +39,7 @@ from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.system import certificates as tls
+from vaylix_server.system.authority_use import RECENT, AuthorityUse
 from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient
 
@@ -540,6 +541,112 @@ async def test_renewed_and_unused_expired_authorities_do_not_count(files):
     files.ca.write_bytes(unused + own + reissued(own, expires=SOON))
     async with serve(files.settings(tls_peer_ca=files.ca)) as running:
         assert int((await facts(await running.connect()))["security.cert_days_remaining"]) > 365
+
+
+async def test_an_authority_counts_only_while_connections_rely_on_it(files, monkeypatch):
+    class Calendar(datetime):
+        ahead = timedelta()
+
+        @classmethod
+        def now(cls, tz=None):
+            return datetime.now(tz) + cls.ahead
+
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(tls, "datetime", Calendar)
+    unused, used = trustme.CA(), trustme.CA()
+    with files.ca.open("ab") as bundle:
+        bundle.write(reissued(unused.cert_pem.bytes(), unused, expires=SOON - timedelta(days=10)))
+        bundle.write(reissued(used.cert_pem.bytes(), used, expires=SOON))
+    async with serve(files.settings(tls_client_ca=files.ca)) as running:
+        client = await running.connect(files.client(AUTHORITY))
+        assert int((await facts(client))["security.cert_days_remaining"]) > 365
+        await running.connect(files.client(used.create_child_ca()))
+        assert (await facts(client))["security.cert_days_remaining"] == "20"
+        for days, status in ((15, "ready"), (20, "ready"), (21, "degraded")):
+            Calendar.ahead = timedelta(days=days)
+            while running.server.services.metrics.certificate_days_left != max(0, 20 - days):
+                await asyncio.sleep(0.02)
+            running.server.reload()
+            assert (await facts(client))["status"] == status
+        assert "certificate_expired" in problems_of(running)
+
+
+def test_an_authority_is_forgotten_some_time_after_its_last_connection(files):
+    use, encoded = AuthorityUse(), ssl.PEM_cert_to_DER_cert(files.ca.read_text())
+    authority, context = x509.load_der_x509_certificate(encoded), files.client()
+    use.trust([encoded])
+    use.observe(context)
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = [
+        context.wrap_bio(back, there, server_hostname="127.0.0.1"),
+        tls.server_context(files.settings()).wrap_bio(there, back, server_side=True),
+    ]
+    for turn in range(3):
+        with suppress(ssl.SSLWantReadError):
+            sides[turn % 2].do_handshake()
+    use.refresh(SOON)
+    sides.clear()
+    use.refresh(SOON + RECENT)
+    assert use.is_used(encoded, authority, SOON + RECENT)
+    assert not use.is_used(encoded, authority, SOON + RECENT + timedelta(seconds=1))
+
+
+@asynccontextmanager
+async def two_nodes(directory, issuers, trusted):
+    """Yield the nodes and their files. Each node has an issuer, and a list of trusted CAs."""
+    async with AsyncExitStack() as stack:
+        found = []
+        for node, issuer, authorities in zip(
+            LocalCluster(directory, count=2).nodes, issuers, trusted, strict=True
+        ):
+            (directory / f"{node.name}-tls").mkdir()
+            own = Files(directory / f"{node.name}-tls")
+            own.issue(issuer)
+            own.ca.write_bytes(b"".join(each.cert_pem.bytes() for each in authorities))
+            paths = {"tls_cert": own.cert, "tls_key": own.key, "tls_client_ca": own.ca}
+            settings = replace(node.settings, ssl=True, **paths)
+            found.append((await stack.enter_async_context(serve(settings)), own))
+        yield found
+
+
+async def wait_for_contact(*nodes):
+    for running in nodes:
+        while len(running.server.services.cluster.peer_contact().accepted_roles) < 2:
+            await asyncio.sleep(0.01)
+
+
+async def test_nodes_may_trust_only_the_authorities_of_each_other(tmp_path, monkeypatch):
+    one, two = trustme.CA(), trustme.CA()
+    async with two_nodes(tmp_path, (one, two), ([two], [one, two])) as nodes:
+        (first, first_files), (second, second_files) = nodes
+        await wait_for_contact(first, second)
+        monkeypatch.setattr(tls, "ACCEPTANCE_SECONDS", 0.0)
+        first_files.issue(one)
+        one.cert_pem.write_to_path(second_files.ca)
+        for running in (first, second):
+            running.server.reload()
+            assert "certificate_" not in running.output.getvalue()
+        for_another_address(first_files)
+        first.server.reload()
+        assert "not valid for '127.0.0.1'" in problems_of(first)
+
+
+async def test_a_node_keeps_the_authority_that_its_peers_need(tmp_path):
+    async with two_nodes(tmp_path, [AUTHORITY] * 2, [[AUTHORITY]] * 2) as nodes:
+        running, own = nodes[0]
+        await wait_for_contact(running)
+        trustme.CA().cert_pem.write_to_path(own.ca)
+        running.server.reload()
+        assert "certificate_not_loaded" in problems_of(running)
+
+
+async def test_a_node_that_its_peers_do_not_trust_is_degraded(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(tls, "ACCEPTANCE_SECONDS", 0.0)
+    async with two_nodes(tmp_path, (trustme.CA(), AUTHORITY), [[AUTHORITY]] * 2) as nodes:
+        while "certificate_refused" not in problems_of(nodes[0][0]):
+            await asyncio.sleep(0.02)
+        assert "certificate_refused" not in problems_of(nodes[1][0])
 
 
 async def test_a_failed_reload_is_repeated_and_audited_once(files, tmp_path, monkeypatch):

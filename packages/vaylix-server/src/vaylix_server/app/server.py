@@ -211,7 +211,9 @@ class Server:
         if self._composition.cluster is not None:
             # The others can reach this node by now, and it refuses them until this call.
             self._composition.cluster.start()
-            self._certificates.check_as_peer(lambda: advertised_host(services))
+            self._certificates.check_as_peer(
+                lambda: advertised_host(services), self._composition.cluster.peer_contact
+            )
         has_directory = self._backend.is_durable and self._settings.data_dir.exists()
         local = await open_local_socket(services, self.registry, has_directory=has_directory)
         if local is not None:

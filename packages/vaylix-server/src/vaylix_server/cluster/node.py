@@ -42,6 +42,7 @@ from vaylix_server.cluster.serving import Serving
 from vaylix_server.cluster.status import ClusterStatus
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.state.outcomes import OutcomeCache, cache_bytes
+from vaylix_server.system.certificate_checks import PeerContact
 from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
@@ -295,6 +296,15 @@ class ClusterNode(Application):
     def accept_peer(self, address: str) -> asyncio.Protocol:
         """Return the protocol for the connection of a peer that has dialed from this address."""
         return self._peers.accept(address)
+
+    def peer_contact(self) -> PeerContact:
+        """Return in which roles of TLS other nodes have accepted this one."""
+        contacts = [each for name in self._peers.addresses if (each := self._peers.contact(name))]
+        is_accepted = {
+            "server": any(each.idle_ms is not None for each in contacts),
+            "client": any(each.hello is not None for each in contacts),
+        }
+        return PeerContact(bool(contacts), frozenset(filter(is_accepted.get, is_accepted)))
 
     def peer_locks(self) -> list[tuple[str, str, int]]:
         """Return the lockouts of peers, as `Authenticator.locks` does for clients."""

@@ -6,11 +6,11 @@ import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from datetime import datetime
     from pathlib import Path
 
@@ -28,6 +28,14 @@ class Expiry(NamedTuple):
     what: str
 
 
+class PeerContact(NamedTuple):
+    """What the connections to other nodes show."""
+
+    has_peers: bool
+    # In which of the roles `server` and `client` another node has accepted this one.
+    accepted_roles: frozenset[str]
+
+
 def handshake_error(client: ssl.SSLContext, server: ssl.SSLContext, host: str | None) -> str | None:
     """Run a handshake in memory; return why one side refuses it, or None."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -38,7 +46,8 @@ def handshake_error(client: ssl.SSLContext, server: ssl.SSLContext, host: str | 
         )
         for side in sides * _HANDSHAKE_ROUNDS:
             with suppress(ssl.SSLWantReadError):
-                side.do_handshake()
+                # Not the method of a subclass, which would count this as a real connection.
+                ssl.SSLObject.do_handshake(side)
     except ssl.SSLCertVerificationError as error:
         return error.verify_message.rstrip(".")
     except (ssl.SSLError, ValueError) as error:
@@ -46,27 +55,66 @@ def handshake_error(client: ssl.SSLContext, server: ssl.SSLContext, host: str | 
     return None
 
 
-def earliest_expiry(
-    chain: Sequence[x509.Certificate],
-    authorities: Mapping[Path, Sequence[x509.Certificate]],
-    now: datetime,
-) -> Expiry:
-    """Return the first expiry in the server's chain and in the files of authorities.
+class Expiries:
+    """The expiries in the server's chain and in the files of authorities.
 
-    Bundles often keep expired authorities. Such a one counts only if the chain names it, or if its
-    file has no valid one.
+    Bundles hold authorities that nobody uses. So one counts only if the server's chain leads to
+    it, if it is the last of its file to expire, or while connections rely on it.
+
+    Raises ValueError for a malformed name.
     """
-    found = [Expiry(chain[0].not_valid_after_utc, "the certificate")]
-    found += [_expiry_of(link, "the chain") for link in _without_renewed(chain[1:])]
-    issuers = {link.issuer for link in chain}
-    for path, bundle in authorities.items():
-        valid = {each.subject for each in bundle if each.not_valid_after_utc > now}
-        found += [
-            _expiry_of(each, str(path))
-            for each in _without_renewed(bundle)
-            if each.not_valid_after_utc > now or not valid or each.subject in issuers - valid
-        ]
-    return min(found, key=lambda expiry: expiry.at)
+
+    def __init__(
+        self,
+        chain: Sequence[x509.Certificate],
+        authorities: Mapping[Path, Sequence[x509.Certificate]],
+    ) -> None:
+        certain = [Expiry(chain[0].not_valid_after_utc, "the certificate")]
+        certain += [_expiry_of(link, "the chain") for link in _without_renewed(chain[1:])]
+        self._others: list[tuple[bytes, x509.Certificate, Expiry]] = []
+        for path, bundle in authorities.items():
+            current = _without_renewed(bundle)
+            last = max(current, key=lambda each: each.not_valid_after_utc)
+            certain += [_expiry_of(each, str(path)) for each in (last, *_above(chain, current))]
+            self._others += [
+                (each.public_bytes(Encoding.DER), each, _expiry_of(each, str(path)))
+                for each in current
+            ]
+        self._certain = min(certain, key=lambda expiry: expiry.at)
+
+    def earliest(self, is_used: Callable[[bytes, x509.Certificate], bool]) -> Expiry:
+        """Return the first expiry that counts; `is_used` also gets the DER encoding."""
+        used = [expiry for encoded, each, expiry in self._others if is_used(encoded, each)]
+        return min((self._certain, *used), key=lambda expiry: expiry.at)
+
+
+def _above(
+    chain: Sequence[x509.Certificate], bundle: Sequence[x509.Certificate]
+) -> list[x509.Certificate]:
+    """Return the authorities of a bundle that have issued the chain, directly or not."""
+    found: list[x509.Certificate] = []
+    # OpenSSL leaves the chain at the first link with a trusted issuer, before any cross-signed one.
+    waiting = [link for link in chain if any(_has_issued(each, link) for each in bundle)][:1]
+    while waiting:
+        link = waiting.pop()
+        issuers = [each for each in bundle if each not in found and _has_issued(each, link)]
+        found += issuers
+        waiting += issuers
+    return found
+
+
+def _has_issued(authority: x509.Certificate, link: x509.Certificate) -> bool:
+    """Compare the signature, too: two authorities may have one name."""
+    if link.issuer != authority.subject:
+        return False
+    try:
+        link.verify_directly_issued_by(authority)
+    except InvalidSignature:
+        return False
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        # OpenSSL knows more algorithms, so the name decides.
+        return True
+    return True
 
 
 def _without_renewed(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import codecs
 import ssl
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from vaylix_server.errors import StartupError
-from vaylix_server.system.certificate_checks import Expiry, earliest_expiry, handshake_error
+from vaylix_server.system.authority_use import AuthorityUse
+from vaylix_server.system.certificate_checks import Expiries, Expiry, PeerContact, handshake_error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
     from pathlib import Path
 
     from vaylix_server.settings import Settings
@@ -26,10 +29,14 @@ if TYPE_CHECKING:
 
 
 POLL_SECONDS = 5.0
+# How long nodes that are up get to accept a certificate whose CA this node does not trust.
+ACCEPTANCE_SECONDS = 10.0
 # Within this many days of expiry, a warning is logged daily.
 WARNING_DAYS: Final = 30
 _DAY_SECONDS: Final = 86_400
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
+_ROLES: Final = frozenset(("server", "client"))
+_NO_PEERS: Final = PeerContact(has_peers=False, accepted_roles=frozenset())
 _BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
@@ -79,8 +86,11 @@ def dialing_context(
 class _Loaded:
     """The TLS files as they were at one load. Raises `StartupError`."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, use: AuthorityUse) -> None:
+        self._use = use
         self.accepting, self.dialing = server_context(settings), client_context(settings)
+        use.observe(self.accepting)
+        use.observe(self.dialing)
         assert settings.tls_cert is not None
         assert settings.tls_key is not None
         # Only for handshakes in memory: these verify nothing, so each role fails on its own.
@@ -93,24 +103,47 @@ class _Loaded:
         chain = _parse(settings.tls_cert)
         paths = filter(None, (settings.tls_client_ca, settings.tls_peer_ca))
         authorities = {path: _parse(path) for path in paths}
-        try:
-            self.expiry = earliest_expiry(chain, authorities, datetime.now(UTC))
-        except ValueError:
-            # OpenSSL accepts malformed names that `cryptography` cannot parse.
-            self.expiry = Expiry(min(link.not_valid_after_utc for link in chain), "the chain")
+        self.chain = [link.public_bytes(Encoding.DER) for link in chain]
+        self.bundles = [
+            {each.public_bytes(Encoding.DER) for each in bundle} for bundle in authorities.values()
+        ]
+        # Those of a peer that trusts the CA of this node.
+        self._trusting_dialing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._trusting_accepting = server_context(settings)
+        for context in (self._trusting_dialing, self._trusting_accepting):
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            context.load_verify_locations(cadata=self.chain[-1])
+        self._chain_expiry = Expiry(min(link.not_valid_after_utc for link in chain), "the chain")
+        self._expiries: Expiries | None = None
+        # OpenSSL accepts malformed names that `cryptography` cannot parse.
+        with suppress(ValueError):
+            self._expiries = Expiries(chain, authorities)
+
+    @property
+    def expiry(self) -> Expiry:
+        if self._expiries is None:
+            return self._chain_expiry
+        return self._expiries.earliest(partial(self._use.is_used, now=datetime.now(UTC)))
 
     @property
     def is_expired(self) -> bool:
         return self.expiry.at <= datetime.now(UTC)
 
-    def refusals(self, host: str | None, peer: _Loaded | None = None) -> dict[str, str]:
-        """Return by role why a peer refuses the node at `host`; by default one with these files."""
+    def refusals(
+        self, host: str | None, peer: _Loaded | None = None, *, trusted_as: Collection[str] = ()
+    ) -> dict[str, str]:
+        """Return by role why a peer refuses the node at `host`; by default one with these files.
+
+        In the roles of `trusted_as`, the peer trusts the CA of this node.
+        """
         if host is None:
             return {}
         peer = peer or self
+        dialing = self._trusting_dialing if "server" in trusted_as else peer.dialing
+        accepting = self._trusting_accepting if "client" in trusted_as else peer.accepting
         errors = {
-            "server": handshake_error(peer.dialing, self._serving, host),
-            "client": handshake_error(self._presenting, peer.accepting, None),
+            "server": handshake_error(dialing, self._serving, host),
+            "client": handshake_error(self._presenting, accepting, None),
         }
         return {role: error for role, error in errors.items() if error is not None}
 
@@ -135,6 +168,11 @@ class Certificates:
         self.dialing_context: ssl.SSLContext | None = None
         self._loaded: _Loaded | None = None
         self._own_host: Callable[[], str | None] = lambda: None
+        self._use = AuthorityUse()
+        self._peer_contact: Callable[[], PeerContact] = lambda: _NO_PEERS
+        self._accepted_roles: frozenset[str] = frozenset()
+        # The monotonic time at which a peer was first known to be up.
+        self._reached_peer_at: float | None = None
         # The host for which the certificate in service has passed the handshakes.
         self._accepted_host: str | None = None
         # Records reloads, once there is an audit log.
@@ -152,7 +190,7 @@ class Certificates:
 
     @property
     def expires_at(self) -> datetime | None:
-        """The first expiry in the chain and among the authorities; None without TLS."""
+        """The first expiry in the chain and among the authorities in use; None without TLS."""
         return None if self._loaded is None else self._loaded.expiry.at
 
     @property
@@ -176,12 +214,15 @@ class Certificates:
         elif self._files:
             raise _invalid("TLS files are given, but --ssl is false", "set --ssl to true")
 
-    def check_as_peer(self, own_host: Callable[[], str | None]) -> None:
+    def check_as_peer(
+        self, own_host: Callable[[], str | None], contact: Callable[[], PeerContact]
+    ) -> None:
         """Check this and each later certificate as the nodes will that dial `own_host()`.
 
-        Their authorities are assumed to be those of this node, so a refusal stops no start.
+        Their authorities are assumed to be those of this node until `contact()` shows otherwise,
+        so a refusal stops no start.
         """
-        self._own_host = own_host
+        self._own_host, self._peer_contact = own_host, contact
         if self._loaded is not None:
             self._watch_refusals()
 
@@ -215,6 +256,7 @@ class Certificates:
         if self.context is None or now < self._next_poll_at:
             return
         self._next_poll_at = now + POLL_SECONDS
+        self._use.refresh(datetime.now(UTC))
         self._watch_expiry()
         self._watch_refusals()
         state = self._state_of_files()
@@ -235,10 +277,11 @@ class Certificates:
         self._loaded_state = self._last_state = self._state_of_files()
         # First, since this may be repeated for days, and the system's authorities load slowly.
         self._check_beginning()
-        new = _Loaded(self._settings)
+        new = _Loaded(self._settings, self._use)
         if self._loaded is not None:
             self._check_replacement(self._loaded, new)
         self._loaded, self._accepted_host = new, None
+        self._use.trust(each for bundle in new.bundles for each in bundle)
         self.context, self.dialing_context = new.accepting, new.dialing
 
     def _check_beginning(self) -> None:
@@ -258,7 +301,14 @@ class Certificates:
         if new.is_expired and not old.is_expired:
             raise _invalid(f"{new.expiry.what} expired on {new.expiry.at}", "renew or remove it")
         host = self._own_host()
-        refusals, before = new.refusals(host), old.refusals(host)
+        # The peers have accepted this chain, so only their own authorities must stay.
+        is_known = (
+            new.chain == old.chain
+            and bool(needed := self._use.of_dialed_nodes())
+            and all(needed <= bundle for bundle in new.bundles)
+        )
+        trusted_as = self._note_accepted_roles() if is_known else frozenset()
+        refusals, before = new.refusals(host, trusted_as=trusted_as), old.refusals(host)
         if refusals.keys() - before.keys():
             raise self._refused(refusals, host)
         if new.refusals(host, peer=old).keys() - before.keys():
@@ -286,12 +336,30 @@ class Certificates:
         """Degrade HEALTH while peers refuse the certificate; time or a new address can end that."""
         assert self._loaded is not None
         host = self._own_host()
-        refusals = {} if host == self._accepted_host else self._loaded.refusals(host)
+        accepted = self._note_accepted_roles()
+        refusals = {}
+        if host != self._accepted_host:
+            refusals = self._loaded.refusals(host, trusted_as=accepted)
+        if not refusals:
+            self._accepted_host = host
+        elif self._awaits_acceptance():
+            refusals = self._loaded.refusals(host, trusted_as=_ROLES)
         if refusals:
             self._problems.report("certificate_refused", str(self._refused(refusals, host)))
         else:
-            self._accepted_host = host
             self._problems.resolve("certificate_refused")
+
+    def _note_accepted_roles(self) -> frozenset[str]:
+        self._accepted_roles |= self._peer_contact().accepted_roles
+        return self._accepted_roles
+
+    def _awaits_acceptance(self) -> bool:
+        """Return whether there are peers that have not had the time to accept this node."""
+        if not self._use.has_reached_peer:
+            return self._peer_contact().has_peers
+        if self._reached_peer_at is None:
+            self._reached_peer_at = time.monotonic()
+        return time.monotonic() < self._reached_peer_at + ACCEPTANCE_SECONDS
 
     @property
     def _described(self) -> str:

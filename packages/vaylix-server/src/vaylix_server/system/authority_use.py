@@ -1,0 +1,83 @@
+"""Which certificate authorities the real connections of this process rely on."""
+
+from __future__ import annotations
+
+import ssl
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from cryptography import x509
+
+
+# An authority stays in use for so long after its last connection, which covers nightly jobs.
+RECENT: Final = timedelta(days=2)
+
+
+class AuthorityUse:
+    """Observes the handshakes of contexts. Used on the loop's thread only.
+
+    It holds one time for each trusted certificate, and one entry for each open connection.
+    """
+
+    def __init__(self) -> None:
+        # Certificates are named by their DER encoding.
+        self._trusted: set[bytes] = set()
+        self._used_at: dict[bytes, datetime] = {}
+        self._open: WeakKeyDictionary[ssl.SSLObject, frozenset[bytes]] = WeakKeyDictionary()
+        # Whether a dialed node has ever shown its certificate.
+        self.has_reached_peer = False
+
+    def observe(self, context: ssl.SSLContext) -> None:
+        """Note the handshakes of a context from now on."""
+        use = self
+
+        class Observed(ssl.SSLObject):
+            def do_handshake(self) -> None:
+                try:
+                    super().do_handshake()
+                except ssl.SSLCertVerificationError:
+                    use.has_reached_peer |= not self.server_side
+                    raise
+                use.note_handshake(self)
+
+        if context.verify_mode != ssl.CERT_NONE:
+            context.sslobject_class = Observed
+
+    def note_handshake(self, connection: ssl.SSLObject) -> None:
+        """Note the authorities by which the other side has been verified."""
+        self.has_reached_peer |= not connection.server_side
+        if used := frozenset(self._trusted.intersection(_verified_chain(connection))):
+            self._open[connection] = used
+            self._used_at |= dict.fromkeys(used, datetime.now(UTC))
+
+    def trust(self, authorities: Iterable[bytes]) -> None:
+        """Follow these certificates, and forget all others."""
+        self._trusted = set(authorities)
+        self._used_at = {each: at for each, at in self._used_at.items() if each in self._trusted}
+
+    def refresh(self, now: datetime) -> None:
+        """Count the open connections as a use at this time."""
+        used = self._trusted.intersection(frozenset().union(*set(self._open.values())))
+        self._used_at |= dict.fromkeys(used, now)
+
+    def is_used(self, encoded: bytes, authority: x509.Certificate, now: datetime) -> bool:
+        """Return whether an authority is in use, or was until it expired."""
+        used_at = self._used_at.get(encoded)
+        return used_at is not None and used_at >= min(now, authority.not_valid_after_utc) - RECENT
+
+    def of_dialed_nodes(self) -> set[bytes]:
+        """Return the authorities of the nodes to which this one has a connection."""
+        return {each for tls, used in self._open.items() if not tls.server_side for each in used}
+
+
+def _verified_chain(connection: ssl.SSLObject) -> list[bytes]:
+    """Return the chain up to its root; a resumed session has none."""
+    if hasattr(connection, "get_verified_chain"):
+        return connection.get_verified_chain() or []
+    # Before Python 3.13 only the object below has this method.
+    chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
+    return [ssl.PEM_cert_to_DER_cert(link.public_bytes()) for link in chain or ()]
