@@ -496,6 +496,46 @@ def test_an_inherited_file_does_not_change_a_complete_command(
     assert "did you mean key-file" in refused.err
 
 
+@pytest.mark.parametrize("named_by", ["file", "variable", "both", "flag"])
+def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
+    named_by, tmp_path, run, monkeypatch
+):
+    data, key, config = (tmp_path / name for name in ("server", "key", "vaylix.toml"))
+    named = {"file": data, "both": tmp_path / "overridden"}.get(named_by)
+    lines = [f'key-file = "{key}"', f'audit-log-path = "{tmp_path}/audit.log"']
+    lines += [f'wal-archive-dir = "{tmp_path}/archive"', "wal-retain-segments = 0"]
+    lines += ["snapshot-retain = 1", f'data-dir = "{named}"' if named else ""]
+    config.write_text("\n".join(lines))
+    copies = tmp_path / "by the tool", tmp_path / "by cp"
+    with ServerProcess(data, f"--config={config}") as server, server.admin() as client:
+        assert client.ask(vtp.Set(b"k", b"early")) == vtp.Ok()
+        copy = ("storage", "copy", f"--data-dir={data}", f"--target-dir={copies[0]}")
+        assert run(*copy, f"--key-file={key}").code == 0
+        shutil.copytree(data, copies[1], ignore=shutil.ignore_patterns("*.sock"))
+        assert client.ask_all([vtp.Set(b"k", b"late"), vtp.Save()] * 2) == [vtp.Ok()] * 4
+    other = tmp_path / "other"
+    with ServerProcess(other) as server, server.admin():
+        pass
+
+    def window(directory, *flags):
+        result = run("pitr", "inspect", f"--data-dir={directory}", *flags)
+        assert result.code == 0, result
+        return result.out
+
+    without = {each: window(each, f"--key-file={key}") for each in (data, *copies)}
+    monkeypatch.setenv("VAYLIX_CONFIG", str(config))
+    if named_by in {"variable", "both"}:
+        monkeypatch.setenv("VAYLIX_DATA_DIR", str(data))
+    assert window(data) == window(data, f"--config={config}") != without[data]
+    for copy in copies:
+        assert window(copy) == without[copy] != window(copy, f"--config={config}")
+        assert run("keys", "rewrap", f"--data-dir={copy}").code == 2
+    for directory in (data, other):
+        assert run("audit", "verify", f"--data-dir={directory}").code == 0
+    (other / "storage.key").write_bytes((copies[0] / "node.json").read_bytes())
+    assert str(other / "storage.key") in run("storage", "verify", f"--data-dir={other}").err
+
+
 @pytest.mark.parametrize("is_asked", [False, True], ids=["variable", "flag"])
 def test_only_the_flag_chooses_the_key_of_a_named_migration(is_asked, data, run, monkeypatch):
     old = source_of("storage migrate", data)

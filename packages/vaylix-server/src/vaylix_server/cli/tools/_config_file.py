@@ -1,7 +1,8 @@
 """`--config` of the tools: the server's file fills the options that no flag or variable gives.
 
 A process may inherit `VAYLIX_CONFIG` while it works on a copy or a restored directory. So that
-variable does not break a command that names its directory and works without the file.
+variable counts only for the directory that the server would use. Another directory gets only the
+key from the file, and only if it needs that key.
 """
 
 from __future__ import annotations
@@ -14,9 +15,12 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 from click.core import ParameterSource
 
+from vaylix_server.audit.key import KEY_NAME
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
 from vaylix_server.cli.protocol_flags import declared_choices
 from vaylix_server.errors import SettingsError
+from vaylix_server.settings import Settings
+from vaylix_server.settings.quoting import read_path
 from vaylix_server.settings.reading import (
     CONFIG_VARIABLE,
     flag_of,
@@ -25,23 +29,25 @@ from vaylix_server.settings.reading import (
 )
 from vaylix_storage import FileKeyProvider, Keyring, RealVfs
 from vaylix_storage.errors import StorageError
+from vaylix_storage.internal import is_behind_archive
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from vaylix_server.settings import Configuration
     from vaylix_storage import KeyProvider
 
 
 _KEY_SETTINGS = frozenset(("key_provider", "key_file"))
-_SETTINGS = ("data_dir", "wal_archive_dir", "audit_log_path", *_KEY_SETTINGS)
+_HISTORY_SETTINGS = frozenset(("wal_archive_dir", "audit_log_path"))
+_SETTINGS = ("data_dir", *_HISTORY_SETTINGS, *_KEY_SETTINGS)
 
 
 class Taken(NamedTuple):
     """The options that the file has filled."""
 
     names: frozenset[str] = frozenset()
-    # The same names, if the file is that of another data directory than the tool's.
+    # The same names, if the file may be that of another data directory than the tool's.
     for_other_directory: frozenset[str] = frozenset()
     # Only the variable names the file, and the directory is given without it.
     is_implicit: bool = False
@@ -130,18 +136,58 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
         provider == "env" and ctx.params.get("key_file")
     ):
         names -= _KEY_SETTINGS
-    is_other = False
-    if directory is not None:
-        is_other = Path(str(found.get("data_dir", directory))).resolve() != directory.resolve()
-        if is_implicit:
-            names -= _unfit(names, directory, ctx.params.get("key_file"), is_other=is_other)
+    is_other = directory is not None and _is_other(directory, found, is_implicit=is_implicit)
+    if directory is not None and is_implicit:
+        names -= _unfit(names, directory, found, ctx.params.get("key_file"))
     ctx.meta[__name__] = Taken(frozenset(names), frozenset(names if is_other else ()), is_implicit)
     return {name: found[name] for name in names}
 
 
-def _unfit(names: set[str], directory: Path, key_file: Path | None, *, is_other: bool) -> set[str]:
-    """Return the settings of an inherited file that are not about this directory."""
-    unfit = names - _KEY_SETTINGS if is_other else set()
+def _is_other(directory: Path, found: Mapping[str, object], *, is_implicit: bool) -> bool:
+    """Return whether the file may be that of another directory, whose keys must not change."""
+    matches = _matches(directory, found)
+    if not matches and is_implicit:
+        return not _is_same(directory, Settings.data_dir)
+    return not all(matches)
+
+
+def _matches(directory: Path, found: Mapping[str, object]) -> list[bool]:
+    """Return whether each name of the server's directory is this one; the first one wins."""
+    variable = read_path(os.environ.get("VAYLIX_DATA_DIR", ""), "VAYLIX_DATA_DIR").text
+    return [_is_same(directory, each) for each in (variable, found.get("data_dir")) if each]
+
+
+def _is_same(directory: Path, other: object) -> bool:
+    return os.path.realpath(str(other)) == os.path.realpath(directory)
+
+
+def _foreign(directory: Path, found: Mapping[str, object]) -> frozenset[str]:
+    """Return which of archive and audit log in the file belong to another directory."""
+    matches = _matches(directory, found) or [True] * _is_same(directory, Settings.data_dir)
+    if matches and all(matches):
+        return frozenset()
+    if matches and not matches[0]:
+        return _HISTORY_SETTINGS
+    # The server gets its directory from a flag, or the variable may be set for this tool alone. So
+    # the directory decides: a copy lacks the audit key, or the archive has gone on without it.
+    if not os.path.lexists(directory / KEY_NAME) or _is_behind(directory, found):
+        return _HISTORY_SETTINGS
+    return frozenset(["audit_log_path"] * os.path.lexists(directory / "audit.log"))
+
+
+def _is_behind(directory: Path, found: Mapping[str, object]) -> bool:
+    archive = found.get("wal_archive_dir")
+    try:
+        return isinstance(archive, Path) and is_behind_archive(directory, archive, vfs=RealVfs())
+    except (StorageError, OSError):
+        return True
+
+
+def _unfit(
+    names: set[str], directory: Path, found: Mapping[str, object], key_file: Path | None
+) -> set[str]:
+    """Return the settings of an inherited file that a tool must not apply to this directory."""
+    unfit = names & _foreign(directory, found)
     # A directory without an identity is yet to be migrated, which works without the file's key.
     if not os.path.lexists(directory / "node.json"):
         unfit |= names & _KEY_SETTINGS
@@ -151,5 +197,17 @@ def _unfit(names: set[str], directory: Path, key_file: Path | None, *, is_other:
             "pass --config to apply it",
             err=True,
         )
-    own_key = FileKeyProvider(key_file or directory / KEY_FILE_NAME, vfs=RealVfs())
-    return unfit | _KEY_SETTINGS if opens_keyring(own_key, directory) else unfit
+    own_key = key_file or directory / KEY_FILE_NAME
+    # A copy needs the server's key. Any other directory must not report errors about that key.
+    is_foreign_key = (
+        "key_file" in names
+        and _is_other(directory, found, is_implicit=True)
+        and found.get("key_provider", "file") == "file"
+        and os.path.lexists(own_key)
+        and not _opens(found["key_file"], directory)
+    )
+    return unfit | _KEY_SETTINGS if is_foreign_key or _opens(own_key, directory) else unfit
+
+
+def _opens(key_file: object, directory: Path) -> bool:
+    return opens_keyring(FileKeyProvider(Path(str(key_file)), vfs=RealVfs()), directory)

@@ -163,7 +163,8 @@ def rewrap_command(
         if is_in_place and "key_file" in taken_from_file().for_other_directory:
             raise click.UsageError(
                 f"{key_file} is the key of the server in the configuration file, whose data a new "
-                "key in it would not open; pass --new-key-file"
+                "key in it would not open; pass --new-key-file, or set data-dir in that file if "
+                "this is the server's directory"
             )
         left = data_dir / KEY_FILE_NAME
         is_reused = isinstance(new, FileKeyProvider) and new.path == left and left.exists()

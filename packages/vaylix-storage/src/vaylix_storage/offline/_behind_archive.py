@@ -1,0 +1,36 @@
+"""Tells an outdated copy from the directory that fills an archive. It needs no key."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_storage._names import WAL_NAME
+from vaylix_storage.directory._archive import files_in, list_archive, read_segment_header
+from vaylix_storage.log._catalog import parse_segment_name
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_storage._vfs import Vfs
+
+
+def is_behind_archive(directory: Path, archive: Path, *, vfs: Vfs) -> bool:
+    """Return whether the archive has the newest segment of a directory, or a later one.
+
+    A server archives only sealed segments, and its newest one is never sealed. Raises
+    `StorageError`.
+    """
+    segments = [
+        (name[0], file)
+        for file in files_in(directory / WAL_NAME, vfs)
+        if (name := parse_segment_name(file.name)) is not None
+    ]
+    if not segments:
+        return False
+    newest = read_segment_header(max(segments)[1], vfs)
+    return any(
+        archived.header.number >= newest.number
+        for timeline in list_archive(archive, vfs=vfs)
+        if timeline.timeline == newest.timeline
+        for archived in timeline.segments
+    )
