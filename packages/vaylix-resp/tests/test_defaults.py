@@ -3,15 +3,18 @@
 import asyncio
 import json
 import os
+import re
 from dataclasses import asdict, replace
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
 from support.resp import RespClient, serve_resp
 from vaylix_server import Settings
+from vaylix_server.cli.command import root_command
 from vaylix_server.settings import settings_from_text
 from vaylix_server.testing import serve_in_memory
 from vaylix_server.wire_protocols import WireProtocol
@@ -63,6 +66,65 @@ async def test_raising_a_limit_of_vtp2_does_not_lower_that_of_the_port(tmp_path)
         assert await redis.ask_all(["SET", "page", LARGEST], ["DEL", *KEYS]) == ["OK", 0]
         assert await own.ask(vtp.Set(b"page", bytes(300_000))) == vtp.Ok()
         assert (await own.ask(vtp.Set(b"page", bytes(300_001)))).code == "SRV-013"
+
+
+@pytest.mark.parametrize(
+    ("name", "raised", "request_of"),
+    [
+        ("max-value-bytes", 300_000, lambda size: [["SET", "k", bytes(size)]]),
+        ("max-keys-per-batch", 300, lambda size: [["MGET", *KEYS[:size]]]),
+        (
+            "max-transaction-queue-len",
+            200,
+            lambda size: [["MULTI"], *[["GET", "k"]] * (size - 1), ["EXEC"]],
+        ),
+    ],
+)
+async def test_a_start_names_the_flag_that_limits_the_port(name, raised, request_of, tmp_path):
+    async def refusals(server, size):
+        replies = await (await server.login()).ask_all(*request_of(size))
+        return [each.text for each in replies if "SRV-013" in getattr(each, "text", "")]
+
+    limit = {name.replace("-", "_"): raised}
+    async with serve_resp(tmp_path, **limit) as server:
+        (warning,) = re.findall("WARN.* does not hold .*", server.memory.output.getvalue())
+        assert re.findall("--[a-z-]+", warning) == [f"--{name}", f"--resp-{name}"]
+        assert not await refusals(server, raised + 2)
+    async with serve_resp(
+        tmp_path, protocol_options=f"resp-{name}={raised + 1}", **limit
+    ) as server:
+        assert "does not hold" not in server.memory.output.getvalue()
+        assert not await refusals(server, raised + 1)
+        assert "--resp-max-" in (await refusals(server, raised + 2))[0]
+
+
+async def test_a_limit_of_the_port_does_not_change_that_of_vtp2(tmp_path):
+    async with serve_resp(tmp_path, protocol_options="resp-max-value-bytes=1KiB") as server:
+        redis, own = await server.login(), await server.memory.login()
+        assert "SRV-013" in (await redis.ask(["SET", "k", bytes(1025)])).text
+        assert await own.ask(vtp.Set(b"k", bytes(256 * 1024))) == vtp.Ok()
+
+
+async def test_a_limit_of_a_port_that_is_not_served_causes_no_warning(tmp_path):
+    async with serve_in_memory(tmp_path, Settings(max_value_bytes=300_000)) as server:
+        assert "does not hold" not in server.output.getvalue()
+
+
+def test_a_limit_of_the_port_is_a_flag_a_variable_and_a_line_of_the_file(tmp_path):
+    def show(*words, **variables):
+        return CliRunner().invoke(root_command(), [*words, "config", "show"], env=variables)
+
+    (tmp_path / "file").write_text("resp-max-request-payload-bytes = 2097152")
+    for result in (
+        show("--resp-max-request-payload-bytes", "2MiB"),
+        show(VAYLIX_RESP_MAX_REQUEST_PAYLOAD_BYTES="2Mi"),
+        show(f"--config={tmp_path / 'file'}"),
+    ):
+        assert 'protocol-options = "resp-max-request-payload-bytes=2097152"' in result.output
+    for word in ("--resp-max-value-bytes=9MiB", "--protocol-options=resp-max-value-bytes=0"):
+        result = show(word)
+        assert result.exit_code == 2
+        assert "--resp-max-value-bytes: expected a whole number from 1 to" in result.output
 
 
 @pytest.mark.parametrize(("given", "expected"), [(255, 255), (257, 1000), (1001, 1001)])

@@ -124,7 +124,11 @@ class Store:
         """Read keys as of one moment."""
         command = BoundedRead(names, len(names), self._left_bytes)
         if len(command.keys) > self.context.settings.max_keys_per_batch:
-            raise HttpError(413, "the request needs too many keys; raise --max-keys-per-batch")
+            raise HttpError(
+                413,
+                "the request needs too many keys; raise --max-keys-per-batch (on this port, "
+                "--consul-max-keys-per-batch overrides it)",
+            )
         while isinstance(reply := await reply_to(command), ErrorReply):
             if reply.code == ErrorCode.QUOTA_EXCEEDED.code:
                 raise _AllowanceError

@@ -87,6 +87,14 @@ _WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "TRN-012", "ENG-015",
 _MEMORY_LIMIT: Final = "memory limit"
 _SOME_QUOTA: Final = "request exceeds configured quotas"
 _QUOTA_FLAGS: Final = "--max-key-bytes, --max-value-bytes or --max-keys-per-batch"
+# The limits for which the port has flags of its own.
+_PORT_LIMITS: Final = (
+    "--max-request-payload-bytes",
+    "--max-value-bytes",
+    "--max-keys-per-batch",
+    "--max-transaction-queue-len",
+)
+_OWN_FLAG: Final = " (on this port, --resp-max-... overrides it)"
 
 
 def error_of(reply: ErrorReply) -> Error:
@@ -96,7 +104,10 @@ def error_of(reply: ErrorReply) -> Error:
     if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
         prefix = "OOM"
     if reply.message == _SOME_QUOTA:
-        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
+        remedy = f"send less, or raise {_QUOTA_FLAGS}{_OWN_FLAG}"
+        return Error(f"ERR {_SOME_QUOTA}; {remedy} [{code}]", reply)
+    if code == "SRV-013" and reply.message.endswith(_PORT_LIMITS):
+        return Error(f"{prefix} {reply.message}{_OWN_FLAG} [{code}]", reply)
     if code in _WITHOUT_MESSAGE:
         return Error(f"{prefix} [{code}]", reply)
     return Error(f"{prefix} {reply.message} [{code}]", reply)

@@ -357,8 +357,8 @@ class WireProtocol:
 
     `default_limits` hold on its ports unless the operator sets them; a setting above the default
     of VTP2 never lowers them. It may name `max_request_payload_bytes`, `max_value_bytes`,
-    `max_keys_per_batch` and `max_transaction_queue_len`. The service finds the limits in effect in
-    its `settings`.
+    `max_keys_per_batch` and `max_transaction_queue_len`. Each becomes a flag of the protocol, such
+    as `--resp-max-value-bytes`. The service finds the limits in effect in its `settings`.
 
     `reply_timeout_seconds` is for clients that repeat a request after a timeout of their own. It
     bounds the sum of a request's waits for a cluster or a data engine, while the ack timeout has

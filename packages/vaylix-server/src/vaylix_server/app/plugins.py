@@ -14,19 +14,20 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 import pluggy
 
 from vaylix_server import hookspecs
+from vaylix_server.app.protocol_options import declared_options, option_name
 from vaylix_server.builtin import BUILTIN_PLUGINS
 from vaylix_server.builtin.ack_modes import replaceable_ack_modes
 from vaylix_server.errors import EXIT_INTERRUPTED, PluginError, SettingsError
 from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend, Transport
-from vaylix_server.settings import Choice
 from vaylix_server.settings.listen import parse_options
+from vaylix_server.settings.reading import parse_value
 from vaylix_server.wire_protocols import WireProtocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+    from vaylix_server.app.protocol_options import ProtocolOption
     from vaylix_server.settings import Settings
-    from vaylix_server.wire_protocols import WireSetting
 
 
 ENTRY_POINT_GROUP = "vaylix.server"
@@ -41,6 +42,7 @@ class _Named(Protocol):
 
 
 Record = TypeVar("Record", bound=_Named)
+_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,32 +108,32 @@ class Plugins:
         return _choose("--listen", name, self.wire_protocols)
 
     @property
-    def wire_settings(self) -> dict[str, WireSetting]:
-        """The settings of all wire protocols, named like their flags without the leading `--`."""
-        return {
-            _option_name(protocol, setting): setting
-            for protocol in self.wire_protocols.values()
-            for setting in protocol.settings
-        }
+    def protocol_options(self) -> dict[str, ProtocolOption]:
+        """The options of all wire protocols, named like their flags without the leading `--`."""
+        return declared_options(self.wire_protocols.values())
+
+    def given_options(self, settings: Settings) -> dict[str, object]:
+        """Return the value of each of those that is set; raises `SettingsError`."""
+        declared, values = self.protocol_options, {}
+        for text_name, text in parse_options(settings.protocol_options).items():
+            kind = _choose("--protocol-options", text_name, declared).kind
+            name = _registered(text_name, declared)
+            try:
+                values[name] = parse_value(kind, name.replace("-", "_"), text)
+            except ValueError as error:
+                raise SettingsError(f"invalid value {text!r} for --{name}: {error}") from None
+        return values
 
     def wire_options(self, settings: Settings) -> dict[str, dict[str, str]]:
         """Return the value of each setting by protocol and name; raises `SettingsError`."""
-        declared = self.wire_settings
-        values = {name: setting.default for name, setting in declared.items()}
-        for name, text in parse_options(settings.protocol_options).items():
-            choice = Choice(_choose("--protocol-options", name, declared).choices)
-            try:
-                values[_registered(name, declared)] = str(choice.parse(text))
-            except ValueError as error:
-                raise SettingsError(f"invalid value {text!r} for --{name}: {error}") from None
+        given = self.given_options(settings)
         return {
-            name: {each.name: values[_option_name(protocol, each)] for each in protocol.settings}
+            name: {
+                each.name: str(given.get(option_name(protocol, each.name), each.default))
+                for each in protocol.settings
+            }
             for name, protocol in self.wire_protocols.items()
         }
-
-
-def _option_name(protocol: WireProtocol, setting: WireSetting) -> str:
-    return f"{protocol.name}-{setting.name}".lower().replace("_", "-")
 
 
 def load_plugins(
@@ -267,7 +269,7 @@ def _registered(name: str, names: Collection[str]) -> str:
     return alike[0] if len(alike) == 1 else name
 
 
-def _choose(flag: str, name: str, table: dict[str, Record]) -> Record:
+def _choose(flag: str, name: str, table: dict[str, _Value]) -> _Value:
     name = _registered(name, table)
     if name not in table:
         expected = f"expected one of {', '.join(table)}" if table else "no plugin provides one"

@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING
 
+from vaylix_server.app.protocol_options import ignored_limit_warnings, port_settings
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.checked_codec import CheckedCodec
 from vaylix_server.connections.codec_client import CodecClient
@@ -36,9 +37,10 @@ class WireListeners:
     """`bind`, `start`, then `stop`. Raises `SettingsError` for what no plugin provides."""
 
     def __init__(self, settings: Settings, plugins: Plugins, log: EventLog) -> None:
+        given = plugins.given_options(settings)
         # With the limits of each protocol.
         self._settings = {
-            name: settings.with_defaults(protocol.default_limits)
+            name: port_settings(protocol, settings, given)
             for name, protocol in plugins.wire_protocols.items()
         }
         self.highest_limits = Limits.of(settings, *self._settings.values())
@@ -46,6 +48,11 @@ class WireListeners:
         self._endpoints = [(each, plugins.wire_protocol(each.name)) for each in settings.endpoints]
         served = [self._settings[protocol.name] for _, protocol in self._endpoints]
         self.highest_port_limits = Limits.of(settings, *served)
+        self._warnings = dict.fromkeys(
+            text
+            for _, protocol in self._endpoints
+            for text in ignored_limit_warnings(protocol, settings, given)
+        )
         self._options = plugins.wire_options(settings)
         self._running: dict[str, Service] = {}
         # By protocol and in the order of `--listen`.
@@ -77,6 +84,8 @@ class WireListeners:
 
     async def start(self, services: Services) -> None:
         """Start the service of each protocol that is served. Raises `ServerError`."""
+        for text in self._warnings:
+            self._log.warning("server.configuration", text)
         if self._endpoints:
             # No frame of VTP2 limits the replies on these ports.
             keyspace = services.keyspace

@@ -12,10 +12,11 @@ from vaylix_server.errors import PluginError
 from vaylix_server.settings import Choice, Settings, flag_of, variable_of
 
 if TYPE_CHECKING:
-    from vaylix_server.wire_protocols import WireSetting
+    from vaylix_server.app.protocol_options import ProtocolOption
+    from vaylix_server.settings.kinds import Kind
 
 
-def _declared(disabled: str) -> dict[str, WireSetting]:
+def _declared(disabled: str) -> dict[str, ProtocolOption]:
     """Return the settings, named like fields; a field of the server keeps its name."""
     try:
         found = load_plugins(disabled=[name.strip() for name in disabled.split(",")])
@@ -23,13 +24,13 @@ def _declared(disabled: str) -> dict[str, WireSetting]:
         # The start reports it.
         return {}
     own = {setting.name for setting in dataclasses.fields(Settings)}
-    named = {name.replace("-", "_"): setting for name, setting in found.wire_settings.items()}
+    named = {name.replace("-", "_"): setting for name, setting in found.protocol_options.items()}
     return {name: setting for name, setting in named.items() if name not in own}
 
 
-def declared_choices(disabled: str) -> dict[str, Choice]:
+def declared_choices(disabled: str) -> dict[str, Kind]:
     """Return what `read_configuration` needs; `disabled` is the value of `--disable-plugins`."""
-    return {name: Choice(setting.choices) for name, setting in _declared(disabled).items()}
+    return {name: setting.kind for name, setting in _declared(disabled).items()}
 
 
 def protocol_options(disabled: str) -> list[click.Option]:
@@ -37,7 +38,9 @@ def protocol_options(disabled: str) -> list[click.Option]:
     return [
         click.Option(
             [flag_of(name), name],
-            metavar=f"[{'|'.join(setting.choices)}]",
+            metavar=f"[{'|'.join(setting.kind.words)}]"
+            if isinstance(setting.kind, Choice)
+            else "N",
             help=f"{setting.help} [default: {setting.default}] ({variable_of(name)})",
         )
         for name, setting in _declared(disabled).items()

@@ -99,19 +99,17 @@ class Limits:
         """Capacity of the token bucket, in requests."""
         return self.request_burst or 2 * (self.requests_per_second or 1)
 
-    def with_defaults(self, limits: Mapping[str, int]) -> Self:
+    def with_defaults(
+        self, limits: Mapping[str, int], given: Mapping[str, int] | None = None
+    ) -> Self:
         """Return the settings of a port whose protocol has these default limits.
 
-        A limit that the operator has set holds there, too. One that was raised never lowers the
-        default of the port.
+        `given` has the limits that the operator has set for this port. Otherwise a limit of the
+        server holds there, too, except that a raised one never lowers the default of the port.
         """
-        own = {
-            name: limit
-            for name, limit in limits.items()
-            if name in vars(self)["_unset"]
-            or _PORT_DEFAULTS.get(name, limit) < getattr(self, name) < limit
-        }
-        return replace(self, _unset=vars(self)["_unset"], **own)
+        unset, ignored = vars(self)["_unset"], ignored_limits(self, limits)
+        own = {name: limit for name, limit in limits.items() if name in unset or name in ignored}
+        return replace(self, _unset=unset, **{**own, **(given or {})})
 
     def check(self) -> None:
         """Refuse settings that contradict each other."""
@@ -125,10 +123,24 @@ _PORT_DEFAULTS: Final[Mapping[str, int]] = {
 }
 
 
+PORT_LIMIT_KINDS: Final[Mapping[str, Number]] = {
+    one.name: one.metadata["kind"] for one in fields(Limits) if one.name in _PORT_DEFAULTS
+}
+
+
+def ignored_limits(settings: Limits, limits: Mapping[str, int]) -> list[str]:
+    """Return the limits that are raised for VTP2, but stay below these defaults of a port."""
+    return [
+        name
+        for name, limit in limits.items()
+        if _PORT_DEFAULTS.get(name, limit) < getattr(settings, name) < limit
+    ]
+
+
 def check_default_limits(limits: Mapping[str, int]) -> None:
     """Raise ValueError unless a wire protocol may have these defaults."""
-    kinds = {one.name: one.metadata["kind"] for one in fields(Limits) if one.name in _PORT_DEFAULTS}
     for name, limit in limits.items():
-        if name not in kinds:
-            raise ValueError(f"default_limits names {name}, and may name {', '.join(kinds)}")
-        kinds[name].parse(str(limit))
+        if name not in PORT_LIMIT_KINDS:
+            known = ", ".join(PORT_LIMIT_KINDS)
+            raise ValueError(f"default_limits names {name}, and may name {known}")
+        PORT_LIMIT_KINDS[name].parse(str(limit))

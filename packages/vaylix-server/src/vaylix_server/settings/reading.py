@@ -27,6 +27,8 @@ from vaylix_server.settings.unknown_names import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from vaylix_server.settings.kinds import Kind
+
 
 CONFIG_VARIABLE = "VAYLIX_CONFIG"
 _KEPT = "begins or ends with whitespace or quotes, which are part of it"
@@ -95,7 +97,7 @@ def read_configuration(
     environ: Mapping[str, str],
     config: str | None = None,
     *,
-    declared: Callable[[str], Mapping[str, Choice]] | None = None,
+    declared: Callable[[str], Mapping[str, Kind]] | None = None,
 ) -> Configuration:
     """Build the settings from texts: `flags` by field name, `environ` by variable.
 
@@ -115,7 +117,7 @@ def read_configuration(
     elif CONFIG_VARIABLE in environ:
         config = _path_text(environ[CONFIG_VARIABLE], CONFIG_VARIABLE, notes)
     table = {} if config is None else _read_table(Path(config))
-    choices: Mapping[str, Choice] = {}
+    choices: Mapping[str, Kind] = {}
     if declared is not None and _has_unknown((*flags, *table), environ):
         disabled = environ.get("VAYLIX_DISABLE_PLUGINS", table.get("disable-plugins", ""))
         choices = declared(flags.get("disable_plugins", str(disabled)))
@@ -133,7 +135,7 @@ def read_configuration(
         for rank, (texts, key, source) in reversed(tuple(enumerate(sources))):
             if key in texts:
                 value = (
-                    _choose(choices[name], texts[key], source)
+                    _parse_option(choices[name], name, texts[key], source)
                     if name in choices
                     else _parse(_FIELDS[name], texts[key], source, notes)
                 )
@@ -157,7 +159,7 @@ def read_configuration(
 
 
 def read_file_settings(
-    config: str, names: Iterable[str], declared: Callable[[str], Mapping[str, Choice]] | None = None
+    config: str, names: Iterable[str], declared: Callable[[str], Mapping[str, Kind]] | None = None
 ) -> dict[str, object]:
     """Return what a TOML file says for these fields. Raises `SettingsError`.
 
@@ -183,9 +185,14 @@ def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
     return not is_known or any(unknown_variables(environ, _FIELDS))
 
 
-def _choose(choice: Choice, text: str, source: str) -> object:
+def parse_value(kind: Kind, name: str, text: str) -> object:
+    """Return the value of a text; a number may have the unit of its field. Raises ValueError."""
+    return kind.parse(text, unit_of(name)) if isinstance(kind, Number) else kind.parse(text)
+
+
+def _parse_option(kind: Kind, name: str, text: str, source: str) -> object:
     try:
-        return choice.parse(unwrapped(text))
+        return parse_value(kind, name, unwrapped(text))
     except ValueError as error:
         raise SettingsError(f"invalid value {text!r} for {source}: {error}") from None
 
@@ -208,9 +215,7 @@ def _gather_protocol_options(given: dict[str, _Given], names: Iterable[str]) -> 
 def _parse(setting: dataclasses.Field[object], text: str, source: str, notes: list[str]) -> object:
     kind, meant = setting.metadata["kind"], _meant_text(setting, text, source, notes)
     try:
-        if isinstance(kind, Number):
-            return kind.parse(meant, unit_of(setting.name))
-        return kind.parse(meant)
+        return parse_value(kind, setting.name, meant)
     except ValueError as error:
         shown = repr(text) if setting.repr else "***"
         raise SettingsError(f"invalid value {shown} for {source}: {error}") from None

@@ -7,6 +7,7 @@ import click
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
+from vaylix_server.settings import Choice
 
 
 @click.group()
@@ -33,5 +34,6 @@ def list_command() -> None:
     emit(f"--key-provider: {', '.join(found.key_sources)}")
     emit(f"--data-engine: {', '.join(found.data_engines) or 'none is installed'}")
     emit(f"--listen: {', '.join(found.wire_protocols) or 'none is installed'}")
-    for name, setting in found.wire_settings.items():
-        emit(f"--{name}: {', '.join(setting.choices)}")
+    for name, setting in found.protocol_options.items():
+        if isinstance(setting.kind, Choice):
+            emit(f"--{name}: {', '.join(setting.kind.words)}")
