@@ -320,7 +320,7 @@ def pythons(session: nox.Session, version: str) -> None:
 
 @nox.session(default=False)
 def released(session: nox.Session) -> None:
-    """Run the newest release's own tests of client, Redis port and node against this code."""
+    """Run the tests of the two newest releases against this code."""
     _sync_native(session)
     _test(session, waiting=2, runner=("python", "tests/compat/released_tests.py"))
 

@@ -1,8 +1,9 @@
-"""Runs the tests of the newest release against the installed code; see README.md.
+"""Runs the tests of releases against the installed code; see README.md.
 
-Arguments go to pytest, which runs in a temporary copy of the release without its sources.
+Further arguments go to pytest, which runs in a temporary copy of each release without its sources.
 """
 
+import argparse
 import os
 import shutil
 import subprocess
@@ -24,7 +25,8 @@ for old, new in {moved!r}.items():
 
 # Not --deselect, which also takes every test whose name begins with the given one.
 def pytest_collection_modifyitems(config, items):
-    excepted = [item for item in items if item.nodeid.partition("[")[0] in {exceptions!r}]
+    names = set({exceptions!r})
+    excepted = [item for item in items if names & {{item.nodeid, item.nodeid.partition("[")[0]}}]
     config.hook.pytest_deselected(items=excepted)
     items[:] = [item for item in items if item not in excepted]
 """
@@ -48,30 +50,53 @@ def require(file: Path, text: str) -> str:
     return content
 
 
-def main() -> int:
-    listed = tomllib.loads(LIST.read_text(encoding="utf-8"))
+def run(listed: dict, paths: list[str], arguments: list[str]) -> int:
+    """Run the tests of one release; return the exit code of pytest."""
+    exceptions = listed.get("exceptions", {})
     with tempfile.TemporaryDirectory(prefix="vaylix-released-") as scratch:
         release = Path(scratch)
         export(listed["commit"], release)
         for sources in release.glob("packages/*/src"):
             shutil.rmtree(sources)
-        for file, texts in listed["renamed"].items():
+        # Pytest would pass over them.
+        if missing := [path for path in paths if not (release / path).exists()]:
+            sys.exit(f"{LIST.name} names what the release does not have: {' '.join(missing)}")
+        for file, texts in listed.get("renamed", {}).items():
             for old, new in texts.items():
                 content = require(release / file, old).replace(old, new)
                 (release / file).write_text(content, encoding="utf-8")
-        for name in listed["exceptions"]:
+        for name in exceptions:
             file, *tests = name.split("::")
-            require(release / file, f"def {tests[-1]}(" if tests else "")
+            require(release / file, f"def {tests[-1].partition('[')[0]}(" if tests else "")
             if not tests:
-                (release / file).unlink()
-        plugin = PLUGIN.format(
-            moved=moved_modules(listed["commit"]), exceptions=[*listed["exceptions"]]
-        )
+                (release / file).write_text("")
+        plugin = PLUGIN.format(moved=moved_modules(listed["commit"]), exceptions=[*exceptions])
         (release / "tests" / "since_release.py").write_text(plugin, encoding="utf-8")
-        options = ("-p", "since_release", "-o", f"testpaths={' '.join(listed['folders'])}")
+        options = ("-p", "since_release", "-o", f"testpaths={' '.join(paths)}")
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        command = [sys.executable, "-m", "pytest", *options, *sys.argv[1:]]
+        command = [sys.executable, "-m", "pytest", *options, *arguments]
         return subprocess.call(command, cwd=release, env=os.environ | {"PATH": path})
+
+
+def main() -> int:
+    listed = tomllib.loads(LIST.read_text(encoding="utf-8"))
+    suites, releases = listed["suites"], listed["releases"]
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument("--release", action="append", choices=releases, help="default: all")
+    parser.add_argument("--suite", action="append", choices=suites, help="default: all")
+    chosen, arguments = parser.parse_known_args()
+    codes = {}
+    for name in chosen.release or releases:
+        names = [suite for suite in releases[name]["suites"] if suite in (chosen.suite or suites)]
+        if paths := [path for suite in names for path in suites[suite]]:
+            sys.stdout.write(f"== the tests of {name}: {', '.join(names)}\n")
+            sys.stdout.flush()
+            codes[name] = run(releases[name], paths, arguments)
+    if not codes:
+        parser.error("no such release has such a suite")
+    if failed := [name for name, code in codes.items() if code]:
+        sys.exit(f"the tests of {' and '.join(failed)} have not passed")
+    return 0
 
 
 if __name__ == "__main__":
