@@ -571,6 +571,17 @@ async def test_an_authority_counts_only_while_connections_rely_on_it(files, monk
         assert "certificate_expired" in problems_of(running)
 
 
+async def test_a_replaced_authority_does_not_count_for_its_open_connections(files):
+    new = trustme.CA()
+    files.ca.write_bytes(reissued(files.ca.read_bytes(), expires=SOON) + new.cert_pem.bytes())
+    async with serve(files.settings(tls_client_ca=files.ca)) as running:
+        client = await running.connect(files.client(AUTHORITY))
+        assert (await facts(client))["security.cert_days_remaining"] == "20"
+        files.issue(new)
+        running.server.reload()
+        assert int((await facts(client))["security.cert_days_remaining"]) > 365
+
+
 def test_an_authority_is_forgotten_some_time_after_its_last_connection(files):
     use, encoded = AuthorityUse(), ssl.PEM_cert_to_DER_cert(files.ca.read_text())
     authority, context = x509.load_der_x509_certificate(encoded), files.client()

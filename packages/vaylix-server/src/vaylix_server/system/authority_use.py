@@ -28,6 +28,8 @@ class AuthorityUse:
         self._trusted: set[bytes] = set()
         self._used_at: dict[bytes, datetime] = {}
         self._open: WeakKeyDictionary[ssl.SSLObject, frozenset[bytes]] = WeakKeyDictionary()
+        # Those of the latest dialed connection, since all links may be reconnecting.
+        self._last_dialed: frozenset[bytes] = frozenset()
         # Whether a dialed node has ever shown its certificate.
         self.has_reached_peer = False
 
@@ -53,11 +55,19 @@ class AuthorityUse:
         if used := frozenset(self._trusted.intersection(_verified_chain(connection))):
             self._open[connection] = used
             self._used_at |= dict.fromkeys(used, datetime.now(UTC))
+            if not connection.server_side:
+                self._last_dialed = used
 
     def trust(self, authorities: Iterable[bytes]) -> None:
         """Follow these certificates, and forget all others."""
         self._trusted = set(authorities)
         self._used_at = {each: at for each, at in self._used_at.items() if each in self._trusted}
+
+    def forget(self, authorities: set[bytes]) -> None:
+        """Count only the later handshakes as a use of these authorities."""
+        self._used_at = {each: at for each, at in self._used_at.items() if each not in authorities}
+        for connection, used in list(self._open.items()):
+            self._open[connection] = used - authorities
 
     def refresh(self, now: datetime) -> None:
         """Count the open connections as a use at this time."""
@@ -69,9 +79,10 @@ class AuthorityUse:
         used_at = self._used_at.get(encoded)
         return used_at is not None and used_at >= min(now, authority.not_valid_after_utc) - RECENT
 
-    def of_dialed_nodes(self) -> set[bytes]:
-        """Return the authorities of the nodes to which this one has a connection."""
-        return {each for tls, used in self._open.items() if not tls.server_side for each in used}
+    def of_dialed_nodes(self) -> frozenset[bytes]:
+        """Return the authorities of the nodes that this one has dialed."""
+        dialed = [used for tls, used in self._open.items() if not tls.server_side]
+        return self._last_dialed.union(*dialed)
 
 
 def _verified_chain(connection: ssl.SSLObject) -> list[bytes]:

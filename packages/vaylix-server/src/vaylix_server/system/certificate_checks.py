@@ -72,10 +72,14 @@ class Expiries:
         certain = [Expiry(chain[0].not_valid_after_utc, "the certificate")]
         certain += [_expiry_of(link, "the chain") for link in _without_renewed(chain[1:])]
         self._others: list[tuple[bytes, x509.Certificate, Expiry]] = []
+        # The DER encodings of those that have issued the chain.
+        self.issuers: set[bytes] = set()
         for path, bundle in authorities.items():
             current = _without_renewed(bundle)
             last = max(current, key=lambda each: each.not_valid_after_utc)
-            certain += [_expiry_of(each, str(path)) for each in (last, *_above(chain, current))]
+            issuers = _above(chain, current)
+            self.issuers |= {each.public_bytes(Encoding.DER) for each in issuers}
+            certain += [_expiry_of(each, str(path)) for each in (last, *issuers)]
             self._others += [
                 (each.public_bytes(Encoding.DER), each, _expiry_of(each, str(path)))
                 for each in current

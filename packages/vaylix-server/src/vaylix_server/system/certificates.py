@@ -120,6 +120,10 @@ class _Loaded:
             self._expiries = Expiries(chain, authorities)
 
     @property
+    def issuers(self) -> set[bytes]:
+        return set() if self._expiries is None else self._expiries.issuers
+
+    @property
     def expiry(self) -> Expiry:
         if self._expiries is None:
             return self._chain_expiry
@@ -280,6 +284,8 @@ class Certificates:
         new = _Loaded(self._settings, self._use)
         if self._loaded is not None:
             self._check_replacement(self._loaded, new)
+            # The others change their CA, too, while their connections stay open.
+            self._use.forget(self._loaded.issuers - new.issuers)
         self._loaded, self._accepted_host = new, None
         self._use.trust(each for bundle in new.bundles for each in bundle)
         self.context, self.dialing_context = new.accepting, new.dialing
