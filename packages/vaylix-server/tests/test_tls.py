@@ -585,7 +585,7 @@ async def test_a_replaced_authority_does_not_count_for_its_open_connections(file
 def test_an_authority_is_forgotten_some_time_after_its_last_connection(files):
     use, encoded = AuthorityUse(), ssl.PEM_cert_to_DER_cert(files.ca.read_text())
     authority, context = x509.load_der_x509_certificate(encoded), files.client()
-    use.trust([encoded])
+    use.trust([encoded], own=b"")
     use.observe(context)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = [
@@ -658,6 +658,14 @@ async def test_a_node_that_its_peers_do_not_trust_is_degraded(tmp_path, monkeypa
         while "certificate_refused" not in problems_of(nodes[0][0]):
             await asyncio.sleep(0.02)
         assert "certificate_refused" not in problems_of(nodes[1][0])
+
+
+async def test_nodes_that_trust_none_of_their_certificates_are_degraded(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(tls, "ACCEPTANCE_SECONDS", 0.0)
+    async with two_nodes(tmp_path, [trustme.CA()] * 2, [[AUTHORITY]] * 2) as nodes:
+        while not all("certificate_refused" in problems_of(running) for running, _ in nodes):
+            await asyncio.sleep(0.02)
 
 
 async def test_a_failed_reload_is_repeated_and_audited_once(files, tmp_path, monkeypatch):

@@ -304,7 +304,12 @@ class ClusterNode(Application):
             "server": any(each.idle_ms is not None for each in contacts),
             "client": any(each.hello is not None for each in contacts),
         }
-        return PeerContact(bool(contacts), frozenset(filter(is_accepted.get, is_accepted)))
+        failures = " ".join(map(self._peers.failure, self._peers.addresses))
+        return PeerContact(
+            has_peers=bool(contacts),
+            accepted_roles=frozenset(filter(is_accepted.get, is_accepted)),
+            has_tls_failure="certificate" in failures or "SSL" in failures,
+        )
 
     def peer_locks(self) -> list[tuple[str, str, int]]:
         """Return the lockouts of peers, as `Authenticator.locks` does for clients."""

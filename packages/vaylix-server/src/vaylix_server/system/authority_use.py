@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import ssl
+import time
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
@@ -30,8 +32,9 @@ class AuthorityUse:
         self._open: WeakKeyDictionary[ssl.SSLObject, frozenset[bytes]] = WeakKeyDictionary()
         # Those of the latest dialed connection, since all links may be reconnecting.
         self._last_dialed: frozenset[bytes] = frozenset()
-        # Whether a dialed node has ever shown its certificate.
-        self.has_reached_peer = False
+        self._own = b""
+        # The monotonic time of the last handshake with a dialed node.
+        self.dialed_at = -math.inf
 
     def observe(self, context: ssl.SSLContext) -> None:
         """Note the handshakes of a context from now on."""
@@ -39,11 +42,7 @@ class AuthorityUse:
 
         class Observed(ssl.SSLObject):
             def do_handshake(self) -> None:
-                try:
-                    super().do_handshake()
-                except ssl.SSLCertVerificationError:
-                    use.has_reached_peer |= not self.server_side
-                    raise
+                super().do_handshake()
                 use.note_handshake(self)
 
         if context.verify_mode != ssl.CERT_NONE:
@@ -51,16 +50,21 @@ class AuthorityUse:
 
     def note_handshake(self, connection: ssl.SSLObject) -> None:
         """Note the authorities by which the other side has been verified."""
-        self.has_reached_peer |= not connection.server_side
-        if used := frozenset(self._trusted.intersection(_verified_chain(connection))):
+        chain = _verified_chain(connection)
+        # A node dials its own address to detect a copy of itself.
+        if self._own in chain[:1]:
+            return
+        if not connection.server_side:
+            self.dialed_at = time.monotonic()
+        if used := frozenset(self._trusted.intersection(chain)):
             self._open[connection] = used
             self._used_at |= dict.fromkeys(used, datetime.now(UTC))
             if not connection.server_side:
                 self._last_dialed = used
 
-    def trust(self, authorities: Iterable[bytes]) -> None:
-        """Follow these certificates, and forget all others."""
-        self._trusted = set(authorities)
+    def trust(self, authorities: Iterable[bytes], own: bytes) -> None:
+        """Follow these authorities, and forget all others. `own` is this server's certificate."""
+        self._trusted, self._own = set(authorities), own
         self._used_at = {each: at for each, at in self._used_at.items() if each in self._trusted}
 
     def forget(self, authorities: set[bytes]) -> None:

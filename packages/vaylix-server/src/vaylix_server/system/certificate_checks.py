@@ -34,6 +34,8 @@ class PeerContact(NamedTuple):
     has_peers: bool
     # In which of the roles `server` and `client` another node has accepted this one.
     accepted_roles: frozenset[str]
+    # Whether dialing a node fails in TLS, which shows that the node is up.
+    has_tls_failure: bool = False
 
 
 def handshake_error(client: ssl.SSLContext, server: ssl.SSLContext, host: str | None) -> str | None:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 POLL_SECONDS = 5.0
 # How long nodes that are up get to accept a certificate whose CA this node does not trust.
 ACCEPTANCE_SECONDS = 10.0
+# A node that is up and refuses this one is dialed again within this time.
+_REDIAL_SECONDS: Final = 5.0
 # Within this many days of expiry, a warning is logged daily.
 WARNING_DAYS: Final = 30
 _DAY_SECONDS: Final = 86_400
@@ -175,7 +177,7 @@ class Certificates:
         self._use = AuthorityUse()
         self._peer_contact: Callable[[], PeerContact] = lambda: _NO_PEERS
         self._accepted_roles: frozenset[str] = frozenset()
-        # The monotonic time at which a peer was first known to be up.
+        # The monotonic time since which a peer is known to be up.
         self._reached_peer_at: float | None = None
         # The host for which the certificate in service has passed the handshakes.
         self._accepted_host: str | None = None
@@ -287,7 +289,7 @@ class Certificates:
             # The others change their CA, too, while their connections stay open.
             self._use.forget(self._loaded.issuers - new.issuers)
         self._loaded, self._accepted_host = new, None
-        self._use.trust(each for bundle in new.bundles for each in bundle)
+        self._use.trust(set().union(*new.bundles), new.chain[0])
         self.context, self.dialing_context = new.accepting, new.dialing
 
     def _check_beginning(self) -> None:
@@ -361,11 +363,16 @@ class Certificates:
 
     def _awaits_acceptance(self) -> bool:
         """Return whether there are peers that have not had the time to accept this node."""
-        if not self._use.has_reached_peer:
-            return self._peer_contact().has_peers
+        contact, now = self._peer_contact(), time.monotonic()
+        if not contact.has_peers:
+            return False
+        is_dialed = contact.has_tls_failure or now < self._use.dialed_at + _REDIAL_SECONDS
+        if not (is_dialed or self._accepted_roles):
+            self._reached_peer_at = None
+            return True
         if self._reached_peer_at is None:
-            self._reached_peer_at = time.monotonic()
-        return time.monotonic() < self._reached_peer_at + ACCEPTANCE_SECONDS
+            self._reached_peer_at = now
+        return now < self._reached_peer_at + ACCEPTANCE_SECONDS
 
     @property
     def _described(self) -> str:
