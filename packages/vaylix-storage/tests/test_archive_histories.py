@@ -199,6 +199,38 @@ def test_a_directory_may_return_to_the_history_that_it_had_abandoned() -> None:
     node.assert_recovers(SOURCE, [first[2], first[-1], second[2], third[2], third[-1]])
 
 
+def test_a_start_with_an_empty_log_does_not_end_a_lineage() -> None:
+    """Its first segment names no predecessor, and the snapshot before it is not archived yet."""
+    node = Node(keep=0)
+    early_copy = node.copy("early")
+    common = node.write(b"kept", 4)
+    node.close()
+    copy = node.copy("copy")
+    node.start()
+    first = node.write(b"first", 8)
+    old = node.go_back(early_copy)
+    second = node.write(b"second", 4)
+    node.go_back(copy, "tried")
+    third = node.write(b"third", 8)
+    node.close()
+    for source in (SOURCE, early_copy, copy, old):
+        node.assert_recovers(source, [common[1], first[1], second[1], third[1]])
+    for source in (SOURCE, old):
+        assert node.recover(source, Point(sequence=2)) == {b"kept": b"2"}
+
+
+def test_the_old_directory_recovers_abandoned_writes_that_were_never_archived() -> None:
+    node = Node()
+    node.write(b"kept", 4)
+    copy = node.copy("copy")
+    abandoned = node.write(b"abandoned", 3)
+    old = node.go_back(copy)
+    assert node.engine.archive_set_aside is None
+    wanted = node.write(b"wanted", 16)
+    node.close()
+    node.assert_recovers(old, [*abandoned, wanted[2]])
+
+
 def test_a_restart_or_a_copy_that_lost_nothing_continues_the_archive() -> None:
     node = Node()
     node.write(b"kept", 13)

@@ -125,7 +125,7 @@ class Archiver:
             for path, timeline, until_ms in period_directories(current.parent, vfs)
             if timeline == self._timeline and until_ms is not None
         }
-        if _segments_lead_to(start, current, [*earlier], vfs) and _snapshots_lead_to(
+        if _segments_lead_to(start, current, earlier, vfs) and _snapshots_lead_to(
             start, current, vfs
         ):
             return
@@ -137,7 +137,7 @@ class Archiver:
         vfs.sync_directory(current.parent)
 
 
-def _segments_lead_to(start: _Start, current: Path, earlier: list[Path], vfs: Vfs) -> bool:
+def _segments_lead_to(start: _Start, current: Path, earlier: dict[Path, int], vfs: Vfs) -> bool:
     """Return whether the log continues the archived segments; a gap alone does not disprove it."""
     archived = sealed_segments(current / WAL_NAME, vfs)
     if not archived:
@@ -150,14 +150,15 @@ def _segments_lead_to(start: _Start, current: Path, earlier: list[Path], vfs: Vf
         return any(
             own.name == newest.name and files_are_equal(vfs, own, newest) for own in start.segments
         )
-    if predecessor is None:
-        return True
-    if last_index == first_index - 1:
+    if predecessor is not None and last_index == first_index - 1:
         return is_predecessor(newest, predecessor, vfs)
-    # The log may have returned to a history that was set aside.
+    # The log may have returned to a history that was set aside. An empty log names no predecessor,
+    # but it cannot be older than its snapshot.
+    created_ms = start.snapshots[-1].created_at_ms if start.snapshots else 0
     return not any(
-        last == first_index - 1 and is_predecessor(path, predecessor, vfs)
-        for directory in earlier
+        last == first_index - 1 and (predecessor is None or is_predecessor(path, predecessor, vfs))
+        for directory, until_ms in earlier.items()
+        if predecessor is not None or created_ms < until_ms
         for _, last, path in sealed_segments(directory / WAL_NAME, vfs)
     )
 

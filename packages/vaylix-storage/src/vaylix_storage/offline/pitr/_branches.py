@@ -7,29 +7,28 @@ longest branch is all of it.
 - Entries are counted along the newest branch that contains the source.
 - A time is restored from the branch that the server was writing then. A period holds one history,
   so a branch with an entry between that time and the end of its period is that one.
-- A period that an earlier release has mixed gives no such proof. A time is refused if another
-  branch has an entry that is closer to it.
+- That fails where abandoned writes had left nothing in the archive, or an earlier release has mixed
+  a period. So if another branch has an entry that is closer to the time, the source decides if it
+  has that entry. Otherwise the time is refused.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import TYPE_CHECKING
 
 from vaylix_storage.errors import RestorePointError
-from vaylix_storage.offline.pitr._past_log import PastLog, SegmentReader
+from vaylix_storage.offline.pitr._past_log import PastLog
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
-    from vaylix_storage._vfs import Vfs
     from vaylix_storage.directory._archive import ArchivedSnapshot, ArchivePeriod
-    from vaylix_storage.format._batch import Batch
     from vaylix_storage.format._snapshot_format import SnapshotMeta
-    from vaylix_storage.offline.pitr._lineage import SegmentFile, SegmentPool
+    from vaylix_storage.offline.pitr._lineage import SegmentPool
+    from vaylix_storage.offline.pitr._segment_reader import SegmentFile
 
 
 @dataclass(eq=False)
@@ -58,27 +57,18 @@ class Branch:
 class Branches:
     """All branches; the first of `all` is the newest that contains the source."""
 
-    def __init__(
-        self,
-        pool: SegmentPool,
-        periods: Sequence[ArchivePeriod],
-        own_snapshots: Sequence[SnapshotMeta],
-        vfs: Vfs,
-    ) -> None:
+    def __init__(self, pool: SegmentPool) -> None:
+        periods, reader = pool.periods, pool.reader
         self._periods = periods
         self._pool = pool
-        self._own_snapshots = own_snapshots
-        metas = [file.header.meta for period in periods for file in period.snapshots]
-        reader = SegmentReader(vfs, [meta.index for meta in (*metas, *own_snapshots)])
         self._source = PastLog(reader, pool.lineage(pool.own[-1]) if pool.own else [])
         logs = [(-1, self._source)]
         for position, period in enumerate(periods):
             tips = [tip for tip in pool.tips(period) if not _holds(self._source, tip)]
             logs += [(position, PastLog(reader, pool.lineage(tip))) for tip in tips]
         logs.sort(key=lambda item: (item[0], item[1].last_timestamp_ms), reverse=True)
-        anchor = self._source.last_committed_batch()
         self.all = sorted(
-            (self._branch(log, anchor) for _, log in logs), key=lambda branch: not branch.has_source
+            (self._branch(log) for _, log in logs), key=lambda branch: not branch.has_source
         )
 
     def at(self, timestamp_ms: int, source: Path) -> Branch:
@@ -86,14 +76,30 @@ class Branches:
         ends = [period.until_ms for period in self._periods if period.until_ms is not None]
         begin_ms = max((end for end in ends if end <= timestamp_ms), default=None)
         end_ms = min((end for end in ends if end > timestamp_ms), default=None)
+        branch = self._current(timestamp_ms, begin_ms, end_ms, source)
+        # A snapshot of a later period would look like a continuation behind a gap.
+        snapshots = [
+            file
+            for file in branch.archived_snapshots
+            if end_ms is None or file.header.meta.timestamp_ms <= end_ms
+        ]
+        return replace(branch, archived_snapshots=snapshots)
+
+    def _current(
+        self, timestamp_ms: int, begin_ms: int | None, end_ms: int | None, source: Path
+    ) -> Branch:
         period = next((period for period in self._periods if period.until_ms == end_ms), None)
         around = {branch: branch.times_around(timestamp_ms) for branch in self.all}
         closest = max(self.all, key=lambda branch: around[branch][0])
-        for branch, (before, after) in around.items():
-            if after < (inf if end_ms is None else end_ms):
-                if period is not None and period.is_mixed and before < around[closest][0]:
-                    raise _unknown(timestamp_ms, source, f"{period.path} mixes two histories")
-                return branch
+        closest_ms = around[closest][0]
+        has_entry = begin_ms is None or closest_ms >= begin_ms
+        for branch, (before_ms, after_ms) in around.items():
+            if after_ms < (inf if end_ms is None else end_ms):
+                if before_ms == closest_ms or not has_entry:
+                    return branch
+                if any(time == closest_ms for time in self._source.times_near(timestamp_ms)):
+                    return closest
+                raise _unknown(timestamp_ms, source, "the archive mixes two histories of that time")
         # The time lies after all entries of its period that can be read.
         for branch in self.all:
             if (unread := branch.log.unread_end) is not None and unread.period is period:
@@ -103,7 +109,7 @@ class Branches:
                     remedy="give the tool the wrapping key that the server used last; or name an "
                     "entry instead, to restore less",
                 )
-        if begin_ms is not None and around[closest][0] < begin_ms:
+        if not has_entry:
             reason = f"the log went back at {begin_ms} ms, and its later entries are missing"
             raise _unknown(timestamp_ms, source, reason)
         if period is None or end_ms is None or period.is_mixed:
@@ -120,12 +126,27 @@ class Branches:
             file.header.meta.index <= self._source.last_index for file in period.snapshots
         )
 
-    def _branch(self, log: PastLog, anchor: Batch | None) -> Branch:
-        branch = Branch(log, anchor is None or log.batch_at(anchor.last_index) == anchor)
+    def _has_source(self, log: PastLog) -> bool:
+        """Return whether a log has the source's last committed entry, or follows it after a gap."""
+        source, snapshots = self._source, self._pool.own_snapshots
+        index = min(source.commit, source.last_index) if source.configuration else source.last_index
+        time_ms = source.time_of(index)
+        if snapshots and (time_ms is None or snapshots[-1].index > index):
+            index, time_ms = snapshots[-1].index, snapshots[-1].timestamp_ms
+        if log is source or time_ms is None:
+            return True
+        if (found_ms := log.time_of(index)) is not None:
+            return found_ms == time_ms
+        metas = (file.header.meta for period in self._periods for file in period.snapshots)
+        times = {meta.timestamp_ms for meta in metas if meta.index == index}
+        return log.includes(self._pool.own[-1].header) and times <= {time_ms}
+
+    def _branch(self, log: PastLog) -> Branch:
+        branch = Branch(log, self._has_source(log))
         times = _EntryTimes(log.times)
         branch.own_snapshots = [
             meta
-            for meta in self._own_snapshots
+            for meta in self._pool.own_snapshots
             if branch.has_source or log.times.get(meta.index) == meta.timestamp_ms
         ]
         taken = {meta.index for meta in branch.own_snapshots}
@@ -140,6 +161,8 @@ class Branches:
             ]
             branch.left_out += [file.path for file in foreign]
             fork = min((log.first_missing(file.header) for file in foreign), default=inf)
+            if foreign:
+                fork = min(fork, log.last_index + 1)
             for file in sorted(period.snapshots, key=lambda file: -file.header.meta.created_at_ms):
                 meta = file.header.meta
                 if not times.admit(meta, period.until_ms, is_doubtful=meta.index >= fork):

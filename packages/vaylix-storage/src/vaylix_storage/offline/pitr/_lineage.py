@@ -1,58 +1,38 @@
 """Which segments lead to a given one, among those of a directory and all periods of its archive.
 
 Numbers and names repeat after a log went back, so only the tag in a header identifies a
-predecessor. Where the predecessor is missing, the lineage continues before the gap, but only with
-files that are known to be of one history: those of one period, or of the source and the newest
-period.
+predecessor. A log that was empty at a start, or was reset, names none: it follows a snapshot, and
+the time of that snapshot's last entry identifies the segment before.
+
+Where the predecessor is missing, the lineage continues before the gap, but only with files that are
+known to be of one history: those of one period. The source counts to the period that was current
+when its log began, and may be continued by the newest one.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
 from itertools import pairwise
-from pathlib import Path
+from math import inf
 from typing import TYPE_CHECKING
-
-import msgspec
 
 from vaylix_storage._names import WAL_NAME
 from vaylix_storage._vfs import files_begin_alike
 from vaylix_storage.directory._archive import ArchivePeriod, is_predecessor
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import CorruptionError, KeyringError
-from vaylix_storage.format._segment_parts import Predecessor, SegmentHeader
-from vaylix_storage.log._catalog import SegmentInfo
 from vaylix_storage.log._recovery import LogBase, read_segment_header, recover
-from vaylix_storage.offline._examination import missing_log
+from vaylix_storage.offline._examination import base_of, missing_log
+from vaylix_storage.offline.pitr._segment_reader import Link, SegmentFile, SegmentReader
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._keyring import Keyring
-
-
-class SegmentFile(msgspec.Struct, frozen=True, eq=False):
-    """A segment of the source, or of a `period` of the archive. Without its key it has no `info`.
-
-    It is valid up to where a successor says (`counted`); else an archived one is valid up to the
-    `last_index` in its name.
-    """
-
-    path: Path
-    header: SegmentHeader
-    info: SegmentInfo | None
-    period: ArchivePeriod | None = None
-    last_index: int | None = None
-    counted: Predecessor | None = None
-
-
-class Link(msgspec.Struct, frozen=True):
-    """A segment in a lineage; `is_continued` if the next one names it as its predecessor."""
-
-    file: SegmentFile
-    counted: Predecessor | None
-    is_continued: bool
+    from vaylix_storage.log._catalog import SegmentInfo
+    from vaylix_storage.snapshot._manifest import Manifest
 
 
 class SegmentPool:
@@ -66,10 +46,15 @@ class SegmentPool:
         vfs: Vfs,
         keyring: Keyring,
         timeline: bytes,
-        base: LogBase | None,
+        manifest: Manifest,
     ) -> None:
         self._vfs = vfs
-        self.own = _own_segments(path, vfs, keyring, timeline, base)
+        self.periods = periods
+        self.own_snapshots = [entry.meta for entry in manifest.snapshots]
+        metas = [file.header.meta for period in periods for file in period.snapshots]
+        self.reader = SegmentReader(vfs, [meta.index for meta in (*metas, *self.own_snapshots)])
+        self.own = _own_segments(path, vfs, keyring, timeline, base_of(manifest))
+        self._home = self._period_of_source()
         self.archived: list[SegmentFile] = []
         for period in periods:
             for segment in period.segments:
@@ -95,7 +80,7 @@ class SegmentPool:
         continued = {
             (before.header, file.header.first_index - 1)
             for file in files
-            if (before := self._predecessor(file)) is not None
+            if (before := self._predecessor(file) or self._before_snapshot(file)) is not None
         }
         return [file for file in files if (file.header, file.last_index) not in continued]
 
@@ -106,6 +91,8 @@ class SegmentPool:
             file = links[-1].file
             if (before := self._predecessor(file)) is not None:
                 links.append(Link(before, file.header.predecessor, is_continued=True))
+            elif (before := self._before_snapshot(file)) is not None:
+                links.append(Link(before, None, is_continued=True))
             elif (before := self._before_gap(file)) is not None:
                 links.append(Link(before, before.counted, is_continued=False))
             else:
@@ -120,6 +107,29 @@ class SegmentPool:
                 return other
         return None
 
+    def _before_snapshot(self, file: SegmentFile) -> SegmentFile | None:
+        """Return the archived segment that ends where one without a predecessor begins."""
+        header, period = file.header, file.period or self._home
+        if header.predecessor is not None:
+            return None
+        index = header.first_index - 1
+        metas = [] if period is None else [part.header.meta for part in period.snapshots]
+        if file.period is None:
+            metas = [*self.own_snapshots, *metas]
+        base = next((meta for meta in metas if meta.index == index), None)
+        ending = [
+            other
+            for other in reversed(self.archived)
+            if other.last_index == index and other.header.number < header.number
+        ]
+        for other in sorted(ending, key=lambda other: other.period is not period):
+            if base is not None and other.info is not None:
+                if self._times(other).get(index) == base.timestamp_ms:
+                    return other
+            elif period is not None and other.period is period and not period.is_mixed:
+                return other
+        return None
+
     def _before_gap(self, file: SegmentFile) -> SegmentFile | None:
         header = file.header
         # Of two files of one segment, the archived one is at least as long.
@@ -129,11 +139,35 @@ class SegmentPool:
                 for other in (*self.archived, *self.own)
                 if other.header.number < header.number
                 and other.header.first_index <= header.first_index
-                and _are_of_one_history(file.period, other.period)
+                and self._may_follow(file, other)
             ),
             key=lambda other: other.header.number,
             default=None,
         )
+
+    def _may_follow(self, file: SegmentFile, before: SegmentFile) -> bool:
+        """Return whether two segments with a gap between them can be taken for one history."""
+        period = file.period or self._home
+        if period is None or period.is_mixed:
+            return False
+        if before.period is not None:
+            return before.period is period
+        # A start replaces the empty segment of a copy.
+        is_replaced = file.header.predecessor is None and (
+            file.header.first_index == before.header.first_index
+        )
+        return period is self._home or period.until_ms is None or is_replaced
+
+    def _period_of_source(self) -> ArchivePeriod | None:
+        times = [*self._times(self.own[0]).values()] if self.own else []
+        begin_ms = min(times, default=0) or max(
+            (meta.created_at_ms for meta in self.own_snapshots), default=0
+        )
+        current = (part for part in self.periods if begin_ms < (part.until_ms or inf))
+        return next(current, None)
+
+    def _times(self, file: SegmentFile) -> dict[int, int]:
+        return self.reader.content(Link(file, file.counted, is_continued=False)).times
 
     def _check_twins(self, own: SegmentFile) -> None:
         """Refuse a longer copy of a segment that does not begin as the source's does."""
@@ -150,13 +184,6 @@ class SegmentPool:
                     offset=16,
                     remedy="move this file away; the source has the segment up to its own end",
                 )
-
-
-def _are_of_one_history(one: ArchivePeriod | None, other: ArchivePeriod | None) -> bool:
-    """Return whether a gap between files of two periods may be crossed; None is the source."""
-    if any(period is not None and period.is_mixed for period in (one, other)):
-        return False
-    return one is other or all(period is None or period.until_ms is None for period in (one, other))
 
 
 def _own_segments(

@@ -6,9 +6,7 @@ damaged: a part ends where it becomes unreadable, and the next one does not cont
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from contextlib import suppress
-from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,17 +14,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_storage.errors import CorruptionError
-from vaylix_storage.format._batch import BatchKind
-from vaylix_storage.log._catalog import SegmentInfo
-from vaylix_storage.offline._segments import SegmentScanner
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
-    from vaylix_storage._vfs import Vfs
     from vaylix_storage.format._batch import Batch
-    from vaylix_storage.format._segment_parts import Body, Predecessor, SegmentHeader
-    from vaylix_storage.offline.pitr._lineage import Link, SegmentFile
+    from vaylix_storage.format._segment_parts import SegmentHeader
+    from vaylix_storage.offline.pitr._segment_reader import Link, SegmentFile, SegmentReader
 
 
 class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,83 +38,6 @@ class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     is_archived: bool
     continues: bool
-
-
-@dataclass
-class _Content:
-    """What was found in a segment. `times` are those of its first, last and wanted entries."""
-
-    last_index: int
-    size_bytes: int = 0
-    configuration: bool = False
-    commit: int | None = None
-    times: dict[int, int] = field(default_factory=dict)
-    problems: list[str] = field(default_factory=list)
-
-
-class SegmentReader:
-    """Reads each segment once for all lineages, and notes the times of the `wanted` entries."""
-
-    def __init__(self, vfs: Vfs, wanted: Iterable[int]) -> None:
-        self._vfs = vfs
-        self._wanted = sorted(wanted)
-        self._known: dict[tuple[Path, Predecessor | None], _Content] = {}
-
-    def content(self, link: Link) -> _Content:
-        """Read a segment to its end. Raises CorruptionError only for one of the source."""
-        key = (link.file.path, link.counted)
-        if key not in self._known:
-            self._known[key] = self._read(link)
-        return self._known[key]
-
-    def bodies(self, link: Link, scanner: SegmentScanner | None = None) -> Iterator[Body]:
-        """Yield what the valid frames hold. Raises CorruptionError."""
-        scanner = scanner or _scanner(link)
-        limit = link.file.last_index if link.counted is None else None
-        if limit is not None and scanner.next_index > limit:
-            return
-        for _, body in scanner.frames(self._vfs):
-            yield body
-            if limit is not None and scanner.next_index > limit:
-                return
-
-    def _read(self, link: Link) -> _Content:
-        file, scanner, wanted = link.file, _scanner(link), self._wanted
-        content = _Content(file.header.first_index - 1)
-        position = bisect_left(wanted, file.header.first_index)
-        last_ms = None
-        try:
-            for body in self.bodies(link, scanner):
-                for batch in body.batches:
-                    if last_ms is None:
-                        content.times[batch.first_index] = batch.timestamp_ms
-                    last_ms = batch.timestamp_ms
-                    content.configuration |= batch.kind == BatchKind.CONFIGURATION
-                    end = bisect_right(wanted, batch.last_index, position)
-                    content.times.update(dict.fromkeys(wanted[position:end], last_ms))
-                    position = end
-                if body.hard_state is not None:
-                    content.commit = body.hard_state.commit
-        except CorruptionError as error:
-            if file.period is None:
-                raise
-            content.problems.append(str(error))
-        content.last_index, content.size_bytes = scanner.next_index - 1, scanner.good_end.offset
-        if last_ms is not None:
-            content.times[content.last_index] = last_ms
-        if link.counted is None and content.last_index < (file.last_index or 0):
-            content.problems.append(
-                f"{file.path}: it ends with entry {content.last_index}, not as its name says"
-            )
-        return content
-
-
-def _scanner(link: Link) -> SegmentScanner:
-    info = link.file.info
-    assert info is not None
-    return SegmentScanner(
-        SegmentInfo(info.path, info.header, info.cipher, info.start), link.counted
-    )
 
 
 class PastLog:
@@ -177,15 +94,16 @@ class PastLog:
         shared = (min(last, theirs[key]) for key, last in self._extents.items() if key in theirs)
         return max(shared, default=0)
 
-    def last_committed_batch(self) -> Batch | None:
-        """Return the last batch that is known to be committed, if it can be read."""
-        limit = self.commit if self.configuration else self.last_index
-        return self.batch_at(min(limit, self.last_index))
-
-    def batch_at(self, index: int) -> Batch | None:
-        """Return the batch that holds an entry, if it can be read."""
+    def time_of(self, index: int) -> int | None:
+        """Return the time of an entry, if it can be read."""
         run = next((run for run in self.runs() if run[0] <= index <= run[1]), None)
-        return None if run is None else next(self.batches(run, index, index), None)
+        if run is None or index in self.times:
+            return self.times.get(index)
+        return next((batch.timestamp_ms for batch in self.batches(run, index, index)), None)
+
+    def includes(self, header: SegmentHeader) -> bool:
+        """Return whether a segment is part of this log."""
+        return header in self._extents
 
     def times_near(self, timestamp_ms: int) -> Iterator[int]:
         """Yield times of entries, among them the closest before and after a time."""

@@ -22,7 +22,7 @@ from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME
 from vaylix_storage.directory._archive import list_periods
 from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError, StorageError
 from vaylix_storage.format._snapshot_format import SectionCounts, SnapshotMeta
-from vaylix_storage.offline._examination import base_of, open_snapshot
+from vaylix_storage.offline._examination import open_snapshot
 from vaylix_storage.offline._layout import load_identity
 from vaylix_storage.offline.pitr._archived_keys import load_all_keys
 from vaylix_storage.offline.pitr._branches import Branch, Branches
@@ -319,15 +319,15 @@ def read_history(
     keyring = load_all_keys(path, periods, vfs=vfs, provider=provider)
     manifest = load_manifest(path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=timeline)
     pool = SegmentPool(
-        path, periods, vfs=vfs, keyring=keyring, timeline=timeline, base=base_of(manifest)
+        path, periods, vfs=vfs, keyring=keyring, timeline=timeline, manifest=manifest
     )
-    branches = Branches(pool, periods, [entry.meta for entry in manifest.snapshots], vfs)
+    branches = Branches(pool)
     branch = branches.all[0] if timestamp_ms is None else branches.at(timestamp_ms, path)
     others = dict.fromkeys(part.timeline.hex() for part in listed if part.timeline != timeline)
     history = History(
         timeline=timeline, keyring=keyring, vfs=vfs, log=branch.log, others=tuple(others)
     )
-    history._rivals = [other.log for other in branches.all if other is not branch]  # noqa: SLF001
+    history._rivals = [other.log for other in branches.all if other.log is not branch.log]  # noqa: SLF001
     if archive is not None and not listed:
         history.notes.append(f"there is nothing in the archive {archive}")
     _report_branches(history, branch, periods)
