@@ -62,7 +62,8 @@ class Connection:
             self.now = watch.due_at
             for attempt in watch.nodes_to_ask() if watch.begin_round(self.now) else ():
                 self.asked_at.append(round(self.now, 3))
-                watch.on_health(attempt.node, answer(self.now), self.now)
+                reply = answer(self.now)
+                watch.on_health(attempt.node, reply, self.now)
             if watch.is_replaced:
                 return self.now
             watch.on_round_end(self.now)
@@ -93,6 +94,17 @@ def test_a_slow_cluster_keeps_its_connections_and_is_rarely_asked(is_balanced):
     assert [connection.wait(0.21) for _ in range(40)] == [None] * 40
     assert connection.asked_at == [0.2, 0.41]
     assert connection.wait(5.9) is None
+
+
+def test_a_node_that_is_busy_with_probes_is_asked_less_often():
+    def answer_slowly(_now):
+        connection.now += 0.05
+        return health("n2", "n1")
+
+    connection = Connection()
+    connection.wait(0.8, answer_slowly)
+    # The first answer includes the dial and the login.
+    assert connection.asked_at == [0.2, 0.28, 0.53, 0.78]
 
 
 def test_behind_a_balancer_a_node_is_not_left_on_its_own_report():

@@ -10,7 +10,8 @@ separate connections, the *probes*.
    With a server that states no election timeouts, the waits are fixed.
 3. The connection is given up if the cluster goes on without its node. So a slow cluster loses none.
 4. Asking is cheap: of a process's connections to a node only one asks, and its probes stay open
-   until the silence ends. A node that often answers late gets more time.
+   until the silence ends. A node that often answers late gets more time, and one that is slow to
+   answer a probe is asked less often: thousands of processes may be asking it.
 """
 
 from __future__ import annotations
@@ -47,6 +48,8 @@ _ASK_SECONDS: Final = 2.0
 # Shares of the shortest election timeout: the first silence, and the pause during an election.
 _UNANSWERED_SHARE: Final = 2 / 3
 _PAUSE_SHARE: Final = 1 / 10
+# The pause is at least this many times the time that an open probe takes for its answer.
+_PAUSE_PER_ANSWER: Final = 4
 # For this long after two late answers in a row, a node gets `UNANSWERED_SECONDS`.
 _SLOW_SECONDS: Final = 10.0
 # A proxy accepts a request at once, and may pass it on this slowly.
@@ -85,6 +88,9 @@ class LeaderWatch:
         self._silent_since = self._asks_from = 0.0
         self._undelivered_bytes: int | None = None
         self._round_count = self._timeout_count = 0
+        # The addresses of the probes that are open.
+        self._probed: set[str] = set()
+        self._asked_at = self._answer_seconds = 0.0
         self.is_asking = False
         # Called in any thread when another connection has found the node replaced. A driver that
         # sets it gets fewer rounds.
@@ -139,7 +145,9 @@ class LeaderWatch:
         # Not only the clock: a timer can fire a millisecond early.
         is_due = max(now, self.due_at) >= self._asks_from
         is_taken = findings.asker not in {None, self} and now < findings.asks_until
+        probed = self._probed if self.is_asking else set()
         self.stop_asking()
+        self._probed, self._asked_at, self._answer_seconds = probed, now, 0.0
         if not (is_due and self._may_ask(backlog)):
             return False
         if is_taken:
@@ -162,8 +170,14 @@ class LeaderWatch:
 
     def on_health(self, node: Settings, health: Outcome, now: float) -> bool:
         """Handle what a probe answers to HEALTH, or why it does not. Return whether it is kept."""
+        if node.address in self._probed:
+            self._probed.remove(node.address)
+            self._answer_seconds = max(self._answer_seconds, now - self._asked_at)
+        self._asked_at = now
         if not isinstance(health, ClientError):
-            return self._judge(node, NodeStatus.of(health), now)
+            if self._judge(node, NodeStatus.of(health), now):
+                self._probed.add(node.address)
+            return node.address in self._probed
         if isinstance(health, AuthenticationError):
             self._route.logins.on_refusal(self.login, health, now)
         elif not concerns_one_node(health):
@@ -212,7 +226,12 @@ class LeaderWatch:
             return min(PAUSE_SECONDS_MIN * 2.0 ** min(self._round_count, 16), _PAUSE_SECONDS_MAX)
         # It grows once there has been time for two elections.
         overdue_seconds = now - self._silent_since - 2 * timeouts.max_seconds
-        return min(max(_PAUSE_SHARE * timeouts.min_seconds, overdue_seconds / 4), PAUSE_SECONDS_MIN)
+        seconds = max(
+            _PAUSE_SHARE * timeouts.min_seconds,
+            _PAUSE_PER_ANSWER * self._answer_seconds,
+            overdue_seconds / 4,
+        )
+        return min(seconds, PAUSE_SECONDS_MIN)
 
     def _judge(self, node: Settings, other: NodeStatus, now: float) -> bool:
         del now
