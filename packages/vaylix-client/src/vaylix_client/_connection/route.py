@@ -125,7 +125,8 @@ class Route:
 
     def note_leader(self, address: str | None) -> None:
         """Record where a node says that the leader is, if it says so."""
-        self._leader = _node_of(address, self.only) or self._leader
+        named = next((node for node in self.nodes if node.address == address), None)
+        self._leader = named or _node_of(address, self.only) or self._leader
 
     def accepts(self, node: Settings, status: NodeStatus) -> bool:
         """Return whether a connection to this node is kept, and record who leads."""
