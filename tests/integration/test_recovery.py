@@ -397,6 +397,26 @@ async def test_a_node_without_a_majority_answers_probes_and_its_refusals_stay_ce
         await asyncio.gather(is_refused("asyncio"), is_refused("blocking"))
 
 
+async def test_a_read_and_the_shell_leave_a_follower_that_is_cut_off(tmp_path):
+    # Neither may wait for the refusal of that node.
+    with serving_cluster(tmp_path, "--replication-ack-timeout-ms=600000") as cluster:
+        leader = cluster.wait_for_leader()
+        ports = {name: port for name, port in cluster.ports.items() if name != leader}
+        name = next(iter(ports))
+
+        async def has_no_leader() -> bool:
+            return cluster.health(name)["leader_node_id"] == "none"
+
+        with closing(Balancer(ports)) as balancer:
+            async with await connect(url_of(balancer.address[1]), **PATIENT) as client:
+                cluster.links.cut((name, "in"), (name, "out"))
+                await until(has_no_leader)
+                command = [SHELL, "--url", url_of(ports[name], cluster.ports[leader]), "incr", "k"]
+                await asyncio.to_thread(subprocess.run, command, check=True, timeout=60)
+                assert await client.get("k") == b"1"
+        cluster.nodes[name].kill()
+
+
 async def count(client, key: str, progress: dict[str, int], is_over: asyncio.Event) -> None:
     total = 0
     while not is_over.is_set():

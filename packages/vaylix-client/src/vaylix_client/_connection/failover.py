@@ -105,7 +105,9 @@ class Failover:
         if origin is None or origin.knows_leader:
             return False
         is_refused = any(isinstance(outcome, ErrorReply) for outcome in self.outcomes)
-        return is_refused or not all(command.reads_only for command in self._commands)
+        # A read may try a node without a leader once; a balancer can lead there again and again.
+        has_tried = is_refused or self._losses > 0
+        return has_tried or not all(command.reads_only for command in self._commands)
 
     def keeps_connection(self, origin: Origin | None, now: float) -> bool:
         """Whether the next attempt asks the same node: logins would slow its election down."""

@@ -83,8 +83,9 @@ class LeaderWatch:
         self._findings = self._findings_of(node)
         self._findings.successor = None
         self._replaced_count = self._findings.replaced_count
-        # A standalone server has no successor.
-        self._others = [each for each in route.nodes if each != node and status.role == "leader"]
+        # A standalone server has no successor. The shell may stay at a member that does not lead.
+        is_member = status.role == "leader" or status.node_id is not None
+        self._others = [each for each in route.nodes if each != node and is_member]
         self._silent_since = self._asks_from = 0.0
         self._undelivered_bytes: int | None = None
         self._round_count = self._timeout_count = 0
@@ -244,6 +245,8 @@ class LeaderWatch:
 
     def _names_successor(self, other: NodeStatus) -> bool:
         own = self._status
+        if own.role != "leader":
+            return other.reports_silence_of(own) and self._backlog().is_repeatable
         if own.term is None or other.term is None:
             return other.role == "leader"
         # The role is not enough: a URL may name our node twice, or a deposed leader.
@@ -297,8 +300,7 @@ class BalancerWatch(LeaderWatch):
         del node
         if other.is_ready:
             self._findings.ready_at = now
-            name = self._status.node_id
-            if name != other.node_id and name in other.silent_nodes:
+            if other.reports_silence_of(self._status):
                 self._findings.on_replaced()
             return True
         # After the time of an election, this node may be the one that is cut off.

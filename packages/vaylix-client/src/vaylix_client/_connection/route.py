@@ -74,6 +74,12 @@ class NodeStatus:
         """Whether the node leads or is standalone."""
         return self.role in {"leader", "standalone"}
 
+    def reports_silence_of(self, other: NodeStatus) -> bool:
+        """Return whether the cluster goes on without another node, as far as this one knows."""
+        return (
+            self.is_ready and other.node_id != self.node_id and other.node_id in self.silent_nodes
+        )
+
 
 class Route:
     """The nodes of a cluster, and which of them leads as far as is known.
