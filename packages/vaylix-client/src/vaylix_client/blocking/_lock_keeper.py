@@ -11,7 +11,6 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -24,6 +23,7 @@ from vaylix_client._locks.lease import CLOSED, dial_seconds, reply_seconds
 from vaylix_client._locks.lock_queue import LockQueue, LockQueues
 from vaylix_client.blocking._dial import dial_leader
 from vaylix_client.blocking._semaphore import FairSemaphore
+from vaylix_client.blocking._wakeup import wait_for_wakeup
 from vaylix_client.errors import CallTimeoutError, ClientError
 
 if TYPE_CHECKING:
@@ -196,8 +196,7 @@ class LockKeeper:
         due = [lease for lease in valid if lease.is_due(now)]
         if not due:
             self._wakes_at = min([now + _POLL_SECONDS, *(lease.renew_at for lease in valid)])
-            with suppress(queue.Empty):
-                worker.wakeup.get(timeout=max(0.0, self._wakes_at - now))
+            wait_for_wakeup(worker.wakeup, max(0.0, self._wakes_at - now))
             return
         link = self._connected()
         if not self._is_current(worker):

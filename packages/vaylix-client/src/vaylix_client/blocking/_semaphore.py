@@ -17,9 +17,9 @@ from __future__ import annotations
 
 import queue
 import time
-from contextlib import suppress
 
 from vaylix_client._base.forks import check_fork, watch_forks
+from vaylix_client.blocking._wakeup import wait_for_wakeup
 
 # An interrupted `wake` may have missed a waiting thread, so each also polls at this interval.
 _POLL_SECONDS = 1.0
@@ -57,8 +57,7 @@ class FairSemaphore:
             left = _POLL_SECONDS if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 return False
-            with suppress(queue.Empty):
-                waiter.wakeup.get(timeout=min(left, _POLL_SECONDS))
+            wait_for_wakeup(waiter.wakeup, min(left, _POLL_SECONDS))
         return True
 
     def wake(self) -> None:

@@ -8,13 +8,13 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Generator
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from vaylix_client._base.forks import watch_forks
 from vaylix_client._commands.watches import WatchClosedError
 from vaylix_client.blocking._driver import run_steps
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
+from vaylix_client.blocking._wakeup import wait_for_wakeup
 from vaylix_client.blocking._watch_connections import Subscription
 
 if TYPE_CHECKING:
@@ -106,8 +106,7 @@ class Watch(Generator[T, None, None]):
             # Again, since `close` may have found no step to end.
             follower.check_open()
             if step.outcome is None:
-                with suppress(queue.Empty):
-                    step.wakeup.get(timeout=follower.step_seconds(deadline))
+                wait_for_wakeup(step.wakeup, follower.step_seconds(deadline))
             follower.check_open()
             if step.outcome is None:
                 return follower.give_up()

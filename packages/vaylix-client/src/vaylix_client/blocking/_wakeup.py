@@ -1,0 +1,17 @@
+"""Waits for another thread on a `SimpleQueue`, whose `put` is safe in the handler of a signal."""
+
+from __future__ import annotations
+
+import queue
+from contextlib import suppress
+
+
+def wait_for_wakeup(wakeup: queue.SimpleQueue[None], seconds: float | None) -> None:
+    """Take one item, or return after `seconds` without one."""
+    try:
+        # In CPython 3.11 a timed `get` waits for ever if its time runs out between its first two
+        # attempts to take the queue's lock. After this call it needs only one attempt.
+        wakeup.get_nowait()
+    except queue.Empty:
+        with suppress(queue.Empty):
+            wakeup.get(timeout=seconds)
