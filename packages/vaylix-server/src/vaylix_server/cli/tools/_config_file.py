@@ -29,7 +29,7 @@ from vaylix_server.settings.reading import (
 )
 from vaylix_storage import FileKeyProvider, Keyring, RealVfs
 from vaylix_storage.errors import StorageError
-from vaylix_storage.internal import is_behind_archive
+from vaylix_storage.offline.internal import is_behind_archive
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

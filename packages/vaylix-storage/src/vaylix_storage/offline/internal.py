@@ -1,4 +1,4 @@
-"""Tells an outdated copy from the directory that fills an archive. It needs no key."""
+"""Functions that only the tools of vaylix-server need. They are not public."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
 
+__all__ = ["is_behind_archive"]
+
+
 def is_behind_archive(directory: Path, archive: Path, *, vfs: Vfs) -> bool:
     """Return whether the archive has the newest segment of a directory, or a later one.
 
-    A server archives only sealed segments, and its newest one is never sealed. Raises
+    It needs no key. A server never archives its newest segment, so only a copy is behind. Raises
     `StorageError`.
     """
     segments = [
