@@ -534,6 +534,10 @@ def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
         assert run("audit", "verify", f"--data-dir={directory}").code == 0
     (other / "storage.key").write_bytes((copies[0] / "node.json").read_bytes())
     assert str(other / "storage.key") in run("storage", "verify", f"--data-dir={other}").err
+    if named_by != "both":
+        before = key.read_bytes()
+        assert run("keys", "rewrap", f"--data-dir={data}").code == 0
+        assert key.read_bytes() != before
 
 
 @pytest.mark.parametrize("is_asked", [False, True], ids=["variable", "flag"])

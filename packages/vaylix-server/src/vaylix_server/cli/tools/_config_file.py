@@ -147,7 +147,8 @@ def _is_other(directory: Path, found: Mapping[str, object], *, is_implicit: bool
     """Return whether the file may be that of another directory, whose keys must not change."""
     matches = _matches(directory, found)
     if not matches and is_implicit:
-        return not _is_same(directory, Settings.data_dir)
+        foreign = _foreign(directory, found)
+        return foreign == _HISTORY_SETTINGS or not foreign.isdisjoint(found)
     return not all(matches)
 
 
