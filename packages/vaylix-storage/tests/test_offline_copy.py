@@ -207,6 +207,26 @@ def test_an_empty_volume_takes_a_copy_also_after_an_interrupted_one(sample: Samp
         copy(sample)
 
 
+def test_a_copy_that_fails_in_a_volume_removes_only_its_own_files(sample: Sample) -> None:
+    sample.fill(clean=True)
+    vfs, dump = sample.memory, TARGET / "dump.json"
+    vfs.make_directory(TARGET)
+    vfs.mount_points.add(TARGET)
+
+    def interrupt(*_: object) -> None:
+        vfs.create(dump).close()
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        copy(sample, progress=interrupt)
+    assert vfs.list_directory(TARGET) == [dump.name]
+    # An interrupted copy has left its mark.
+    vfs.create(TARGET / "UNFINISHED").close()
+    with pytest.raises(FileSystemError, match="not empty"):
+        copy(sample)
+    assert vfs.exists(dump)
+
+
 @pytest.mark.parametrize("cut", [None, *Survival])
 def test_a_crash_at_every_call_leaves_nothing_that_looks_whole(cut: Survival | None) -> None:
     for attempt in stops(MemoryVfs.crash_at):

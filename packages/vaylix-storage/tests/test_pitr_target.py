@@ -179,6 +179,15 @@ def test_a_volume_that_was_filled_while_the_source_was_read_stays() -> None:
     assert vfs.exists(TARGET / "node.json")
 
 
+def test_the_mark_of_an_interrupted_restore_does_not_give_up_the_rest_of_a_volume() -> None:
+    vfs, _ = volume()
+    vfs.create(TARGET / "UNFINISHED").close()
+    open_engine(vfs, TARGET / "data").close()
+    with pytest.raises(RestoreTargetError, match="mount point that is not empty"):
+        restore_to(vfs, Point(sequence=5))
+    assert vfs.exists(TARGET / "data/node.json")
+
+
 @pytest.mark.long
 def test_a_crash_leaves_a_volume_empty_or_refused_or_whole() -> None:
     prepared, writer = volume()

@@ -10,7 +10,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage._names import IDENTITY_NAME
+from vaylix_storage._names import (
+    IDENTITY_NAME,
+    KEY_NAME,
+    KEYRING_NAME,
+    LOG_BEGUN_NAME,
+    MANIFEST_NAME,
+    SNAPSHOTS_NAME,
+    STAGING_SUFFIX,
+    WAL_NAME,
+)
 from vaylix_storage._vfs import Vfs, adopt_owner, create_file_durably
 from vaylix_storage.errors import FileSystemError, MigrationRequiredError
 
@@ -24,6 +33,11 @@ MIGRATING_SUFFIX: Final = ".migrating"
 ORIGINAL_SUFFIX: Final = ".format3"
 RESTORING_SUFFIX: Final = ".restoring"
 _LOST_AND_FOUND: Final = "lost+found"
+# All that a copy or a restore writes. Other files of a volume are somebody else's.
+_BUILT_NAMES: Final = frozenset(
+    {IDENTITY_NAME, KEYRING_NAME, KEY_NAME, LOG_BEGUN_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME}
+    | {UNFINISHED_NAME, "LOCK", "migration.json", "restore.json"}
+)
 _COPY_BYTES: Final = 1024 * 1024
 
 
@@ -101,12 +115,26 @@ def is_bare(path: Path, vfs: Vfs) -> bool:
 
 def is_vacant_volume(path: Path, vfs: Vfs) -> bool:
     """Return whether a path is the root of a file system, and is empty or an unfinished build."""
-    if not vfs.is_directory(path):
+    if not _is_volume(path, vfs):
         return False
-    names = {*vfs.list_directory(path), *vfs.list_subdirectories(path)}
-    if _LOST_AND_FOUND not in names and not vfs.is_mount_point(path):
-        return False
-    return UNFINISHED_NAME in names or names <= {"LOCK", _LOST_AND_FOUND, f"{UNFINISHED_NAME}.tmp"}
+    names = _names_in(path, vfs) - {_LOST_AND_FOUND}
+    if UNFINISHED_NAME in names:
+        return all(map(_is_built, names))
+    return names <= {"LOCK", f"{UNFINISHED_NAME}.tmp"}
+
+
+def _is_volume(path: Path, vfs: Vfs) -> bool:
+    return vfs.is_directory(path) and (
+        vfs.is_mount_point(path) or vfs.exists(path / _LOST_AND_FOUND)
+    )
+
+
+def _names_in(path: Path, vfs: Vfs) -> set[str]:
+    return {*vfs.list_directory(path), *vfs.list_subdirectories(path)}
+
+
+def _is_built(name: str) -> bool:
+    return name.removesuffix(STAGING_SUFFIX) in _BUILT_NAMES
 
 
 def begin_building(path: Path, vfs: Vfs) -> None:
@@ -136,14 +164,15 @@ def hand_over(path: Path, like: Path, vfs: Vfs) -> None:
 
 
 def remove_built(path: Path, vfs: Vfs) -> None:
-    """Remove a directory that was built, finished or not; of a volume, its content. Raises OSError.
+    """Remove a directory that was built, finished or not; of a volume, only what was built.
 
     It is unfinished from the first step on, so that an interrupted removal leaves nothing that
-    looks complete.
+    looks complete. Raises OSError.
     """
     begin_building(path, vfs)
-    is_volume = is_vacant_volume(path, vfs)
-    _remove_contents(path, vfs, kept=(UNFINISHED_NAME, _LOST_AND_FOUND))
+    is_volume = _is_volume(path, vfs)
+    foreign = [name for name in _names_in(path, vfs) if is_volume and not _is_built(name)]
+    _remove_contents(path, vfs, kept=(UNFINISHED_NAME, *foreign))
     vfs.sync_directory(path)
     vfs.unlink(path / UNFINISHED_NAME)
     if not is_volume:
