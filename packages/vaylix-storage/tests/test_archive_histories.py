@@ -24,6 +24,7 @@ from vaylix_storage.offline import (
     rewrap_keys,
     rotate_keys,
 )
+from vaylix_storage.offline.internal import is_behind_archive
 from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
@@ -352,3 +353,30 @@ def test_an_older_copy_recovers_the_writes_under_a_new_key(change: str) -> None:
         assert node.history(copy).segments[-1].last_index == 6
     with pytest.raises(KeyringError):
         node.recover(copy, before[0], TARGET / "storage.key")
+
+
+def test_an_archive_that_is_mounted_after_the_start_is_compared_then() -> None:
+    node, away = Node(), SOURCE.with_name("unmounted")
+    node.write(b"kept", 4)
+    copy = node.copy("copy")
+    abandoned = node.write(b"abandoned", 12)
+    node.vfs.rename(ARCHIVE, away)
+    node.go_back(copy)
+    if node.vfs.exists(ARCHIVE):
+        node.vfs.remove_directory(ARCHIVE)
+    node.vfs.rename(away, ARCHIVE)
+    wanted = node.write(b"wanted", 12, width=2)
+    assert node.engine.archive_set_aside is not None
+    node.close()
+    node.assert_recovers(copy, abandoned[:5] + wanted[:5])
+
+
+def test_files_that_were_set_aside_do_not_make_a_directory_look_outdated() -> None:
+    node = Node()
+    node.write(b"kept", 4)
+    copy = node.copy("copy")
+    node.write(b"abandoned", 24)
+    node.go_back(copy)
+    assert not is_behind_archive(SOURCE, ARCHIVE, vfs=node.vfs)
+    assert is_behind_archive(copy, ARCHIVE, vfs=node.vfs)
+    node.close()

@@ -110,7 +110,11 @@ class Archiver:
     def _prepare(self, archive: Path, *, creates: bool) -> None:
         vfs, current = self._vfs, archive / self._timeline.hex()
         try:
-            if self._start is not None and vfs.exists(current):
+            if not vfs.exists(current):
+                if not creates:
+                    # The volume of the archive may yet be mounted.
+                    return
+            elif self._start is not None:
                 self._separate(current, self._start)
             self._start = None
             if self._keyring is not None and (creates or vfs.exists(current)):

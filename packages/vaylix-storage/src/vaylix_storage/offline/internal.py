@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_storage._names import WAL_NAME
-from vaylix_storage.directory._archive import files_in, list_archive, read_segment_header
+from vaylix_storage.directory._archive import files_in, list_periods, read_segment_header
 from vaylix_storage.log._catalog import parse_segment_name
 
 if TYPE_CHECKING:
@@ -20,8 +20,9 @@ __all__ = ["is_behind_archive"]
 def is_behind_archive(directory: Path, archive: Path, *, vfs: Vfs) -> bool:
     """Return whether the archive has the newest segment of a directory, or a later one.
 
-    It needs no key. A server never archives its newest segment, so only a copy is behind. Raises
-    `StorageError`.
+    It needs no key. A server never archives its newest segment, so only a copy is behind. What was
+    set aside may have higher numbers than the server's log, so there only the segment itself
+    counts. Raises `StorageError`.
     """
     segments = [
         (name[0], file)
@@ -32,8 +33,9 @@ def is_behind_archive(directory: Path, archive: Path, *, vfs: Vfs) -> bool:
         return False
     newest = read_segment_header(max(segments)[1], vfs)
     return any(
-        archived.header.number >= newest.number
-        for timeline in list_archive(archive, vfs=vfs)
-        if timeline.timeline == newest.timeline
-        for archived in timeline.segments
+        archived.header == newest
+        or (period.until_ms is None and archived.header.number >= newest.number)
+        for period in list_periods(archive, vfs)
+        if period.timeline == newest.timeline
+        for archived in period.segments
     )
