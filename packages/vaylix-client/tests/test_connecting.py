@@ -38,6 +38,7 @@ class Simulation:
         self.route = Route(resolve(url, options))
         self.now = 1000.0
         self.attempts = []
+        self.left_address = None
 
     def search(self, fail, *, node_seconds=inf, seconds=inf, is_background=False):
         """Return the error of a search; `fail` gives that of an attempt, `None` at a follower."""
@@ -50,7 +51,7 @@ class Simulation:
             random=lambda: 0.5,
         )
         try:
-            for step in search.steps(None, is_background=is_background):
+            for step in search.steps(self.left_address, is_background=is_background):
                 if not isinstance(step, Attempt):
                     self.now += step.seconds
                     continue
@@ -259,6 +260,16 @@ def test_the_wait_for_a_hello_follows_the_election_timeout(url):
     simulation.route.findings.timeouts = ElectionTimeouts(0.3, 0.6)
     simulation.search(simulation.hang)
     assert simulation.waits[:8] == [0.15, 0.15, 0.3, 0.3, 0.6, 0.6, 1.2, 1.2]
+
+
+def test_the_successor_of_a_silent_leader_gets_its_whole_share_for_the_hello():
+    simulation = Simulation("vaylix://old,new,other", connect_timeout_seconds=9)
+    simulation.route.findings.timeouts = ElectionTimeouts(0.3, 0.6)
+    simulation.left_address = "old:9173"
+    old = simulation.route.findings.of("old:9173")
+    old.successor = "new:9173"
+    simulation.search(simulation.hang)
+    assert simulation.waits[:4] == [3, 0.15, 0.3, 0.3]
 
 
 @pytest.mark.parametrize(("seconds", "dials"), [(0.001, TURNED_AWAY_MAX), (1, 1)])

@@ -14,7 +14,7 @@ import pytest
 from support.client_kinds import call, following, kinds, opened
 from vaylix_client import OutcomeUnknownError, connect
 from vaylix_client._aio.dial import dial
-from vaylix_client._aio.pacing import DIALS_PER_TURN_MAX, wait_for_turn
+from vaylix_client._aio.pacing import DIALS_PER_TURN, wait_for_turn
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._base.settings import resolve
 from vaylix_client._connection import leader_watch
@@ -225,14 +225,19 @@ async def test_a_busy_event_loop_does_not_use_up_the_wait_for_a_hello():
         await link.close()
 
 
-async def test_only_a_few_dials_begin_in_each_turn_of_the_loop():
+@pytest.mark.parametrize(("turn_seconds", "more"), [(0, 0), (0.041, 10)])
+async def test_a_few_dials_begin_in_each_turn_of_the_loop_and_more_in_a_long_one(
+    turn_seconds, more, monkeypatch
+):
+    monkeypatch.setattr(time, "thread_time", itertools.count(0, turn_seconds).__next__)
+
     async def begin():
         await wait_for_turn()
         begun.append(None)
 
     begun, counts = [], [0]
-    dials = asyncio.gather(*(begin() for _ in range(5 * DIALS_PER_TURN_MAX)))
+    dials = asyncio.gather(*(begin() for _ in range(5 * DIALS_PER_TURN)))
     while not dials.done():
         await asyncio.sleep(0)
         counts.append(len(begun))
-    assert max(b - a for a, b in itertools.pairwise(counts)) == DIALS_PER_TURN_MAX
+    assert max(b - a for a, b in itertools.pairwise(counts)) == DIALS_PER_TURN + more

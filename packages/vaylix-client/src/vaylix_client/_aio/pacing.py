@@ -8,11 +8,15 @@ not failed to answer before the loop has had the turns that a dial needs.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from typing import Final
 from weakref import WeakKeyDictionary
 
-DIALS_PER_TURN_MAX: Final = 8
+DIALS_PER_TURN: Final = 8
+# A loop with other work has long turns, so one more may begin for each such part of the last turn.
+# It is more than a dial takes, or the dials themselves would make each turn longer than the last.
+_CPU_SECONDS_PER_DIAL: Final = 0.004
 # More than TCP, TLS and the hello need.
 _HELLO_TURNS: Final = 24
 
@@ -28,7 +32,7 @@ async def wait_for_turn() -> None:
     queue = _queues.get(loop)
     if queue is None:
         _queues[loop] = deque()
-        loop.call_soon(_admit, loop)
+        loop.call_soon(_admit, loop, time.thread_time())
     else:
         queue.append(turn := loop.create_future())
         await turn
@@ -53,12 +57,15 @@ class HelloTimer:
             self._timeout.reschedule(self._loop.time())
 
 
-def _admit(loop: asyncio.AbstractEventLoop) -> None:
+def _admit(loop: asyncio.AbstractEventLoop, turn_began: float) -> None:
     queue = _queues[loop]
     if not queue:
         del _queues[loop]
         return
-    for _ in range(min(DIALS_PER_TURN_MAX, len(queue))):
+    now = time.thread_time()
+    count = DIALS_PER_TURN + int((now - turn_began) / _CPU_SECONDS_PER_DIAL)
+    while queue and count:
         if not (turn := queue.popleft()).done():
             turn.set_result(None)
-    loop.call_soon(_admit, loop)
+            count -= 1
+    loop.call_soon(_admit, loop, now)

@@ -183,6 +183,7 @@ class Search:
 
     def _in_cluster(self, left_address: str | None) -> Iterator[Attempt | Pause]:
         route, number = self._route, 0
+        successor = left_address and route.findings.of(left_address).successor
         while self._now() < self._deadline:
             for node in route.candidates(left_address):
                 if (left := self._deadline - self._now()) <= 0:
@@ -191,7 +192,10 @@ class Search:
                 self._is_time_enough = left >= min(_SHARE_SECONDS_MIN, self._seconds / 2)
                 seconds = _limit(min(self._seconds / len(route.nodes), self._node_seconds()), left)
                 limited = replace(node, connect_timeout_seconds=seconds, reads_at_leader=True)
-                yield Attempt(node, limited, self._hello_seconds(seconds), number)
+                # It was just found alive, and is slow since all clients come at once.
+                is_busy = number == 0 and node.address == successor
+                hello_seconds = seconds if is_busy else self._hello_seconds(seconds)
+                yield Attempt(node, limited, hello_seconds, number)
             now, number = self._now(), number + 1
             # Kept in the route, so that the next search does not begin with short pauses again.
             since = route.leaderless_since = route.leaderless_since or now
