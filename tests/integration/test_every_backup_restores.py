@@ -26,7 +26,13 @@ from vaylix_storage.errors import StorageError
 
 pytestmark = pytest.mark.long
 
-FIRST_SEED, _, LAST_SEED = os.environ.get("VAYLIX_BACKUP_SEEDS", "1-10").partition("-")
+# The single seeds have each found a fault.
+SEED_RANGES = os.environ.get("VAYLIX_BACKUP_SEEDS", "1-4,10,22,24,65,88,139").split(",")
+SEEDS = [
+    seed
+    for first, _, last in (part.partition("-") for part in SEED_RANGES)
+    for seed in range(int(first), int(last or first) + 1)
+]
 KEYS = [b"k%d" % number for number in range(12)]
 STEPS = 30
 # Checking a password would take most of the time of each start.
@@ -306,7 +312,7 @@ async def state_in(home: Path) -> State:
         return await read_state(await server.handshake())
 
 
-@pytest.mark.parametrize("seed", range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))
+@pytest.mark.parametrize("seed", SEEDS)
 async def test_every_backup_that_was_reported_good_restores(
     seed: int, tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -93,13 +93,16 @@ class Branches:
         closest = max(self.all, key=lambda branch: around[branch][0])
         closest_ms = around[closest][0]
         has_entry = begin_ms is None or closest_ms >= begin_ms
-        for branch, (before_ms, after_ms) in around.items():
-            if after_ms < (inf if end_ms is None else end_ms):
-                if before_ms == closest_ms or not has_entry:
-                    return branch
-                if any(time == closest_ms for time in self._source.times_near(timestamp_ms)):
-                    return closest
-                raise _unknown(timestamp_ms, source, "the archive mixes two histories of that time")
+        current = [branch for branch in self.all if around[branch][1] < (end_ms or inf)]
+        if current:
+            # Of branches that share these entries, one may have a gap here.
+            whole = [branch for branch in current if branch.log.spans(timestamp_ms)]
+            branch = whole[0] if whole else max(current, key=lambda branch: around[branch][0])
+            if around[branch][0] == closest_ms or not has_entry:
+                return branch
+            if any(time == closest_ms for time in self._source.times_near(timestamp_ms)):
+                return closest
+            raise _unknown(timestamp_ms, source, "the archive mixes two histories of that time")
         # The time lies after all entries of its period that can be read.
         for branch in self.all:
             if (unread := branch.log.unread_end) is not None and unread.period is period:
@@ -120,9 +123,8 @@ class Branches:
         return self.all[0]
 
     def _source_continues(self, period: ArchivePeriod) -> bool:
-        """Return whether all files of a period lead to the source."""
-        source = next(branch for branch in self.all if branch.log is self._source)
-        return not any(path.is_relative_to(period.path) for path in source.left_out) and all(
+        """Return whether the source has all that a period ends with."""
+        return all(_holds(self._source, tip) for tip in self._pool.tips(period)) and all(
             file.header.meta.index <= self._source.last_index for file in period.snapshots
         )
 

@@ -109,12 +109,15 @@ class SegmentPool:
 
     def _before_snapshot(self, file: SegmentFile) -> SegmentFile | None:
         """Return the archived segment that ends where one without a predecessor begins."""
-        header, period = file.header, file.period or self._home
+        header = file.header
         if header.predecessor is not None:
             return None
         index = header.first_index - 1
-        metas = [] if period is None else [part.header.meta for part in period.snapshots]
-        if file.period is None:
+        # A restored copy archives its segments once more, in a later period.
+        twins = [other for other in self._by_number[header.number] if other.header == header]
+        periods = [period for other in twins if (period := other.period or self._home) is not None]
+        metas = [part.header.meta for period in periods for part in period.snapshots]
+        if any(other.period is None for other in twins):
             metas = [*self.own_snapshots, *metas]
         base = next((meta for meta in metas if meta.index == index), None)
         ending = [
@@ -122,11 +125,11 @@ class SegmentPool:
             for other in reversed(self.archived)
             if other.last_index == index and other.header.number < header.number
         ]
-        for other in sorted(ending, key=lambda other: other.period is not period):
+        for other in sorted(ending, key=lambda other: other.period not in periods):
             if base is not None and other.info is not None:
                 if self._times(other).get(index) == base.timestamp_ms:
                     return other
-            elif period is not None and other.period is period and not period.is_mixed:
+            elif other.period is not None and other.period in periods and not other.period.is_mixed:
                 return other
         return None
 
@@ -138,7 +141,7 @@ class SegmentPool:
                 other
                 for other in (*self.archived, *self.own)
                 if other.header.number < header.number
-                and other.header.first_index <= header.first_index
+                and self._last_index(other) < header.first_index
                 and self._may_follow(file, other)
             ),
             key=lambda other: other.header.number,
@@ -165,6 +168,10 @@ class SegmentPool:
         )
         current = (part for part in self.periods if begin_ms < (part.until_ms or inf))
         return next(current, None)
+
+    def _last_index(self, file: SegmentFile) -> int:
+        link = Link(file, file.counted, is_continued=False)
+        return file.last_index or self.reader.content(link).last_index
 
     def _times(self, file: SegmentFile) -> dict[int, int]:
         return self.reader.content(Link(file, file.counted, is_continued=False)).times

@@ -101,6 +101,14 @@ class PastLog:
             return self.times.get(index)
         return next((batch.timestamp_ms for batch in self.batches(run, index, index)), None)
 
+    def spans(self, timestamp_ms: int) -> bool:
+        """Return whether a time lies between two entries of a part without a gap."""
+        return any(
+            self.times[first] <= timestamp_ms <= self.times[last]
+            for first, last in self.runs()
+            if first <= last
+        )
+
     def includes(self, header: SegmentHeader) -> bool:
         """Return whether a segment is part of this log."""
         return header in self._extents
