@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import suppress
 
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
@@ -12,6 +13,54 @@ from vaylix_server.system.listening import close_server
 # How many connections the kernel may finish before the loop picks them up. After a failover all
 # clients come at once, and one that does not fit waits a second.
 _BACKLOG = 4096
+# Connections that are accepted and no sessions yet. They take reserved file descriptors.
+ACCEPTS_AHEAD_MAX = 24
+
+
+class _Acceptor:
+    """Accepts the connections that wait behind the one for which the loop has called it.
+
+    uvloop accepts one connection in each turn. The turns of a busy server take milliseconds, so
+    thousands of clients would wait for many seconds after a failover.
+    """
+
+    def __init__(self, session_factory: SessionFactory) -> None:
+        self._session_factory = session_factory
+        self._loop = asyncio.get_running_loop()
+        self._is_scheduled = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.server: asyncio.Server | None = None
+
+    def __call__(self) -> asyncio.Protocol:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._accept_waiting)
+        return self._session_factory()
+
+    def _accept_waiting(self) -> None:
+        self._is_scheduled = False
+        if self.server is None or not self.server.is_serving():
+            return
+        for bound in self.server.sockets:
+            # It ends when none waits. The loop meets any other error itself, and handles it.
+            with (
+                suppress(OSError),
+                socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate,
+            ):
+                duplicate.settimeout(0)
+                for _ in range(ACCEPTS_AHEAD_MAX - len(self._tasks)):
+                    task = self._loop.create_task(self._serve(duplicate.accept()[0]))
+                    self._tasks.add(task)
+                    task.add_done_callback(self._tasks.discard)
+
+    async def _serve(self, accepted: socket.socket) -> None:
+        if self.server is None or not self.server.is_serving():
+            accepted.close()
+            return
+        try:
+            await self._loop.connect_accepted_socket(self._session_factory, accepted)
+        except OSError:
+            accepted.close()
 
 
 class TcpListener:
@@ -60,14 +109,16 @@ async def _listen(host: str, port: int, session_factory: SessionFactory) -> List
     loop = asyncio.get_running_loop()
     # Brackets are how the flag is written for IPv6; the socket calls want none.
     bare_host = host.removeprefix("[").removesuffix("]")
+    acceptor = _Acceptor(session_factory)
     if bare_host == "::":
         server = await loop.create_server(
-            session_factory, sock=_bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
+            acceptor, sock=_bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
         )
     else:
         server = await loop.create_server(
-            session_factory, bare_host, port, backlog=_BACKLOG, start_serving=False
+            acceptor, bare_host, port, backlog=_BACKLOG, start_serving=False
         )
+    acceptor.server = server
     listener = TcpListener(server)
     try:
         listener.listen()
