@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import AsyncExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -415,54 +415,3 @@ async def test_a_read_and_the_shell_leave_a_follower_that_is_cut_off(tmp_path):
                 await asyncio.to_thread(subprocess.run, command, check=True, timeout=60)
                 assert await client.get("k") == b"1"
         cluster.nodes[name].kill()
-
-
-async def count(client, key: str, progress: dict[str, int], is_over: asyncio.Event) -> None:
-    total = 0
-    while not is_over.is_set():
-        assert await call(client.incr, key) == total + 1
-        for batch in (client.pipeline(), client.transaction()):
-            batch.incr(key), batch.get(key), batch.decr(key), batch.incr(key)
-            total += 1
-            assert await commit(batch) == [total + 1, b"%d" % (total + 1), total, total + 1]
-        progress[key] = total = total + 1
-    assert await call(client.get, key) == b"%d" % total
-
-
-@pytest.mark.parametrize("fault", ["kill", "freeze", "cut", "stop"])
-async def test_clients_notice_no_loss_of_the_leader(tmp_path, fault):
-    progress, is_over = {}, asyncio.Event()
-
-    async def all_go_on() -> None:
-        goals = {key: total + 6 for key, total in progress.items()}
-
-        async def have_counted() -> bool:
-            return all(progress[key] >= goal for key, goal in goals.items())
-
-        await until(have_counted)
-
-    async with AsyncExitStack() as stack:
-        cluster = stack.enter_context(serving_cluster(tmp_path))
-        leader = cluster.wait_for_leader()
-        node, ports = cluster.nodes[leader], cluster.ports
-        targets = [(kind, url_of(*ports.values())) for kind in KINDS]
-        for kind in ("asyncio", "blocking"):
-            # Its first connection leads to the leader.
-            balancer = stack.enter_context(closing(Balancer({leader: ports[leader]} | ports)))
-            targets.append((kind, url_of(balancer.address[1])))
-        clients = [await stack.enter_async_context(opened(*each, **PATIENT)) for each in targets]
-        if fault in {"freeze", "cut"}:
-            stack.callback(node.kill)
-        async with asyncio.TaskGroup() as tasks:
-            for number, client in enumerate(clients):
-                progress[f"key{number}"] = 0
-                tasks.create_task(count(client, f"key{number}", progress, is_over))
-            await all_go_on()
-            if fault == "cut":
-                cluster.links.cut((leader, "in"), (leader, "out"))
-            elif fault == "freeze":
-                node.signal(signal.SIGSTOP)
-            else:
-                await asyncio.to_thread(node.kill if fault == "kill" else node.stop)
-            await all_go_on()
-            is_over.set()

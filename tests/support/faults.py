@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -30,6 +31,29 @@ class Clocks:
         link.replace(self._directory / str(pid))
 
 
+class OwnClocks:
+    """Lets all clocks of this process run at a wrong rate, or jump."""
+
+    def __init__(self, monkeypatch) -> None:
+        self._real = time.monotonic
+        # The time and the offset at the latest change, its rate, and for how long that holds.
+        self._change = (self._real(), 0.0, 1.0, 0.0)
+        for name in ("monotonic", "clock_gettime", "time"):
+            self._shift(monkeypatch, name, float)
+            self._shift(monkeypatch, f"{name}_ns", lambda seconds: round(seconds * 10**9))
+
+    def change(self, rate: float, seconds: float, jump_seconds: float) -> None:
+        self._change = (self._real(), self._offset() + jump_seconds, rate, seconds)
+
+    def _offset(self) -> float:
+        since, offset, rate, seconds = self._change
+        return offset + (rate - 1) * min(self._real() - since, seconds)
+
+    def _shift(self, monkeypatch, name: str, convert) -> None:
+        real = getattr(time, name)
+        monkeypatch.setattr(time, name, lambda *clock: convert(self._offset()) + real(*clock))
+
+
 class Links:
     """Stands between the nodes, and holds back what one of them sends, or is sent.
 
@@ -41,10 +65,10 @@ class Links:
         # The node whose messages are held back, and in which direction.
         self._cut: set[tuple[str, str]] = set()
         self._changed = threading.Condition()
-        self._sockets: list[socket.socket] = []
+        self._sockets: set[socket.socket] = set()
         for name, port in ports.items():
             listener = socket.create_server(("127.0.0.1", 0))
-            self._sockets.append(listener)
+            self._sockets.add(listener)
             self.addresses[name] = f"127.0.0.1:{listener.getsockname()[1]}"
             threading.Thread(target=self._accept, args=(listener, name, port), daemon=True).start()
 
@@ -55,7 +79,7 @@ class Links:
 
     def close(self) -> None:
         self.cut()
-        for each in self._sockets:
+        for each in self._sockets.copy():
             with suppress(OSError):
                 each.shutdown(socket.SHUT_RDWR)
             each.close()
@@ -64,16 +88,24 @@ class Links:
         with suppress(OSError):
             while True:
                 source = listener.accept()[0]
-                self._sockets.append(source)
                 try:
                     destination = socket.create_connection(("127.0.0.1", port))
                 except OSError:
                     source.close()
                     continue
-                self._sockets.append(destination)
-                ways = {"in": target, "out": ""}
-                for ends in ((source, destination, ways), (destination, source, None)):
-                    threading.Thread(target=self._forward, args=ends, daemon=True).start()
+                self._sockets |= {source, destination}
+                link = (source, destination, target)
+                threading.Thread(target=self._serve, args=link, daemon=True).start()
+
+    def _serve(self, source: socket.socket, destination: socket.socket, target: str) -> None:
+        back = threading.Thread(target=self._forward, args=(destination, source, None), daemon=True)
+        back.start()
+        self._forward(source, destination, {"in": target, "out": ""})
+        back.join()
+        # A long test would run out of descriptors.
+        for end in (source, destination):
+            end.close()
+            self._sockets.remove(end)
 
     def _forward(self, source: socket.socket, destination: socket.socket, ways) -> None:
         handshake = b""
