@@ -256,7 +256,9 @@ async def test_a_write_counts_once_while_the_clock_of_its_client_stands_still(
 
 def test_a_client_of_a_release_gets_its_result_whatever_age_it_states(cluster, balancer, key):
     with cluster.admin(cluster.wait_for_leader()) as judge:
-        before = int(dict(judge.ask(vtp.Metrics()).pairs)[b"vaylix.server.recovery.unknown.count"])
+        # The metric is absent until it has counted.
+        metrics = dict(judge.ask(vtp.Metrics()).pairs)
+        before = int(metrics.get(b"vaylix.server.recovery.unknown.count", 0))
         with blocking.connect(balancer.url) as client:
             client.incr(key)
             origin = client._link.origin.name
