@@ -86,14 +86,14 @@ def key() -> str:
     return f"key{next(NUMBERS)}"
 
 
+def begins_with(data: bytes, *opcodes) -> bool:
+    # A request without metadata has no flags; a reply begins with the time in its id.
+    return len(data) > OPCODE_AT and data[14] == 0 and data[OPCODE_AT] in opcodes
+
+
 def lose(balancer, opcode, is_applied) -> None:
     """Break the connection at the next write to it that begins with such a request."""
-
-    def matches(data: bytes) -> bool:
-        # A request without metadata has no flags; a reply begins with the time in its id.
-        return len(data) > OPCODE_AT and (data[14], data[OPCODE_AT]) == (0, opcode)
-
-    balancer.losses.append((matches, is_applied))
+    balancer.losses.append((lambda data: begins_with(data, opcode), is_applied))
 
 
 @kinds
@@ -219,6 +219,41 @@ def test_a_user_who_may_not_write_closes_no_origin(cluster, key):
         assert client.ask(vtp.CreateUser(key, "long-Enough-123")) == vtp.Ok()
         client.login(key, "long-Enough-123")
         assert client.ask(vtp.Recover(bytes(16), bytes(16), 0)).code == "SRV-017"
+
+
+async def test_the_transactions_of_a_user_who_may_not_write_outlast_a_loss(balancer, key):
+    async with await connect(balancer.url, **PATIENT) as admin:
+        await admin.create_user(key, "long-Enough-123")
+        await admin.create_role(key)
+        await admin.grant_permission("read", key)
+        await admin.grant_role(key, key)
+        await admin.set(key, "value")
+    url = url_of(balancer.address[1], login=f"{key}:long-Enough-123")
+    for kind in KINDS:
+        async with opened(kind, url, **PATIENT) as client:
+            for opcode in (Opcode.MULTI, Opcode.GET, Opcode.EXEC):
+                lose(balancer, opcode, is_applied=True)
+                tx = client.transaction()
+                tx.get(key)
+                assert await commit(tx) == [b"value"]
+    lose(balancer, Opcode.EXEC, is_applied=True)
+    script = f"multi\nget {key}\nexec\n" * 2
+    command = [SHELL, "--url", url]
+    done = subprocess.run(command, input=script, text=True, capture_output=True, check=False)
+    assert (done.returncode, done.stdout.count("value")) == (0, 2), done
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_transaction_of_reads_needs_no_entry_in_the_log(balancer, key, kind):
+    """So it also works while the cluster takes no writes."""
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        lose(balancer, Opcode.EXEC, is_applied=True)
+        questions = {Opcode.RECOVER, Opcode.RECOVER_AFTER}
+        balancer.losses.append((lambda data: begins_with(data, *questions), False))
+        tx = client.transaction()
+        tx.get(key)
+        assert await commit(tx) == [None]
+        assert balancer.losses.pop()
 
 
 @applied

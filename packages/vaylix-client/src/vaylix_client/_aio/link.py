@@ -407,7 +407,8 @@ class Link(asyncio.Protocol):
         try:
             while burst is not None:
                 tickets = self._burst = [
-                    self._submit(command, reads_only=False, is_counted=False) for command in burst
+                    self._submit(command, reads_only=plan.reads_only, is_counted=False)
+                    for command in burst
                 ]
                 burst = plan.next_burst([await ticket.waiter.future for ticket in tickets])
         finally:

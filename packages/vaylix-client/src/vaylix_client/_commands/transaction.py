@@ -66,6 +66,7 @@ class TransactionPlan:
 
     def __init__(self, commands: tuple[Command, ...]) -> None:
         self.commands = commands
+        self.reads_only = all(command.reads_only for command in commands)
         self._steps = self._exchange()
         self.outcome: tuple[Reply, ...] | ClientError | None = None
         """At the end, the results of EXEC or why there are none.

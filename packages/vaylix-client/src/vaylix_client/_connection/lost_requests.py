@@ -67,13 +67,18 @@ class LostRequest:
 
 
 class LostRequests:
-    """The lost requests of one origin, oldest first."""
+    """The lost requests of one origin, oldest first.
 
-    def __init__(self, origin: Origin, requests: Sequence[LostRequest]) -> None:
+    `reads_only` says that a MULTI or EXEC among them belongs to a transaction without a write.
+    """
+
+    def __init__(
+        self, origin: Origin, requests: Sequence[LostRequest], *, reads_only: bool = False
+    ) -> None:
         self._origin = origin
         self._refusals = 0
         self._requests = {request.error: request for request in requests}
-        self.is_decided = all(request.command.reads_only for request in requests)
+        self.is_decided = reads_only or all(request.command.reads_only for request in requests)
         """Whether no further question can tell more."""
         # The entries of the answer; None while the outcomes are unknown.
         self._applied: dict[bytes, bytes] | None = None

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 # Not Final: tests lower it.
 POSITION_SECONDS = 5.0
-_UNSUPPORTED: Final = ErrorCode.UNSUPPORTED_COMMAND.code
+_NOTHING_TO_CLOSE: Final = (ErrorCode.UNSUPPORTED_COMMAND.code, ErrorCode.PERMISSION_DENIED.code)
 _EXPIRED: Final = ErrorCode.TRANSACTION_EXPIRED.code
 
 
@@ -96,9 +96,9 @@ class Origin:
 
     def on_close(self, question: Recover, reply: Reply) -> ErrorReply | None:
         """Handle the reply to a close; return the refusal that leaves the origin open."""
-        # Another cluster, or one that logs no origins yet, has nothing to close.
+        # Another cluster, one that logs no origins yet, and a user who may not write have none.
         if isinstance(reply, ErrorReply) and not (
-            reply.code == _UNSUPPORTED or reply.message.startswith(UNRECOVERABLE)
+            reply.code in _NOTHING_TO_CLOSE or reply.message.startswith(UNRECOVERABLE)
         ):
             return reply
         self.given_up.discard(question.origin)

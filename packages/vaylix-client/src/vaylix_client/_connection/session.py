@@ -363,7 +363,7 @@ class Session(Generic[W]):
         """Queue a request. On a connection that is over it is settled at once, as not sent."""
         ticket = Ticket(waiter, command, reads_only=reads_only)
         if self.origin is not None:
-            ticket.writes = not command.reads_only and is_recoverable(command)
+            ticket.writes = not (reads_only or command.reads_only) and is_recoverable(command)
         if self.lost is None:
             self._waiting[ticket] = None
         else:
@@ -427,7 +427,8 @@ class Session(Generic[W]):
                 for ticket, error in unanswered
                 if self._can_recover(ticket)
             ]
-            self.lost_requests = LostRequests(self.origin, lost)
+            reads_only = not any(ticket.writes for ticket, _ in unanswered)
+            self.lost_requests = LostRequests(self.origin, lost, reads_only=reads_only)
         for ticket, error in unanswered:
             self._settle(ticket, error)
         while self._waiting:

@@ -214,7 +214,7 @@ class SocketLink:
         self._is_amid_exchange = True
         try:
             while burst is not None:
-                tickets = [self._submit(command, reads_only=False) for command in burst]
+                tickets = [self._submit(command, reads_only=plan.reads_only) for command in burst]
                 while self._session.unanswered:
                     if not self._step(deadline):
                         assert seconds is not None
