@@ -239,7 +239,7 @@ async def test_the_transactions_of_a_user_who_may_not_write_outlast_a_loss(balan
     lose(balancer, Opcode.EXEC, is_applied=True)
     script = f"multi\nget {key}\nexec\n" * 2
     command = [SHELL, "--url", url]
-    done = subprocess.run(command, input=script, text=True, capture_output=True, check=False)
+    done = await call(subprocess.run, command, input=script, text=True, capture_output=True)
     assert (done.returncode, done.stdout.count("value")) == (0, 2), done
 
 
@@ -386,6 +386,24 @@ async def test_a_cancelled_write_cannot_follow_a_write_on_another_connection(bal
         await other.set(key, "new")
         await deliver_delayed(balancer)
         assert await other.get(key) == b"new"
+
+
+async def test_a_cancelled_write_that_is_answered_costs_its_pool_no_connection(
+    balancer, key, monkeypatch
+):
+    monkeypatch.setattr("vaylix_client._aio.link.OTHER_REPLY_SECONDS", 600)
+    async with Pool(balancer.url, **PATIENT) as pool, pool.acquire() as first:
+        async with pool.acquire() as second:
+            await first.incr(key), await second.incr(key)
+            latest = balancer.latest
+            write = asyncio.create_task(first.incr(key))
+            await asyncio.sleep(0)
+            # Behind the turn of the loop that sends it.
+            asyncio.get_running_loop().call_soon(write.cancel)
+            await asyncio.wait([write])
+            assert await second.incr(key) == 4
+        assert await first.incr(key) == 5
+        assert balancer.latest == latest
 
 
 async def test_an_idle_connection_recovers_at_nodes_that_have_restarted(cluster, key, monkeypatch):

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
     from vaylix_client._connection.lost_requests import LostRequests
-    from vaylix_client._connection.origin import Origin
+    from vaylix_client._connection.origin import GivenUpOrigins, Origin
     from vaylix_client._connection.session import Backlog, Ticket
     from vaylix_protocol import Command, Connection, ExecResults
 
@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 # to notice between two writes that the transport's buffer has filled up.
 _WRITE_BYTES_MAX: Final = 1 << 20
 _CLOSE_SECONDS: Final = 1.0
+# How long a write waits for the late reply to another connection. Not Final: tests raise it.
+OTHER_REPLY_SECONDS = 0.25
 
 
 class _Waiter:
@@ -85,6 +87,7 @@ class Link(asyncio.Protocol):
         self._is_writable = True
         self._flush_is_scheduled = False
         self._late_timer: asyncio.TimerHandle | None = None
+        self._hold_timer: asyncio.TimerHandle | None = None
         self._watchdog: Watchdog | None = None
         self.address = settings.address
         self.note_health = self._session.note_health
@@ -343,13 +346,41 @@ class Link(asyncio.Protocol):
         ticket = self._session.submit(waiter, command, reads_only=reads_only)
         if self._session.lost is not None:
             self._deliver()
-        elif not self._flush_is_scheduled:
+        else:
+            self._flush_soon()
+        return ticket
+
+    def _flush_soon(self) -> None:
+        if not self._flush_is_scheduled:
             self._flush_is_scheduled = True
             self._loop.call_soon(self._flush)
-        return ticket
+
+    def _hold_output(self) -> None:
+        """Wait for a late reply, so that a cancellation does not cost a pool a connection."""
+        assert self.origin is not None
+        given_up = self.origin.given_up
+        given_up.wakes.add(self._flush_soon)
+        if self._hold_timer is None:
+            self._hold_timer = self._loop.call_later(
+                OTHER_REPLY_SECONDS, self._end_hold_of_all, given_up
+            )
+
+    def _end_hold_of_all(self, given_up: GivenUpOrigins) -> None:
+        self._hold_timer = None
+        given_up.stop_awaiting(*given_up.awaited)
+
+    def _end_hold(self) -> None:
+        if self._hold_timer is not None and self.origin is not None:
+            self._hold_timer.cancel()
+            self._hold_timer = None
+            self.origin.given_up.wakes.discard(self._flush_soon)
 
     def _flush(self) -> None:
         self._flush_is_scheduled = False
+        if self._session.awaits_other_reply:
+            self._hold_output()
+            return
+        self._end_hold()
         if self._watchdog is not None and self._session.unanswered:
             self._watchdog.on_request()
         while self._is_writable and self._session.has_waiting:
@@ -441,6 +472,7 @@ class Link(asyncio.Protocol):
 
     def _end(self, cause: Cause) -> None:
         """Settle everything once; the first cause is the one that is reported."""
+        self._end_hold()
         self._session.lose(cause)
         assert self._session.lost is not None
         self._gate.close(self._session.lost.not_sent)

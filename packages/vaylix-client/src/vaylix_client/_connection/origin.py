@@ -4,7 +4,8 @@
   connection shows such an entry, or else HEALTH does. An old entry is safe, but a node that has
   restarted since cannot answer for it. So the clock only decides when to ask again.
 * A write that was given up may still be applied. Its own connection keeps it ahead of later writes.
-  Any other connection of the client or pool closes its origin before it writes.
+  Any other connection of the client or pool closes its origin before it writes. That costs the
+  connection, so a driver may first wait for the late reply.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ from vaylix_protocol import (
 from vaylix_protocol.recovery import NO_REQUEST, UNRECOVERABLE
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_protocol import Command, Reply
 
 
@@ -46,6 +49,10 @@ class GivenUpOrigins:
 
     def __init__(self) -> None:
         self._names: OrderedDict[bytes, None] = OrderedDict()
+        # Those whose late replies are worth waiting for.
+        self.awaited: set[bytes] = set()
+        # Each is called once, when such a wait may be over.
+        self.wakes: set[Callable[[], None]] = set()
 
     def add(self, name: bytes) -> None:
         """Record that a write of this origin may still be applied."""
@@ -54,6 +61,13 @@ class GivenUpOrigins:
     def discard(self, name: bytes) -> None:
         """Record that no write of this origin can be applied any more."""
         self._names.pop(name, None)
+        self.stop_awaiting(name)
+
+    def stop_awaiting(self, *names: bytes) -> None:
+        """Let other connections close these origins at once."""
+        self.awaited.difference_update(names)
+        while self.wakes:
+            self.wakes.pop()()
 
     def other_than(self, own: bytes) -> bytes | None:
         """Return another origin; in turns, so that the connections of a pool share the closes."""
@@ -85,6 +99,12 @@ class Origin:
     def has_given_up_write(self) -> bool:
         """Whether a caller has stopped waiting for a write whose outcome is not known."""
         return self._given_up_count > 0
+
+    @property
+    def awaits_other_reply(self) -> bool:
+        """Whether a late reply to another connection can spare the next write a close."""
+        awaited = self.given_up.awaited
+        return bool(awaited) and awaited != {self.name} and self._has_queued_write is None
 
     def question_before_write(self, now: float) -> Command | None:
         """Return the request that has to be answered before a write or a MULTI is sent."""
@@ -122,10 +142,12 @@ class Origin:
         elif writes and not isinstance(reply, ErrorReply):
             self._is_fresh_until = max(self._is_fresh_until, sent_at + POSITION_SECONDS)
 
-    def on_write_given_up(self) -> None:
+    def on_write_given_up(self, *, is_connected: bool = False) -> None:
         """Record that a caller does not wait for the reply to its write any more."""
         self._given_up_count += 1
         self.given_up.add(self.name)
+        if is_connected:
+            self.given_up.awaited.add(self.name)
 
     def on_late_outcome(self) -> None:
         """Record that such a write has certainly been applied, or certainly not."""

@@ -67,6 +67,7 @@ from vaylix_protocol import (
     Health,
     Info,
     LocalProtocolError,
+    Multi,
     Ping,
     Recover,
     RecoverAfter,
@@ -316,6 +317,13 @@ class Session(Generic[W]):
         """Whether `pop_output` has something to encode."""
         return bool(self._waiting) and self._question is None and self._leaving is None
 
+    @property
+    def awaits_other_reply(self) -> bool:
+        """Whether a waiting write would close an origin whose late reply may still come."""
+        if self.origin is None or not self.origin.awaits_other_reply:
+            return False
+        return any(ticket.writes for ticket in self._waiting)
+
     def backlog(self, undelivered_bytes: int) -> Backlog:
         """Describe what is unanswered, if the server lacks that many bytes of the output."""
         if not self._sent:
@@ -422,6 +430,7 @@ class Session(Generic[W]):
             ticket = self._sent.popleft()
             unanswered.append((ticket, cause.outcome_unknown(reads_only=ticket.reads_only)))
         if self.origin is not None:
+            self.origin.given_up.stop_awaiting(self.origin.name)
             lost = [
                 LostRequest(ticket.request_id, ticket.command, ticket.sent_at, error, ticket.index)
                 for ticket, error in unanswered
@@ -463,9 +472,11 @@ class Session(Generic[W]):
     def give_up(self, ticket: Ticket[W]) -> None:
         """Keep a write that may still be applied ahead of the next writes of its client."""
         is_certain = ticket.state is TicketState.SETTLED and self.lost is None
-        if self.origin is not None and ticket.writes and not (is_certain or ticket.is_given_up):
+        # Nothing but DISCARD follows a MULTI that was given up.
+        has_effect = ticket.writes and type(ticket.command) is not Multi
+        if self.origin is not None and has_effect and not (is_certain or ticket.is_given_up):
             ticket.is_given_up = True
-            self.origin.on_write_given_up()
+            self.origin.on_write_given_up(is_connected=self.lost is None)
 
     def oldest_abandonment(self) -> float | None:
         """When the first one of the abandoned requests that are still unanswered was given up."""
