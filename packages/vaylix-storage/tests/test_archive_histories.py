@@ -46,8 +46,8 @@ NEW_KEY = Path("/node/new.key")
 class Node(PastWriter):
     """A writer with a clock, which can go back to a copy. `held` is its state at each time."""
 
-    def __init__(self, *, keep: int = 1) -> None:
-        self.vfs, self.keep = MemoryVfs(), keep
+    def __init__(self, *, keep: int = 1, snapshots: int = 1) -> None:
+        self.vfs, self.keep, self.snapshots = MemoryVfs(), keep, snapshots
         self.clock = count(10, 10)
         self.key_file = SOURCE / "storage.key"
         self.archive_age_ms: int | None = None
@@ -61,7 +61,7 @@ class Node(PastWriter):
             provider=FileKeyProvider(self.key_file, vfs=self.vfs),
             options=EngineOptions(
                 segment_bytes_max=700,
-                retention=RetentionPolicy(segments_max=self.keep, snapshots_max=1),
+                retention=RetentionPolicy(segments_max=self.keep, snapshots_max=self.snapshots),
                 archive_directory=ARCHIVE,
                 archive_age_ms_max=self.archive_age_ms,
             ),
@@ -380,3 +380,56 @@ def test_files_that_were_set_aside_do_not_make_a_directory_look_outdated() -> No
     assert not is_behind_archive(SOURCE, ARCHIVE, vfs=node.vfs)
     assert is_behind_archive(copy, ARCHIVE, vfs=node.vfs)
     node.close()
+
+
+def test_a_segment_that_was_archived_twice_leads_to_the_entries_before_it() -> None:
+    node = Node(keep=0)
+    early = node.write(b"early", 4)
+    node.keep = 100
+    node.close()
+    node.start()
+    kept = node.write(b"kept", 12)
+    copy = node.copy("copy")
+    node.keep = 0
+    node.close()
+    node.start()
+    node.write(b"abandoned", 8)
+    old = node.go_back(copy)
+    node.write(b"wanted", 8)
+    node.close()
+    for source in (old, SOURCE):
+        node.assert_recovers(source, [*early[::3], kept[0]])
+
+
+def test_a_later_history_with_a_gap_does_not_hide_the_entries_of_a_time() -> None:
+    node = Node(keep=0, snapshots=2)
+    early_copy = node.copy("early")
+    kept = node.write(b"kept", 12)
+    node.close()
+    copy = node.copy("copy")
+    node.start()
+    node.write(b"abandoned", 8)
+    node.go_back(copy)
+    node.write(b"wanted", 4)
+    node.close()
+    node.assert_recovers(early_copy, kept[1:3])
+
+
+@pytest.mark.parametrize("pruned_until", [0, 12])
+def test_a_log_that_began_anew_is_not_joined_to_an_abandoned_one(pruned_until: int) -> None:
+    """A start writes the last entries of a live copy again, with their old times."""
+    node = Node()
+    empty = node.copy("empty")
+    node.append([b"first"], 10)
+    node.write(b"abandoned", 28)
+    node.go_back(empty)
+    node.append([b"first"], 10)
+    node.close()
+    node.start()
+    wanted = node.write(b"wanted", 1)
+    node.close()
+    for path in files_below(node.vfs, ARCHIVE):
+        if path.suffix == ".wal" and int(path.name.partition("-")[0]) <= pruned_until:
+            node.vfs.unlink(path)
+    node.assert_recovers(SOURCE, wanted)
+    assert node.history(SOURCE).last_index == 2

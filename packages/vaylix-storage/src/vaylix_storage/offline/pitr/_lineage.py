@@ -143,6 +143,7 @@ class SegmentPool:
                 if other.header.number < header.number
                 and self._last_index(other) < header.first_index
                 and self._may_follow(file, other)
+                and self._is_earlier(other, file)
             ),
             key=lambda other: other.header.number,
             default=None,
@@ -160,6 +161,13 @@ class SegmentPool:
             file.header.first_index == before.header.first_index
         )
         return period is self._home or period.until_ms is None or is_replaced
+
+    def _is_earlier(self, before: SegmentFile, file: SegmentFile) -> bool:
+        """Return whether times do not go back between two segments, as along one history."""
+        if before.info is None or file.info is None:
+            return True
+        end_ms = max(self._times(before).values(), default=0)
+        return end_ms <= min(self._times(file).values(), default=inf)
 
     def _period_of_source(self) -> ArchivePeriod | None:
         times = [*self._times(self.own[0]).values()] if self.own else []
