@@ -27,7 +27,7 @@ from vaylix_storage.errors import StorageError
 pytestmark = pytest.mark.long
 
 # The single seeds have each found a fault.
-SEED_RANGES = os.environ.get("VAYLIX_BACKUP_SEEDS", "1-4,10,22,24,65,88,139").split(",")
+SEED_RANGES = os.environ.get("VAYLIX_BACKUP_SEEDS", "1-4,10,22,24,65,88,139,7010").split(",")
 SEEDS = [
     seed
     for first, _, last in (part.partition("-") for part in SEED_RANGES)

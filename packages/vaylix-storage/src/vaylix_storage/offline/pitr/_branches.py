@@ -120,7 +120,9 @@ class Branches:
         if not self._source_continues(period):
             reason = f"the log went back at {end_ms} ms, and the last entries before are missing"
             raise _unknown(timestamp_ms, source, reason)
-        return self.all[0]
+        # What a later period adds behind a gap does not mean that entries of this time are missing.
+        own = next(branch for branch in self.all if branch.log is self._source)
+        return max((own, self.all[0]), key=lambda branch: around[branch][0])
 
     def _source_continues(self, period: ArchivePeriod) -> bool:
         """Return whether the source has all that a period ends with."""
