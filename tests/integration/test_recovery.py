@@ -132,6 +132,27 @@ async def test_a_lock_is_acquired_and_released(balancer, key, is_applied):
         assert not await client.exists(key)
 
 
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_renewal_does_not_wait_for_the_close_of_one_that_timed_out(balancer, key, kind):
+    """On a slow cluster its time may suffice for one entry of the log, but not for two."""
+    writes = []
+
+    def record(data: bytes) -> bool:
+        if begins_with(data, Opcode.ATOMIC, Opcode.RECOVER):
+            writes.append(data[OPCODE_AT])
+        return False
+
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        lock = client.lock(key, ttl=6)
+        await call(lock.acquire)
+        lose(balancer, Opcode.ATOMIC, is_applied=None)
+        balancer.losses.append((record, False))
+        await until(lambda: asyncio.sleep(0, bool(writes)))
+        balancer.losses.clear()
+        await call(lock.release)
+    assert writes[0] == Opcode.ATOMIC
+
+
 @applied
 async def test_concurrent_calls_of_one_connection_count_once_each(balancer, key, is_applied):
     async with await connect(balancer.url, in_flight_max=50, **PATIENT) as client:

@@ -194,6 +194,9 @@ class LockKeeper:
             )
         except ClientError:
             return None
+        if self._link.origin is not None:
+            # A guard makes a late renewal harmless, and a close would use up the time of the next.
+            self._link.origin.exempt_from_order()
         self._link_login = login
         return self._link
 

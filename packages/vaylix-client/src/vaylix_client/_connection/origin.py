@@ -106,6 +106,10 @@ class Origin:
         awaited = self.given_up.awaited
         return bool(awaited) and awaited != {self.name} and self._has_queued_write is None
 
+    def exempt_from_order(self) -> None:
+        """Neither close the origins of other connections, nor have this one closed by them."""
+        self.given_up = GivenUpOrigins()
+
     def question_before_write(self, now: float) -> Command | None:
         """Return the request that has to be answered before a write or a MULTI is sent."""
         if self._has_queued_write is not None:
