@@ -359,11 +359,16 @@ class Link(asyncio.Protocol):
         """Wait for a late reply, so that a cancellation does not cost a pool a connection."""
         assert self.origin is not None
         given_up = self.origin.given_up
-        given_up.wakes.add(self._flush_soon)
+        given_up.wakes.add(self._wake)
         if self._hold_timer is None:
             self._hold_timer = self._loop.call_later(
                 OTHER_REPLY_SECONDS, self._end_hold_of_all, given_up
             )
+
+    def _wake(self) -> None:
+        # A pool outlives its event loop, and a fork.
+        if self._pid == os.getpid() and not self._loop.is_closed():
+            self._flush_soon()
 
     def _end_hold_of_all(self, given_up: GivenUpOrigins) -> None:
         self._hold_timer = None
@@ -373,7 +378,7 @@ class Link(asyncio.Protocol):
         if self._hold_timer is not None and self.origin is not None:
             self._hold_timer.cancel()
             self._hold_timer = None
-            self.origin.given_up.wakes.discard(self._flush_soon)
+            self.origin.given_up.wakes.discard(self._wake)
 
     def _flush(self) -> None:
         self._flush_is_scheduled = False
