@@ -324,6 +324,23 @@ def test_a_client_of_a_release_gets_its_result_whatever_age_it_states(cluster, b
         assert int(metrics[b"vaylix.server.recovery.unknown.count"]) == before + 1
 
 
+async def test_a_write_that_has_left_a_small_cache_is_unknown_and_not_repeated(tmp_path):
+    ports = {"n1": free_ports(1)[0]}
+    with (
+        ClusterProcesses(tmp_path, "--replication-outcome-cache-bytes=1", ports=ports) as cluster,
+        closing(Balancer(ports)) as balancer,
+    ):
+        cluster.wait_for_leader()
+        async with await connect(url_of(balancer.address[1]), **PATIENT) as client:
+            assert await client.incr("k") == 1
+            # At the reply, so the write is certainly applied.
+            balancer.losses.append((lambda data: data.endswith((2).to_bytes(8)), False))
+            with pytest.raises(OutcomeUnknownError) as raised:
+                await client.incr("k")
+            assert "--replication-outcome-cache-bytes" in str(raised.value.__cause__)
+            assert await client.get("k") == b"2"
+
+
 def lose_replies_behind(balancer, cluster, key) -> None:
     """Break the connection at its first reply, once the key is written."""
 
