@@ -433,3 +433,22 @@ def test_a_log_that_began_anew_is_not_joined_to_an_abandoned_one(pruned_until: i
             node.vfs.unlink(path)
     node.assert_recovers(SOURCE, wanted)
     assert node.history(SOURCE).last_index == 2
+
+
+def test_a_snapshot_of_another_history_with_the_same_index_is_no_base() -> None:
+    node = Node(keep=0, snapshots=7)
+    node.write(b"kept", 4)
+    node.close()
+    early_copy = node.copy("early")
+    node.start()
+    node.write(b"wanted", 8)
+    node.close()
+    copy = node.copy("copy")
+    node.start()
+    node.go_back(early_copy)
+    node.write(b"abandoned", 8)
+    tried = node.go_back(copy, "tried")
+    later = node.write(b"later", 8)
+    node.close()
+    for source in (tried, early_copy, copy, SOURCE):
+        node.assert_recovers(source, later[:2])

@@ -30,7 +30,7 @@ from vaylix_storage.directory._archive import (
 )
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
 from vaylix_storage.keys._keyring import read_keyring
-from vaylix_storage.snapshot._manifest import parse_snapshot_name
+from vaylix_storage.snapshot._manifest import parse_snapshot_name, snapshot_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -92,11 +92,37 @@ class Archiver:
 
     def keep_segment(self, path: Path) -> None:
         """Archive a segment, as `archive_segment`."""
-        self._keep(path, archive_segment)
+        self._keep(path, self._archive_with_base)
 
     def keep_snapshot(self, path: Path) -> None:
         """Archive a snapshot, as `archive_snapshot`."""
         self._keep(path, archive_snapshot)
+
+    def _archive_with_base(self, path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) -> Path:
+        """Archive a segment, and before it the snapshot that tells which history it continues.
+
+        That is needed if it names no predecessor, and is the first one after the log went back.
+        """
+        header = read_segment_header(path, vfs)
+        base = path.parents[1] / SNAPSHOTS_NAME / snapshot_name(header.first_index - 1)
+        if (
+            header.predecessor is None
+            and self._earlier_periods(archive)
+            and not sealed_segments(archive / timeline.hex() / WAL_NAME, vfs)
+            and base in files_in(base.parent, vfs)
+        ):
+            # A damaged snapshot must not keep the log from being shortened.
+            with suppress(CorruptionError):
+                archive_snapshot(base, archive, vfs=vfs, timeline=timeline)
+        return archive_segment(path, archive, vfs=vfs, timeline=timeline)
+
+    def _earlier_periods(self, archive: Path) -> dict[Path, int]:
+        """Return the directories that were set aside, and when."""
+        return {
+            path: until_ms
+            for path, timeline, until_ms in period_directories(archive, self._vfs)
+            if timeline == self._timeline and until_ms is not None
+        }
 
     def _keep(self, path: Path, archive: Callable[..., Path]) -> None:
         if self._directory is None:
@@ -123,12 +149,7 @@ class Archiver:
             raise FileSystemError(f"cannot be archived to: {error}", path=current) from error
 
     def _separate(self, current: Path, start: _Start) -> None:
-        vfs = self._vfs
-        earlier = {
-            path: until_ms
-            for path, timeline, until_ms in period_directories(current.parent, vfs)
-            if timeline == self._timeline and until_ms is not None
-        }
+        vfs, earlier = self._vfs, self._earlier_periods(current.parent)
         if _segments_lead_to(start, current, earlier, vfs) and _snapshots_lead_to(
             start, current, vfs
         ):
