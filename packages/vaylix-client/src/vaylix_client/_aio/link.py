@@ -23,6 +23,7 @@ from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
+from vaylix_client._connection.stages import stage_starts
 from vaylix_client._locks import lock_clock
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health, Info
@@ -187,6 +188,7 @@ class Link(asyncio.Protocol):
         deadline = self._deadline(latest)
         tickets: list[Ticket[_Waiter]] = []
         refusals: list[Outcome] = []
+        starts = () if self.origin is None else stage_starts(commands)
         try:
             for call in calls:
                 if not self._gate.try_enter():
@@ -194,7 +196,9 @@ class Link(asyncio.Protocol):
                     if refusal is not None:
                         refusals = [refusal] * (len(calls) - len(tickets))
                         break
-                tickets.append(self._submit(call.command, reads_only=call.reads_only))
+                ticket = self._submit(call.command, reads_only=call.reads_only)
+                ticket.starts_stage = len(tickets) in starts
+                tickets.append(ticket)
             return [await self._outcome(ticket, deadline) for ticket in tickets] + refusals
         except BaseException:
             for ticket in tickets:

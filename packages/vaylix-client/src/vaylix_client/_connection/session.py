@@ -132,6 +132,7 @@ class Ticket(Generic[W]):
         "request_id",
         "sent_at",
         "size_bytes",
+        "starts_stage",
         "state",
         "waiter",
         "writes",
@@ -150,6 +151,8 @@ class Ticket(Generic[W]):
         self.writes = False
         self.index: int | None = None
         self.is_given_up = False
+        # Whether it waits for all earlier replies; see `stages`.
+        self.starts_stage = False
 
 
 class Backlog(NamedTuple):
@@ -315,7 +318,9 @@ class Session(Generic[W]):
     @property
     def has_waiting(self) -> bool:
         """Whether `pop_output` has something to encode."""
-        return bool(self._waiting) and self._question is None and self._leaving is None
+        if not self._waiting or self._question is not None or self._leaving is not None:
+            return False
+        return not (self._sent and next(iter(self._waiting)).starts_stage)
 
     @property
     def awaits_other_reply(self) -> bool:

@@ -23,6 +23,7 @@ from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
+from vaylix_client._connection.stages import stage_starts
 from vaylix_client._connection.wire import new_connection, new_request_ids
 from vaylix_client._locks import lock_clock
 from vaylix_protocol import Health, Info
@@ -260,10 +261,14 @@ class SocketLink:
         deadline: float | None,
     ) -> bool:
         """Submit the calls and wait for all replies. Return false at the deadline."""
+        is_staged = self.origin is not None and len(calls) > 1
+        starts = stage_starts([call.command for call in calls]) if is_staged else ()
         while len(tickets) < len(calls) or self._session.unanswered:
             while len(tickets) < len(calls) and self._session.unanswered < self._in_flight_max:
                 call = calls[len(tickets)]
-                tickets.append(self._submit(call.command, reads_only=call.reads_only))
+                ticket = self._submit(call.command, reads_only=call.reads_only)
+                ticket.starts_stage = len(tickets) in starts
+                tickets.append(ticket)
             if not self._step(deadline):
                 return False
         return True
