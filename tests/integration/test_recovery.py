@@ -492,6 +492,8 @@ async def test_a_node_without_a_majority_answers_probes_and_its_refusals_stay_ce
             assert await shared.ping() == "PONG"
             with pytest.raises(UnconfirmedError):
                 await write
+            with pytest.raises(NotLeaderError, match="not executed"):
+                await shared.set("k", "next")
         for name in others:
             cluster.nodes[name].kill()
 

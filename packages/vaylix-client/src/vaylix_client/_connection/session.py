@@ -102,6 +102,11 @@ _BAD_ARGUMENTS = (
 # Their loss leaves no outcome unknown.
 _PROBES = (Ping, Info, Health, Wait, Recover, RecoverAfter)
 
+# Worded as the refusal of a node that reaches no leader.
+_NOT_CLOSED = ErrorCode.NOT_LEADER.reply(
+    "the request was not executed: an earlier write was given up, and no leader has ruled out that "
+    "it follows this one; try again, or use another node"
+)
 _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
     "engine that supports them"
@@ -539,13 +544,12 @@ class Session(Generic[W]):
             self._handle_close(origin.on_close(ticket.command, reply))
 
     def _handle_close(self, refusal: ErrorReply | None) -> None:
-        """Leave a node that has no leader for a close; give any other refusal to the writes."""
+        """Give the refusal of a close to the writes. Leave a node that has no leader for it."""
         if refusal is None:
             return
         if refusal.code in IN_DOUBT or refusal.code == ErrorCode.NOT_LEADER.code:
-            why = f"an earlier write was given up, and may still be applied: {refusal.message}"
-            self._leaving = self._leaving or Cause.io_error(why)
-            return
+            refusal = _NOT_CLOSED
+            self._leaving = self._leaving or Cause(refusal.code, refusal.name, refusal.message)
         for ticket in [each for each in self._waiting if each.writes]:
             del self._waiting[ticket]
             self._settle(ticket, refusal)
