@@ -15,6 +15,7 @@ import pluggy
 if TYPE_CHECKING:
     from vaylix_server.interfaces import (
         AckMode,
+        BackupScheme,
         DataEngine,
         KeySource,
         StorageBackend,
@@ -99,4 +100,15 @@ def vaylix_wire_protocols() -> list[WireProtocol]:  # type: ignore[empty-body]
         @hookimpl
         def vaylix_wire_protocols():
             return [WireProtocol(name="lines", new_codec=LineCodec)]
+    """
+
+
+@hookspec
+def vaylix_backup_stores() -> list[BackupScheme]:  # type: ignore[empty-body]
+    """Return stores for the continuous backup; the scheme of `--backup-url` chooses one.
+
+    Example:
+        @hookimpl
+        def vaylix_backup_stores():
+            return [BackupScheme(name="sftp", open=SftpStore)]
     """

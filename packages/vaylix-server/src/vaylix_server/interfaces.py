@@ -7,7 +7,7 @@ them once, at start-up; from then on the server calls the objects behind them di
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AckMode",
+    "BackupScheme",
+    "BackupStore",
     "Change",
     "DataEngine",
     "EngineKeys",
@@ -33,6 +35,7 @@ __all__ = [
     "SessionFactory",
     "StorageBackend",
     "StorageRequest",
+    "StoredFile",
     "TrackedChange",
     "Transport",
     "ValuesTooLargeError",
@@ -290,3 +293,50 @@ class DataEngine:
     how_to_clear: str
     how_to_back_up: str
     key_bytes_max: int = 65_535
+
+
+@dataclass(frozen=True, slots=True)
+class StoredFile:
+    """A file in a backup store. `modified_ms` is the Unix time of its upload, by the store."""
+
+    name: str
+    size_bytes: int
+    modified_ms: int
+
+
+class BackupStore(Protocol):
+    """Where the continuous backup keeps its files. Methods block, and several threads call them.
+
+    Names are relative to the URL, with `/` between folders. Failures are `OSError`, with a message
+    for an operator that holds no credentials. A call should time out when the store is silent.
+    """
+
+    def put(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Create or replace a file, whole or not at all, in bounded memory; durable on return.
+
+        An exception of `chunks` is passed on, and leaves nothing visible.
+        """
+
+    def get(self, name: str) -> Iterator[bytes]:
+        """Yield the content in chunks of bounded size; FileNotFoundError for an absent file."""
+
+    def list(self, prefix: str) -> Iterator[StoredFile]:
+        """Yield the files at any depth of a folder, in any order; none if it does not exist.
+
+        `prefix` is empty or ends with `/`. The names include it.
+        """
+
+    def delete(self, name: str) -> None:
+        """Remove a file; an absent one is no error."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupScheme:
+    """A kind of backup store: `name` is the scheme of its URLs, in lower case.
+
+    `open` gets the text of `--backup-url` and connects to nothing yet. It raises ValueError for a
+    URL that it cannot read, with a text that does not repeat it.
+    """
+
+    name: str
+    open: Callable[[str], BackupStore]

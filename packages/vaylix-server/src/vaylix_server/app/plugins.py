@@ -7,6 +7,7 @@ uses pluggy.
 from __future__ import annotations
 
 import inspect
+import re
 from dataclasses import dataclass, field, replace
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Protocol, TypeVar
@@ -17,7 +18,14 @@ from vaylix_server import hookspecs
 from vaylix_server.builtin import BUILTIN_PLUGINS
 from vaylix_server.builtin.ack_modes import replaceable_ack_modes
 from vaylix_server.errors import EXIT_INTERRUPTED, PluginError, SettingsError
-from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend, Transport
+from vaylix_server.interfaces import (
+    AckMode,
+    BackupScheme,
+    DataEngine,
+    KeySource,
+    StorageBackend,
+    Transport,
+)
 from vaylix_server.settings import Choice
 from vaylix_server.settings.listen import parse_options
 from vaylix_server.wire_protocols import WireProtocol
@@ -25,6 +33,7 @@ from vaylix_server.wire_protocols import WireProtocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+    from vaylix_server.interfaces import BackupStore
     from vaylix_server.settings import Settings
     from vaylix_server.wire_protocols import WireSetting
 
@@ -63,6 +72,7 @@ class Plugins:
     data_engines: dict[str, DataEngine]
     found: tuple[PluginInfo, ...]
     wire_protocols: dict[str, WireProtocol] = field(default_factory=dict)
+    backup_schemes: dict[str, BackupScheme] = field(default_factory=dict)
 
     def with_registered_names(self, settings: Settings) -> Settings:
         """Return the settings with each choice of a plugin spelled as it is registered."""
@@ -104,6 +114,21 @@ class Plugins:
     def wire_protocol(self, name: str) -> WireProtocol:
         """Return the wire protocol of that name; raises `SettingsError` likewise."""
         return _choose("--listen", name, self.wire_protocols)
+
+    def backup_store(self, url: str) -> BackupStore:
+        """Return the store for a URL or a path; raises `SettingsError`, without the URL."""
+        found = re.match(r"([A-Za-z][A-Za-z0-9+.-]*)://", url)
+        name = "file" if found is None else found[1].lower()
+        if name not in self.backup_schemes:
+            known = ", ".join(f"{scheme}://" for scheme in self.backup_schemes)
+            raise SettingsError(
+                f"invalid value for --backup-url: no plugin provides {name}://; expected a path "
+                f"or one of {known}" + ("; install vaylix-s3" if name == "s3" else "")
+            )
+        try:
+            return self.backup_schemes[name].open(url)
+        except ValueError as error:
+            raise SettingsError(f"invalid value for --backup-url: {error}") from None
 
     @property
     def wire_settings(self) -> dict[str, WireSetting]:
@@ -175,6 +200,7 @@ def load_plugins(
         key_sources=collect("vaylix_key_providers", KeySource),
         data_engines=collect("vaylix_data_engines", DataEngine),
         wire_protocols=collect("vaylix_wire_protocols", WireProtocol),
+        backup_schemes=collect("vaylix_backup_stores", BackupScheme),
         found=tuple(replace(info, problem=problems.get(info.name, info.problem)) for info in found),
     )
 

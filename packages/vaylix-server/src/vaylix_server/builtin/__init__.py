@@ -2,6 +2,7 @@
 
 from vaylix_server.builtin import (
     ack_modes,
+    backup_directory,
     storage_memory,
     storage_wal,
     transport_memory,
@@ -12,6 +13,7 @@ __all__ = ["BUILTIN_PLUGINS"]
 
 BUILTIN_PLUGINS = (
     ("builtin.ack_modes", ack_modes),
+    ("builtin.backup_directory", backup_directory),
     ("builtin.storage_memory", storage_memory),
     ("builtin.storage_wal", storage_wal),
     ("builtin.transport_memory", transport_memory),

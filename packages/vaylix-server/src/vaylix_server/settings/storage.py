@@ -110,6 +110,32 @@ class Storage:
             "Interval between sweeps that free expired keys; unset frees them as they expire.",
         ),
     )
+    backup_url: str | None = field(
+        default=None,
+        metadata=setting(
+            Text(1),
+            "Where the continuous backup is kept: a directory, or a URL such as "
+            "s3://BUCKET/PREFIX; unset means no continuous backup.",
+        ),
+    )
+    backup_key_file: Path | None = field(
+        default=None,
+        metadata=setting(
+            PathText(),
+            "File with the key that encrypts the continuous backup, from `openssl rand -hex 32`. "
+            "A restore needs it: keep a copy elsewhere.",
+        ),
+    )
+    backup_window_seconds: int = field(
+        default=604_800,
+        metadata=setting(
+            Number(1, U32), "How far back the continuous backup reaches; older files are deleted."
+        ),
+    )
+    backup_interval_seconds: int = field(
+        default=30,
+        metadata=setting(Number(1, 60), "Time within which the continuous backup uploads a write."),
+    )
     backup_dir: Path | None = field(
         default=None,
         metadata=setting(
@@ -175,6 +201,16 @@ class Storage:
             raise SettingsError(
                 "in this --backup-dir a backup could overwrite the data; choose a directory "
                 "outside --data-dir, or `backups` inside it"
+            )
+        if (self.backup_url is None) is not (self.backup_key_file is None):
+            raise SettingsError(
+                "--backup-url and --backup-key-file need each other; create the key with "
+                "`openssl rand -hex 32 > backup.key`, and keep a copy elsewhere"
+            )
+        if self.backup_url is not None and self.data_engine is not None:
+            raise SettingsError(
+                "--backup-url cannot be used with --data-engine, whose keys are not in the log; "
+                "back up the engine's database instead"
             )
         archive = self.wal_archive_dir
         if archive is not None and _is_among_live_files(archive, self.data_dir, "archive"):

@@ -1,0 +1,112 @@
+"""The backup store for a directory: `--backup-url PATH` or `file:///PATH`."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from vaylix_server.hookspecs import hookimpl
+from vaylix_server.interfaces import BackupScheme, StoredFile
+from vaylix_storage import RealVfs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+
+_READ_BYTES: Final = 1024 * 1024
+# A file is written here and then renamed.
+_STAGING: Final = ".uploads"
+_STAGED_NAME: Final = re.compile(r"[0-9a-f]{32}\.tmp")
+_ABANDONED_SECONDS: Final = 86_400
+
+
+class DirectoryStore:
+    """A `BackupStore` in a directory, which the first `put` creates."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root.absolute()
+        self._vfs = RealVfs()
+
+    def put(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Write a file under a temporary name, sync it, and rename it."""
+        path, staged = self._root / name, self._root / _STAGING / f"{os.urandom(16).hex()}.tmp"
+        self._vfs.make_directory(staged.parent)
+        file = self._vfs.create(staged)
+        try:
+            try:
+                offset = 0
+                for chunk in chunks:
+                    file.write_at(offset, chunk)
+                    # Piecemeal, since a sync of the log on the same disk waits for all unsynced.
+                    if offset // _READ_BYTES < (offset + len(chunk)) // _READ_BYTES:
+                        file.sync()
+                    offset += len(chunk)
+                file.sync()
+            finally:
+                file.close()
+            self._remove_abandoned(staged)
+            self._vfs.make_directory(path.parent)
+            self._vfs.rename(staged, path)
+        finally:
+            staged.unlink(missing_ok=True)
+        for folder in Path(name).parents:
+            self._vfs.sync_directory(self._root / folder)
+
+    def get(self, name: str) -> Iterator[bytes]:
+        """Yield the content of a file."""
+        with (self._root / name).open("rb") as file:
+            while chunk := file.read(_READ_BYTES):
+                yield chunk
+
+    def list(self, prefix: str) -> Iterator[StoredFile]:
+        """Yield the files in a folder and below it."""
+        # A folder or file can be removed at any time, by another node.
+        with suppress(FileNotFoundError), os.scandir(self._root / prefix) as entries:
+            for entry in entries:
+                name = prefix + entry.name
+                if entry.is_file():
+                    with suppress(FileNotFoundError):
+                        stat = entry.stat()
+                        modified_ms = stat.st_mtime_ns // 1_000_000
+                        yield StoredFile(name, stat.st_size, modified_ms)
+                elif entry.is_dir(follow_symlinks=False) and name not in (_STAGING, "lost+found"):
+                    yield from self.list(f"{name}/")
+
+    def delete(self, name: str) -> None:
+        """Remove a file, and its folder if that is then empty."""
+        path = self._root / name
+        path.unlink(missing_ok=True)
+        if path.parent != self._root:
+            try:
+                path.parent.rmdir()
+            except OSError as error:
+                if error.errno not in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOENT):
+                    raise
+
+    def _remove_abandoned(self, staged: Path) -> None:
+        """Remove what killed processes have left, by the clock of the file system."""
+        limit = staged.stat().st_mtime - _ABANDONED_SECONDS
+        for other in staged.parent.iterdir():
+            with suppress(FileNotFoundError):
+                if _STAGED_NAME.fullmatch(other.name) and other.stat().st_mtime < limit:
+                    other.unlink()
+
+
+def _open(url: str) -> DirectoryStore:
+    scheme, separator, path = url.partition("://")
+    if not separator or scheme.lower() != "file":
+        return DirectoryStore(Path(os.path.expanduser(url)))  # noqa: PTH111 - never raises
+    if not path.startswith("/"):
+        raise ValueError("expected file:///PATH, with three slashes")
+    return DirectoryStore(Path(unquote(path)))
+
+
+@hookimpl
+def vaylix_backup_stores() -> list[BackupScheme]:
+    """Register the store."""
+    return [BackupScheme(name="file", open=_open)]

@@ -1,0 +1,52 @@
+"""The built-in backup store."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+import pytest
+
+from vaylix_server.app.plugins import load_plugins
+from vaylix_server.errors import SettingsError
+from vaylix_server.testing import BACKUP_STORE_CHECKS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from vaylix_server.interfaces import BackupStore
+
+
+def open_store(url: str) -> BackupStore:
+    return load_plugins(installed=list).backup_store(url)
+
+
+@pytest.mark.parametrize("check", BACKUP_STORE_CHECKS)
+def test_a_directory_keeps_the_rules(check: Callable[[BackupStore], None], tmp_path: Path) -> None:
+    check(open_store(str(tmp_path / "store")))
+
+
+def test_a_file_url_names_a_directory(tmp_path: Path) -> None:
+    open_store((tmp_path / "a b").as_uri()).put("file", [b"x"])
+    assert (tmp_path / "a b" / "file").read_bytes() == b"x"
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"), [("file://host/path", "three slashes"), ("ftp://a:secret@b", "ftp://")]
+)
+def test_an_unusable_url_is_refused(url: str, expected: str) -> None:
+    with pytest.raises(SettingsError, match=expected) as caught:
+        open_store(url)
+    assert "secret" not in str(caught.value)
+
+
+def test_only_old_unfinished_uploads_are_removed(tmp_path: Path) -> None:
+    (staging := tmp_path / ".uploads").mkdir()
+    old, recent, foreign = (staging / name for name in ("a" * 32 + ".tmp", "b" * 32 + ".tmp", "x"))
+    for path in (old, recent, foreign):
+        path.touch()
+    for path in (old, foreign):
+        os.utime(path, (0, 0))
+    open_store(str(tmp_path)).put("file", [b"x"])
+    assert set(staging.iterdir()) == {recent, foreign}
