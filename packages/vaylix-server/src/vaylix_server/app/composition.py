@@ -19,6 +19,10 @@ from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.app.engine_marker import adopt_engine
 from vaylix_server.app.upgrade_notes import upgrade_notes
 from vaylix_server.audit.opening import open_trail
+from vaylix_server.backups.files import BackupFiles
+from vaylix_server.backups.names import read_key
+from vaylix_server.backups.source import NodeSource
+from vaylix_server.backups.writer import BackupWriter
 from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.cluster.members.startup import check_startup, directory_errors_translated
@@ -38,6 +42,7 @@ from vaylix_server.snapshots.iteration_lock import IterationLock
 from vaylix_server.snapshots.restorer import Restorer
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
+from vaylix_server.state.restore_report import read_restore_report
 from vaylix_server.status.info import Diagnostics, StartFacts
 from vaylix_server.status.usage import Usage
 from vaylix_server.system.ids import uuid7
@@ -64,7 +69,14 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState
     from vaylix_node.internal.system.clock import Clock
     from vaylix_server.audit.trail import AuditTrail
-    from vaylix_server.interfaces import AckMode, DataEngine, EngineStore, KeySource, StorageBackend
+    from vaylix_server.interfaces import (
+        AckMode,
+        BackupStore,
+        DataEngine,
+        EngineStore,
+        KeySource,
+        StorageBackend,
+    )
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.status.clients import Clients
@@ -92,6 +104,8 @@ class Composition:
     is_password_current: bool
     # None on a standalone server.
     cluster: ClusterNode | None = None
+    # None without `--backup-url`.
+    backup: BackupWriter | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +142,16 @@ class ServerBuilder:
     highest_limits: Limits
     # Of the protocols that this server listens for.
     highest_port_limits: Limits
+    backup_store: BackupStore | None = None
+
+    def open_backup(self) -> BackupFiles | None:
+        """Read the backup key, if there is a backup; raises `StartupError`."""
+        if self.backup_store is None or self.settings.backup_key_file is None:
+            return None
+        try:
+            return BackupFiles(self.backup_store, read_key(self.settings.backup_key_file))
+        except StorageError as error:
+            raise refusal(error) from error
 
     @directory_errors_translated()
     def open(self, opened: AsyncExitStack) -> Composition:
@@ -144,6 +168,7 @@ class ServerBuilder:
         # First, so that a bad URL or an incomplete plugin is refused before any file is touched.
         record = self.data_engine
         store = None if record is None else open_store(record, settings, self.log)
+        files = self.open_backup()
         # Other nodes rely on what this one has written.
         effective = replace(settings, wal_sync="sync") if is_member else settings
         storage = self.backend.open(
@@ -156,12 +181,17 @@ class ServerBuilder:
         )
         check_storage(storage, self.backend, self.log, is_member=is_member)
         opened.callback(storage.abandon)
+        if files is not None and None in (storage.group_log, storage.group_snapshots):
+            raise SettingsError(
+                f"--backup-url cannot be used with --storage-backend {self.backend.name}; "
+                "choose `wal`"
+            )
         # A backend that keeps its data elsewhere makes no data directory, and the default is in it.
         keeps_files = self.backend.is_durable and settings.data_dir.exists()
         if keeps_files or settings.backup_dir is not None:
             _make_backup_directory(settings.backup_directory)
         if is_member:
-            return self._open_member(stored, storage, started)
+            return self._open_member(stored, storage, files, started)
         try:
             machine = rebuild(storage)
             self._adopt_engine(machine)
@@ -194,11 +224,18 @@ class ServerBuilder:
         base = self._open_base(storage, machine, started)
         services = self._wire(base, clock, write_path, None, self._wire_engine(machine, store))
         return Composition(
-            storage=storage, services=services, is_password_current=is_password_current
+            storage=storage,
+            services=services,
+            is_password_current=is_password_current,
+            backup=self._wire_backup(files, base, services),
         )
 
     def _open_member(
-        self, stored: ClusterState | None, storage: Storage, started: float
+        self,
+        stored: ClusterState | None,
+        storage: Storage,
+        files: BackupFiles | None,
+        started: float,
     ) -> Composition:
         """Do the same for a node of a cluster, which learns from the others what is committed."""
         own = check_startup(stored, self.settings, storage)
@@ -230,13 +267,45 @@ class ServerBuilder:
             metrics=self.metrics,
             on_failure=self.on_failure,
             take_snapshot=lambda: services.snapshotter.request(),  # noqa: PLW0108 - made below.
+            backup_lag_seconds=lambda: services.diagnostics.backup_lag_seconds(),  # noqa: PLW0108
         )
         cluster = ClusterNode(host, own, restored_entry)
         services: Services = self._wire(base, cluster.clock, cluster.write_path, cluster)
         services.backups.stale_reason = services.diagnostics.cluster_reason
         return Composition(
-            storage=storage, services=services, is_password_current=True, cluster=services.cluster
+            storage=storage,
+            services=services,
+            is_password_current=True,
+            cluster=services.cluster,
+            backup=self._wire_backup(files, base, services),
         )
+
+    def _wire_backup(
+        self, files: BackupFiles | None, base: _Base, services: Services
+    ) -> BackupWriter | None:
+        if files is None:
+            return None
+        settings, cluster, diagnostics = self.settings, services.cluster, services.diagnostics
+        source = NodeSource(
+            storage=base.storage,
+            machine=base.machine,
+            write_path=services.write_path,
+            snapshotter=services.snapshotter,
+            cluster_id=lambda: None if cluster is None else cluster.cluster_id,
+            is_current=lambda: diagnostics.cluster_reason() is None,
+            stale_ms=0 if cluster is None else 2 * settings.replication_election_timeout_max_ms,
+        )
+        report = read_restore_report(settings.data_dir)
+        writer = BackupWriter(
+            source,
+            files,
+            self.problems,
+            interval_seconds=settings.backup_interval_seconds,
+            window_seconds=settings.backup_window_seconds,
+            restored_from=None if report is None else report.backup_version,
+        )
+        diagnostics.backup_lag_seconds = writer.lag_seconds
+        return writer
 
     def _note_upgrade(self, machine: StateMachine) -> None:
         for note in upgrade_notes(self.settings, machine):

@@ -46,10 +46,11 @@ if TYPE_CHECKING:
 
 
 # Shares of `--stop-timeout-seconds`: when the stop goes on beside a handover, when clients that do
-# not read their replies are cut off, and when long commands and the last snapshot are given up.
-# The rest is for closing the log.
+# not read their replies are cut off, when the last upload of the backup is given up, and when long
+# commands and the last snapshot are. The rest is for closing the log.
 HANDOVER_SHARE = 0.25
 CLIENTS_SHARE = 0.5
+BACKUP_SHARE = 0.7
 WORK_SHARE = 0.9
 
 
@@ -92,6 +93,7 @@ class Server:
             data_engine=_choose_engine(settings, plugins),
             highest_limits=self._wire.highest_limits,
             highest_port_limits=self._wire.highest_port_limits,
+            backup_store=plugins.backup_store(settings.backup_url) if settings.backup_url else None,
         )
         self._composition: Composition | None = None
         self._listener: Listeners | None = None
@@ -165,6 +167,7 @@ class Server:
             raise unfit_backend(self._settings)
         if self._backend.name == "wal":
             check_key_variable(self._settings)
+        self._builder.open_backup()
         if self._builder.data_engine is not None:
             await open_store(self._builder.data_engine, self._settings).close()
 
@@ -218,6 +221,8 @@ class Server:
             listener.add(local)
         self._housekeeping = Housekeeping(services, self._certificates)
         self._housekeeping.start()
+        if self._composition.backup is not None:
+            self._composition.backup.start()
         announce(self._composition, listener, self._plugins, self._backend, self._wire.bound)
 
     async def stop(self) -> None:
@@ -253,6 +258,12 @@ class Server:
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))
         services.backups.transfers.close()
         await services.direct_path.drain()
+        backup = self._composition.backup
+        if backup is not None and not await backup.stop(seconds_left(BACKUP_SHARE)):
+            self._log.warning(
+                "server.shutdown",
+                "the backup of this node lacks the last writes until its next start",
+            )
         if services.engine is not None:
             await services.engine.close()
         if self._composition.cluster is not None:

@@ -28,6 +28,7 @@ from vaylix_server.cli.protocol_flags import declared_choices
 from vaylix_server.cli.tools import (
     OutputError,
     audit,
+    backup,
     cluster,
     completion,
     config,
@@ -89,7 +90,7 @@ def _text_of(value: str | bool | tuple[str, ...]) -> str:  # noqa: FBT001 - what
 
 def root_command() -> click.Group:
     """Return the whole command: the server and the tools."""
-    tools = (audit, cluster, completion, config, healthcheck, keys, pitr, plugins, storage)
+    tools = (audit, backup, cluster, completion, config, healthcheck, keys, pitr, plugins, storage)
     return ServerCommand(
         "vaylix",
         params=server_options(),

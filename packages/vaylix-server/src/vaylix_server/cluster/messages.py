@@ -81,6 +81,7 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     lag_entries: int | None = None
     contact_ms: int | None = None
     version: str | None = None
+    backup_lag_seconds: int | None = None
 
     @property
     def is_reachable(self) -> bool | None:
@@ -89,7 +90,10 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class ClusterView(Control, frozen=True, tag=64, kw_only=True):
-    """The members as `observer` sees them. Only for a node whose hello has `accepts_views`."""
+    """The members as `observer` sees them. Only for a node whose hello has `accepts_views`.
+
+    With the term 0, which is never current, a member only reports the lag of its own backup.
+    """
 
     observer: str
     term: int

@@ -89,6 +89,8 @@ class Host:
     on_failure: Callable[[str], None]
     # Begins a snapshot, and returns.
     take_snapshot: Callable[[], None]
+    # None without a continuous backup.
+    backup_lag_seconds: Callable[[], int | None] = lambda: None
 
 
 class ClusterNode(Application):
@@ -178,6 +180,7 @@ class ClusterNode(Application):
             peers=peers,
             voters=self._voters,
             maintenance=host.maintenance,
+            backup_lag_seconds=host.backup_lag_seconds,
         )
         self._pause = Pause(store.node_id, driver, events)
         self._promotion = Promotion(settings, driver, peers, events)
@@ -200,9 +203,7 @@ class ClusterNode(Application):
         driver.add_observers(self._forwarding, self._persister)
         self.clock = driver.clock
         self.serve_path = self._forwarding.forwarder.path
-        self.origins = Origins(
-            machine, self.serve_path, lambda: "" if store.state is None else store.state.cluster_id
-        )
+        self.origins = Origins(machine, self.serve_path, lambda: self.cluster_id)
         self.status = ClusterStatus(
             identity=self,
             driver=driver.status,
@@ -233,6 +234,11 @@ class ClusterNode(Application):
     def cluster_name(self) -> str:
         """What operators call the cluster."""
         return self._store.own.cluster_name
+
+    @property
+    def cluster_id(self) -> str:
+        """The unique id of the cluster; empty before this node belongs to one."""
+        return "" if self._store.state is None else self._store.state.cluster_id
 
     # Called by the server
 

@@ -324,6 +324,9 @@ class ClusterReport:
                 (f"member.{name}.last_contact_ms", member.contact_ms),
                 (f"member.{name}.version", member.version),
             ]
+        lags = {name: member.backup_lag_seconds for name, member in view.members.items()}
+        if any(lag is not None for lag in lags.values()):
+            pairs += [(f"member.{name}.backup_lag_seconds", lag) for name, lag in lags.items()]
         # Not "none", which would read as no lag, or no tolerance.
         pairs = [(key, "unknown" if value is None else value) for key, value in pairs]
         return [*pairs, ("warning", view.warning)]

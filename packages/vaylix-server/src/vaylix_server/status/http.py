@@ -223,6 +223,11 @@ class _Collector:
                 "Time since the newest dump in the backup directory was taken.",
                 diagnostics.backup_age_seconds(),
             ),
+            (
+                "vaylix_backup_lag_seconds",
+                "Time since the continuous backup last held all acknowledged writes.",
+                diagnostics.backup_lag_seconds(),
+            ),
         ):
             if value is not None:
                 yield GaugeMetricFamily(name, text, value=value)

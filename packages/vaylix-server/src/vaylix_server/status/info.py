@@ -69,6 +69,8 @@ class Diagnostics:
         self.usage = usage
         # NAME=ADDRESS of each listener of `--listen`.
         self.listening: list[str] = []
+        # How far the continuous backup is behind; None without one.
+        self.backup_lag_seconds: Callable[[], int | None] = lambda: None
         self._cluster = cluster
         self._settings = settings
         self._storage = storage
@@ -106,7 +108,10 @@ class Diagnostics:
             pairs.append(("maintenance_scope", scope))
         if self._settings.data_engine is not None:
             pairs.append(("data_engine", self._settings.data_engine))
-        return _entries(pairs + report.liveness())
+        pairs += report.liveness()
+        if (lag := self.backup_lag_seconds()) is not None:
+            pairs.append(("backup_lag_seconds", lag))
+        return _entries(pairs)
 
     @property
     def is_ready(self) -> bool:
@@ -277,7 +282,9 @@ class Diagnostics:
 
     def _storage_info(self) -> dict[str, object]:
         log, engine = self._storage.log, self._settings.data_engine
+        lag = self.backup_lag_seconds()
         return {
+            **({} if lag is None else {"persistence.backup_lag_seconds": lag}),
             **({} if engine is None else {"storage.data_engine": engine}),
             "storage.engine_version": _STATE_SCHEMA_VERSION,
             "storage.key_count": self.key_count(),

@@ -2,6 +2,7 @@
 
 from vaylix_server.cli.tools._common import OutputError
 from vaylix_server.cli.tools.audit import audit
+from vaylix_server.cli.tools.backup import backup
 from vaylix_server.cli.tools.cluster import cluster
 from vaylix_server.cli.tools.completion import completion
 from vaylix_server.cli.tools.config import config
@@ -13,6 +14,7 @@ from vaylix_server.cli.tools.storage import storage
 __all__ = [
     "OutputError",
     "audit",
+    "backup",
     "cluster",
     "completion",
     "config",

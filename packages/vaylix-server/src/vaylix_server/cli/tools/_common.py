@@ -12,6 +12,7 @@ import os
 import sys
 import time
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -106,6 +107,11 @@ def key_options(command: _F) -> _F:
         envvar="VAYLIX_KEY_FILE",
         help=f"Key file; {KEY_FILE_NAME} in the data directory when unset.",
     )(command)
+    return key_provider_option(command)
+
+
+def key_provider_option(command: _F) -> _F:
+    """Add `--key-provider`."""
     return click.option(
         "--key-provider",
         metavar="[file|env|NAME]",
@@ -158,6 +164,17 @@ def _key_source(name: str) -> KeySource:
         if source.name == name:
             return source
     return load_plugins(disabled=disabled_plugins()).key_source(name)
+
+
+def parse_time(text: str) -> int:
+    """Return the value of `--to-time` as Unix time in ms; raises UsageError."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise click.UsageError(f"--to-time: {text!r} is not an ISO 8601 time") from None
+    if moment.tzinfo is None:
+        raise click.UsageError("--to-time: include a UTC offset, such as Z or +01:00")
+    return (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
 
 
 def now_ms() -> int:

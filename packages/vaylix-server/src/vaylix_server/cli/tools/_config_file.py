@@ -34,7 +34,14 @@ if TYPE_CHECKING:
 
 
 _KEY_SETTINGS = frozenset(("key_provider", "key_file"))
-_SETTINGS = ("data_dir", "wal_archive_dir", "audit_log_path", *_KEY_SETTINGS)
+_SETTINGS = (
+    "data_dir",
+    "wal_archive_dir",
+    "audit_log_path",
+    "backup_url",
+    "backup_key_file",
+    *_KEY_SETTINGS,
+)
 
 
 class Taken(NamedTuple):

@@ -20,6 +20,7 @@ from vaylix_server.cli.tools._common import (
     key_options,
     now_ms,
     output_option,
+    parse_time,
     progress,
     provider_for,
     provider_of,
@@ -239,13 +240,7 @@ def _point(sequence: int | None, timestamp_ms: int | None, time: str | None) -> 
         raise click.UsageError("pass exactly one of --to-sequence, --to-timestamp-ms and --to-time")
     if time is None:
         return Point(sequence=sequence, timestamp_ms=timestamp_ms)
-    try:
-        moment = datetime.fromisoformat(time)
-    except ValueError:
-        raise click.UsageError(f"--to-time: {time!r} is not an ISO 8601 time") from None
-    if moment.tzinfo is None:
-        raise click.UsageError("--to-time: include a UTC offset, such as Z or +01:00")
-    return Point(timestamp_ms=int(moment.timestamp() * 1000))
+    return Point(timestamp_ms=parse_time(time))
 
 
 def _show(result: RestoreResult, output: str, provider: KeyProvider) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_node import DirectoryError
 from vaylix_node.internal.members.state import STATE_NAME, NewNode
 from vaylix_server.errors import StartupError
+from vaylix_server.state.restore_report import read_restore_report
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -62,13 +63,24 @@ def check_startup(
         return stored
     assert settings.node_id is not None
     # A single-node cluster can begin with data: no other log can conflict with it.
-    if len(settings.initial_members) != 1 and storage.log.last_index:
-        raise _refuse_data(settings, storage)
+    members = settings.initial_members
+    if len(members) != 1 and storage.log.last_index:
+        if not members or read_restore_report(settings.data_dir) is None or _last_term(storage):
+            raise _refuse_data(settings, storage)
+        # Only one name may, or a restore on each node would make a cluster of each.
+        if settings.node_id != min(members):
+            raise startup_error(
+                f"{settings.data_dir} was restored from a backup, and only {min(members)}, whose "
+                "name sorts first, begins a new cluster from one",
+                f"restore on {min(members)}, start this node with an empty directory, and add it "
+                "with CLUSTER JOIN",
+            )
+        members = {settings.node_id: members[settings.node_id]}
     return NewNode(
         cluster_name=settings.replication_group_id,
         node_id=settings.node_id,
         directory_id=storage.node_id,
-        initial_members=settings.initial_members,
+        initial_members=members,
     )
 
 
@@ -94,7 +106,7 @@ def _refuse_data(settings: Settings, storage: Storage) -> StartupError:
     rule = "but a node must be empty to bootstrap a cluster with others or to join one"
     if (settings.data_dir / "restore.json").exists():
         return startup_error(
-            f"{settings.data_dir} was made by a point-in-time recovery, {rule}",
+            f"{settings.data_dir} was made by a point-in-time recovery or a restore, {rule}",
             f"{_ADD_EMPTY}; to begin a new cluster with these data, {_START_ALONE}",
         )
     if _last_term(storage):

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_storage._vfs import create_file_durably
 from vaylix_storage.directory._builder import (
     BuiltDirectory,
+    NewHistory,
     build_directory,
-)
-from vaylix_storage.errors import (
-    FileSystemError,
-    StorageError,
+    read_back,
 )
 from vaylix_storage.offline.pitr._inspection import read_metered, reading
 from vaylix_storage.offline.pitr._options import Point, RestoreOptions, RestoreResult
 from vaylix_storage.offline.pitr._plan import RestorePlan
-from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
+from vaylix_storage.offline.pitr._restored_target import RestoreTarget
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -73,8 +69,7 @@ def restore(
         work.check_space(destination.volume)
         if options.dry_run:
             return result
-        try:
-            destination.clear_staging()
+        with destination.building():
             built = _build(work, destination.staging, vfs, target_provider, options)
             report = msgspec.structs.replace(
                 result,
@@ -83,17 +78,28 @@ def restore(
                 node_id=built.identity.node_id,
                 timeline=built.identity.timeline,
             )
-            content = msgspec.json.format(msgspec.json.encode(report, enc_hook=str)) + b"\n"
-            create_file_durably(vfs, destination.staging / REPORT_NAME, content)
+            destination.write_report(report)
             replaced = destination.install(source, options.now_ms, force=options.force)
-        except (StorageError, OSError) as error:
-            # The space may be what was missing. If this fails, too, the next attempt does it.
-            with suppress(StorageError, OSError):
-                destination.clear_staging()
-            if isinstance(error, StorageError):
-                raise
-            raise FileSystemError(f"cannot be restored: {error}", path=target) from error
         return msgspec.structs.replace(report, replaced=replaced)
+
+
+def restore_history(
+    target: RestoreTarget,
+    history: NewHistory,
+    report: object,
+    target_provider: Callable[[Path], KeyProvider],
+    *,
+    now_ms: int,
+    force: bool,
+) -> Path | None:
+    """Do the same for a history from elsewhere; return where an old target is kept."""
+    with target.building():
+        path, vfs = target.staging, target.vfs
+        provider = target_provider(path)
+        build_directory(path, history, vfs=vfs, provider=provider, finish=False)
+        read_back(path, vfs=vfs, provider=provider, on_chunk=lambda _section, _plain: None)
+        target.write_report(report)
+        return target.install(path, now_ms, force=force)
 
 
 def _build(

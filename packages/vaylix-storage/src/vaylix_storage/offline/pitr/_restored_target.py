@@ -16,11 +16,14 @@ An empty volume cannot be renamed. It is built in place, and is marked as unfini
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_storage._names import IDENTITY_NAME
+from vaylix_storage._vfs import create_file_durably
 from vaylix_storage.directory._directory import older_format_names
 from vaylix_storage.directory._staging import (
     RESTORING_SUFFIX,
@@ -38,16 +41,17 @@ from vaylix_storage.errors import (
     DirectoryLockedError,
     FileSystemError,
     RestoreTargetError,
+    StorageError,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
     from vaylix_storage._vfs import Lock, Vfs
 
 
-# Says of a directory that it was restored, and from what; nothing reads its content.
+# Says of a directory that it was restored, and from what.
 REPORT_NAME: Final = "restore.json"
 _REPLACED: Final = ".replaced"
 
@@ -64,7 +68,7 @@ class RestoreTarget:
 
     def __init__(self, path: Path, vfs: Vfs) -> None:
         self._given = path
-        self._vfs = vfs
+        self.vfs = vfs
         # Beside what a link leads to, not beside the link.
         self._path = vfs.resolve(path)
         self._is_in_place = is_vacant_volume(self._path, vfs)
@@ -72,7 +76,7 @@ class RestoreTarget:
 
     def check(self, sources: Iterable[Path], *, force: bool) -> None:
         """Raise unless this is an acceptable target; changes nothing."""
-        vfs = self._vfs
+        vfs = self.vfs
         for source in sources:
             real = vfs.resolve(source)
             for path in (self._path, self.staging):
@@ -114,15 +118,34 @@ class RestoreTarget:
         """A path on the file system which takes the new directory."""
         return self._path if self._is_in_place else self._path.parent
 
+    @contextmanager
+    def building(self) -> Iterator[None]:
+        """Clear the staging directory, and again after a failure. Raises StorageError."""
+        try:
+            self.clear_staging()
+            yield
+        except (StorageError, OSError) as error:
+            # The space may be what was missing. If this fails, too, the next attempt does it.
+            with suppress(StorageError, OSError):
+                self.clear_staging()
+            if isinstance(error, StorageError):
+                raise
+            raise FileSystemError(f"cannot be restored: {error}", path=self._given) from error
+
+    def write_report(self, report: object) -> None:
+        """Record in the new directory what it was restored from."""
+        content = msgspec.json.format(msgspec.json.encode(report, enc_hook=str)) + b"\n"
+        create_file_durably(self.vfs, self.staging / REPORT_NAME, content)
+
     def clear_staging(self) -> None:
         """Remove what an earlier attempt has left."""
         if self._is_in_place:
             # A server may have started on the empty volume while the source was read.
             self._lock().release()
-            if not is_vacant_volume(self._path, self._vfs):
+            if not is_vacant_volume(self._path, self.vfs):
                 raise _filled(self._given)
-        if self._vfs.exists(self.staging):
-            remove_built(self.staging, self._vfs)
+        if self.vfs.exists(self.staging):
+            remove_built(self.staging, self.vfs)
 
     def install(self, source: Path, now_ms: int, *, force: bool) -> Path | None:
         """Finish the built directory and give it its name; return where an old one is kept.
@@ -130,11 +153,11 @@ class RestoreTarget:
         It belongs to the owner of the old one, or else to that of the source.
         """
         if self._is_in_place:
-            hand_over(self._path, self._path, self._vfs)
-            finish_building(self._path, self._vfs)
+            hand_over(self._path, self._path, self.vfs)
+            finish_building(self._path, self.vfs)
             return None
-        finish_building(self.staging, self._vfs)
-        vfs, found = self._vfs, self._find()
+        finish_building(self.staging, self.vfs)
+        vfs, found = self.vfs, self._find()
         hand_over(self.staging, source if found is _Found.NOTHING else self._path, vfs)
         if found is _Found.NOTHING:
             self._rename_into_place()
@@ -154,7 +177,7 @@ class RestoreTarget:
             lock.release()
 
     def _replace(self, now_ms: int) -> Path:
-        vfs, parent = self._vfs, self._path.parent
+        vfs, parent = self.vfs, self._path.parent
         replaced = self._path.with_name(f"{self._path.name}{_REPLACED}-{now_ms}")
         if vfs.exists(replaced):
             raise RestoreTargetError("the name for the old target is taken", path=replaced)
@@ -173,11 +196,11 @@ class RestoreTarget:
 
     def _rename_into_place(self) -> None:
         self._rename(self.staging, self._path)
-        self._vfs.sync_directory(self._path.parent)
+        self.vfs.sync_directory(self._path.parent)
 
     def _rename(self, path: Path, name: Path) -> None:
         try:
-            self._vfs.rename(path, name)
+            self.vfs.rename(path, name)
         except OSError as error:
             raise FileSystemError(
                 f"the directory cannot be renamed: {error}",
@@ -186,7 +209,7 @@ class RestoreTarget:
             ) from error
 
     def _find(self) -> _Found:
-        vfs, path = self._vfs, self._path
+        vfs, path = self.vfs, self._path
         if not vfs.exists(path):
             return _Found.NOTHING
         if not vfs.is_directory(path):
@@ -204,7 +227,7 @@ class RestoreTarget:
             )
 
     def _is_ours(self) -> bool:
-        vfs, path = self._vfs, self.staging
+        vfs, path = self.vfs, self.staging
         return vfs.is_directory(path) and (
             is_unfinished(path, vfs) or is_bare(path, vfs) or vfs.exists(path / REPORT_NAME)
         )
@@ -212,7 +235,7 @@ class RestoreTarget:
     def _lock(self) -> Lock:
         """Lock an existing target, without creating anything in it."""
         try:
-            return self._vfs.lock_shared(self._path / "LOCK")
+            return self.vfs.lock_shared(self._path / "LOCK")
         except BlockingIOError as error:
             raise DirectoryLockedError(
                 "another process, or this one, has the target open",

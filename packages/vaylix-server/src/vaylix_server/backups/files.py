@@ -1,0 +1,244 @@
+"""Backup files in a store: bases and pieces, both sealed as snapshots of storage format 4.
+
+Each file has a random salt, and so a key of its own: writers that share the backup key need no
+coordination of nonces. All functions block, and hold about a chunk in memory beside a piece.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Self, cast
+
+import msgspec
+
+from vaylix_storage import Batch, SnapshotMeta
+from vaylix_storage.errors import (
+    CorruptionError,
+    ForeignFormatError,
+    KeyringError,
+    StorageError,
+)
+from vaylix_storage.internal import SnapshotReader, SnapshotReceiver, SnapshotWriter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+
+    from vaylix_server.backups.names import BackupKey, FileName
+    from vaylix_server.interfaces import BackupStore, StoredFile
+    from vaylix_storage import Vfs
+    from vaylix_storage.backend import SnapshotTransfer
+
+
+CHUNK_BYTES: Final = 1024 * 1024
+_HEAD: Final = "head"
+_BATCHES: Final = "batches"
+
+
+class StoreError(StorageError):
+    """The backup store has failed, which says nothing about the files in it."""
+
+
+class DamagedFileError(CorruptionError):
+    """A backup file is missing, or is not what was written under its name."""
+
+    def __init__(self, file: FileName, path: str, reason: str) -> None:
+        super().__init__(reason, path=Path(path), remedy="put it back from a copy of the store")
+        self.file = file
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """How a chain began: in which data directory, and at which entry.
+
+    `seen` has the last serial that the most recent other chains had then. `restored_from` is the
+    `Database.version` that the directory was restored from.
+    """
+
+    node_id: str
+    first_index: int
+    seen: dict[str, int]
+    restored_from: str | None = None
+
+
+class PieceHead(msgspec.Struct, frozen=True):
+    """The first chunk of a piece. The last two fields are those of the header of a dump."""
+
+    origin: Origin
+    created_at_ms: int
+    source_revision: int | None
+
+
+class BackupFiles:
+    """The files of one key in one store. Methods raise `StoreError` and `DamagedFileError`."""
+
+    def __init__(self, store: BackupStore, key: BackupKey) -> None:
+        self._store = store
+        self.key = key
+
+    def list(self, prefix: str = "") -> Iterator[StoredFile]:
+        """Yield all files of a folder, also foreign ones."""
+        with _store_errors("listed"):
+            yield from self._store.list(prefix)
+
+    def put(self, file: FileName, sealed: Iterable[bytes]) -> None:
+        """Upload a file."""
+        with _store_errors("written"):
+            self._store.put(self.key.path(file), sealed)
+
+    def delete(self, file: FileName) -> None:
+        """Remove a file."""
+        with _store_errors("pruned"):
+            self._store.delete(self.key.path(file))
+
+    def exists(self, file: FileName) -> bool:
+        """Return whether a file is there, at the cost of its first chunk."""
+        try:
+            with closing(self._download(file)) as chunks:
+                next(chunks, None)
+        except DamagedFileError:
+            return False
+        return True
+
+    def seal_base(self, file: FileName, snapshot: SnapshotTransfer) -> Iterator[bytes]:
+        """Yield a snapshot of the node, sealed under the backup key."""
+        sink = _Sink()
+        receiver = SnapshotReceiver(lambda meta: self._writer(file, meta, sink))
+        for offset in range(0, snapshot.size_bytes, CHUNK_BYTES):
+            receiver.add(snapshot.read(offset, CHUNK_BYTES))
+            yield from sink.take()
+        if receiver.info is None:
+            raise CorruptionError("the snapshot of this node ends without its end chunk")
+
+    def seal_piece(
+        self, file: FileName, head: PieceHead, groups: Iterable[Sequence[Batch]]
+    ) -> Sequence[bytes]:
+        """Return a piece that has a chunk for each group of batches."""
+        sink = _Sink()
+        meta = SnapshotMeta(file.last_index, 0, file.time_ms, head.created_at_ms)
+        writer = self._writer(file, meta, sink)
+        writer.begin_section(_HEAD)
+        writer.add(msgspec.msgpack.encode(head), 1)
+        writer.begin_section(_BATCHES)
+        for batches in groups:
+            writer.add(msgspec.msgpack.encode(batches), len(batches))
+        writer.finish()
+        return sink.take()
+
+    @contextmanager
+    def open(
+        self, file: FileName, size_bytes: int, on_read: Callable[[int], None] | None = None
+    ) -> Iterator[SnapshotReader]:
+        """Stream a file. Its content is authentic chunk by chunk, and whole only at the end."""
+        path = self.key.path(file)
+        with closing(self._download(file)) as chunks:
+            source = cast("Vfs", _Source(chunks, size_bytes, on_read))
+            try:
+                yield SnapshotReader.open(
+                    Path(path), vfs=source, keyring=self.key.keyring, timeline=self.key.mac(file)
+                )
+            except DamagedFileError:
+                raise
+            except (CorruptionError, ForeignFormatError, KeyringError) as error:
+                raise DamagedFileError(file, path, f"it is damaged: {error.reason}") from error
+
+    def authenticate(
+        self, file: FileName, size_bytes: int, on_read: Callable[[int], None] | None = None
+    ) -> None:
+        """Read a file to its end."""
+        with self.open(file, size_bytes, on_read) as reader:
+            for _ in reader.chunks():
+                pass
+
+    def head(self, file: FileName, size_bytes: int) -> PieceHead:
+        """Return the head of a piece."""
+        with self.open(file, size_bytes) as reader:
+            return msgspec.msgpack.decode(next(reader.chunks())[1], type=PieceHead)
+
+    def batches(
+        self, file: FileName, size_bytes: int, on_read: Callable[[int], None]
+    ) -> Iterator[Batch]:
+        """Yield the batches of a piece."""
+        with self.open(file, size_bytes, on_read) as reader:
+            for section, plain in reader.chunks():
+                if section == _BATCHES:
+                    yield from msgspec.msgpack.decode(plain, type=tuple[Batch, ...])
+
+    def _writer(self, file: FileName, meta: SnapshotMeta, sink: _Sink) -> SnapshotWriter:
+        return SnapshotWriter.create(
+            Path(self.key.path(file)),
+            meta,
+            vfs=cast("Vfs", sink),
+            keyring=self.key.keyring,
+            timeline=self.key.mac(file),
+        )
+
+    def _download(self, file: FileName) -> Generator[bytes]:
+        path = self.key.path(file)
+        with _store_errors("read"):
+            try:
+                yield from self._store.get(path)
+            except FileNotFoundError:
+                raise DamagedFileError(file, path, "it is missing") from None
+
+
+@contextmanager
+def _store_errors(participle: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StoreError(
+            f"the backup store cannot be {participle}: {error}",
+            remedy="check --backup-url, and the store's credentials, permissions and free space",
+        ) from error
+
+
+class _Sink:
+    """The calls of a `Vfs` and its file that a `SnapshotWriter` makes; collects what it writes."""
+
+    def __init__(self) -> None:
+        self._written: list[bytes] = []
+
+    def take(self) -> list[bytes]:
+        written, self._written = self._written, []
+        return written
+
+    def create(self, _path: Path) -> Self:
+        return self
+
+    def write_at(self, _offset: int, data: bytes) -> None:
+        self._written.append(data)
+
+    def _ignore(self, *_paths: Path) -> None:
+        pass
+
+    exists = sync = close = rename = sync_directory = _ignore
+
+
+class _Source:
+    """The same for a `SnapshotReader`, which reads a download from its start to its end."""
+
+    def __init__(
+        self, chunks: Iterator[bytes], size_bytes: int, on_read: Callable[[int], None] | None
+    ) -> None:
+        self._chunks = chunks
+        self._size_bytes = size_bytes
+        self._on_read = on_read
+        self._buffer = bytearray()
+
+    def open(self, _path: Path) -> Self:
+        return self
+
+    def size(self) -> int:
+        return self._size_bytes
+
+    def read_at(self, _offset: int, size: int) -> bytes:
+        while len(self._buffer) < size and (chunk := next(self._chunks, None)) is not None:
+            self._buffer += chunk
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        if self._on_read is not None:
+            self._on_read(len(data))
+        return data
+
+    def close(self) -> None:
+        pass

@@ -1,0 +1,267 @@
+"""Rebuilds the state from a backup, and makes a data directory of it.
+
+The directory holds one snapshot, like that of a standalone server. So nothing of the old cluster's
+members is in it, and nothing that was written after the point.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from itertools import groupby
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_server.backups.catalog import is_fork, time_text
+from vaylix_server.backups.files import DamagedFileError
+from vaylix_server.backups.names import is_cluster
+from vaylix_server.state.machine import StateMachine
+from vaylix_server.state.restore_report import RestoreReport
+from vaylix_server.state.sections import StateLoader, StateSnapshot
+from vaylix_storage import Keyspace
+from vaylix_storage.commands import RestoreCommit
+from vaylix_storage.errors import CorruptionError, RestorePointError
+from vaylix_storage.internal import NewHistory, Section, restore_history, revision_advance
+from vaylix_storage.logical_backup import BackupHeader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    from vaylix_server.backups.catalog import Database, Route
+    from vaylix_server.backups.files import BackupFiles, PieceHead
+    from vaylix_server.backups.names import FileName
+    from vaylix_storage import KeyProvider
+    from vaylix_storage.internal import RestoreTarget
+    from vaylix_storage.offline import Progress
+
+
+# What entries let expire or clear must not pile up during the replay.
+_RECLAIMED_PER_BATCH: Final = 500
+# For how long a source whose clock is ahead may have given out revisions after its last piece.
+_LOST_MS: Final = 600_000
+
+
+@dataclass(slots=True, kw_only=True)
+class Restored:
+    """A state from a backup, where it comes from, and the damage that was circumvented."""
+
+    machine: StateMachine
+    database: Database
+    chain: str
+    time_ms: int
+    # The wall clock of the newest piece of the database.
+    newest_at_ms: int
+    used: list[FileName]
+    damage: list[DamagedFileError] = field(default_factory=list)
+
+
+def rebuild(
+    files: BackupFiles,
+    database: Database,
+    *,
+    time_ms: int | None,
+    chain: str | None,
+    wall_ms: Callable[[], int],
+    progress: Progress,
+) -> Restored:
+    """Return the state at a time, or the newest; raises StorageError rather than return less."""
+    if chain is not None and chain not in database.chains:
+        raise RestorePointError(
+            f"{database.name} has no chain {chain}", remedy="`vaylix backup list` shows the chains"
+        )
+    offered = database if chain is None else database.only(chain)
+    usable = offered.serving(time_ms)
+    newest = max((each.last_piece.last_index for each in usable.chains.values()), default=0)
+    heads = last_heads(files, database)
+    damage: list[DamagedFileError] = []
+    while (route := usable.route_to(time_ms, newest)) is not None:
+        if chain is None:
+            _refuse_fork(database, heads, route.base.chain, time_ms)
+        used = _needed(route, time_ms)
+        try:
+            machine = _replay(files, used, database.sizes, time_ms, progress)
+        except DamagedFileError as error:
+            # Without its traceback, which holds the partial state.
+            damage.append(error.with_traceback(None))
+            error.__cause__ = error.__context__ = None
+            usable, offered = usable.without(error.file), offered.without(error.file)
+            continue
+        _prepare_for_new_history(machine, heads.values(), wall_ms())
+        reached_ms = max(route.span.last_ms, machine.last_timestamp_ms)
+        return Restored(
+            machine=machine,
+            database=database,
+            chain=route.base.chain,
+            time_ms=reached_ms if time_ms is None else time_ms,
+            newest_at_ms=max((head.created_at_ms for head in heads.values()), default=0),
+            used=used,
+            damage=damage,
+        )
+    raise _out_of_reach(offered, time_ms, damage)
+
+
+def install(
+    restored: Restored,
+    target: RestoreTarget,
+    provider: Callable[[Path], KeyProvider],
+    *,
+    now_ms: int,
+    force: bool,
+    progress: Progress,
+) -> Path | None:
+    """Build the data directory; return where an old one is kept. Raises StorageError."""
+    machine = restored.machine
+    report = RestoreReport(
+        backup_version=restored.database.version,
+        chain=restored.chain,
+        sequence=machine.last_applied,
+        time=time_text(restored.time_ms),
+    )
+    with closing(StateSnapshot(machine, created_at_ms=now_ms)) as state:
+
+        def chunks() -> Iterator[tuple[str, bytes, int]]:
+            done, total = 0, machine.keyspace.table.entry_count + 1
+            while (chunk := state.next_chunk()) is not None:
+                yield chunk
+                progress(
+                    "writing the data directory", min(done := done + chunk[2], total - 1), total
+                )
+            progress("writing the data directory", total, total)
+
+        sections = (
+            Section(name, (chunk[1:] for chunk in group))
+            for name, group in groupby(chunks(), key=itemgetter(0))
+        )
+        history = NewHistory(state.meta, sections)
+        return restore_history(target, history, report, provider, now_ms=now_ms, force=force)
+
+
+def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], None]:
+    """Return a callback that adds to the progress."""
+    done = 0
+
+    def add(size: int) -> None:
+        nonlocal done
+        done += size
+        progress(what, min(done, total), total)
+
+    return add
+
+
+def _needed(route: Route, time_ms: int | None) -> list[FileName]:
+    """Return the base and those of its pieces that have entries up to the time."""
+    needed = [route.base]
+    for piece in route.pieces:
+        if piece.last_index > needed[-1].last_index:
+            needed.append(piece)
+            if time_ms is not None and piece.time_ms >= time_ms:
+                break
+    return needed
+
+
+def _replay(
+    files: BackupFiles,
+    needed: list[FileName],
+    sizes: Mapping[FileName, int],
+    time_ms: int | None,
+    progress: Progress,
+) -> StateMachine:
+    base, *pieces = needed
+    on_read = byte_counter(progress, "reading the backup", sum(sizes[file] for file in needed))
+    machine = StateMachine(Keyspace())
+    with files.open(base, sizes[base], on_read) as reader:
+        loader = StateLoader(machine, reader.meta)
+        for section, plain in reader.chunks():
+            loader.add(section, plain)
+        loader.finish()
+    for piece in pieces:
+        for batch in files.batches(piece, sizes[piece], on_read):
+            is_in_time = time_ms is None or batch.timestamp_ms <= time_ms
+            if is_in_time and batch.last_index > machine.last_applied:
+                machine.replay(batch)
+                machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
+    return machine
+
+
+def last_heads(files: BackupFiles, database: Database) -> dict[str, PieceHead]:
+    """Return the head of the last readable piece of each chain."""
+    heads = {}
+    for name, chain in database.chains.items():
+        for piece in sorted(chain.pieces.values(), reverse=True):
+            with suppress(DamagedFileError):
+                heads[name] = files.head(piece, database.sizes[piece])
+                break
+    return heads
+
+
+def _refuse_fork(
+    database: Database, heads: Mapping[str, PieceHead], chosen: str, time_ms: int | None
+) -> None:
+    if chosen not in heads:
+        return
+    own = heads[chosen].origin
+    for name, head in heads.items():
+        if name == chosen or head.origin.node_id != own.node_id:
+            continue
+        other = database.chains[name]
+        # On a single server, a later chain that was begun by then would be the chosen one.
+        competes = is_cluster(database.name) and (time_ms is None or other.begun_ms <= time_ms)
+        if is_fork(other.last_piece, chosen, own) or (
+            competes and is_fork(database.chains[chosen].last_piece, name, head.origin)
+        ):
+            raise RestorePointError(
+                f"the chains {name} and {chosen} come from copies of one data directory, and may "
+                "hold different data",
+                remedy="`vaylix backup list` shows their times; name the right one with --chain, "
+                "and give a copy its own --backup-url",
+            )
+
+
+def _prepare_for_new_history(
+    machine: StateMachine, heads: Iterable[PieceHead], wall_ms: int
+) -> None:
+    """Drop what belongs to the old servers, and keep revisions above all that they gave out."""
+    keyspace, last_ms = machine.keyspace, machine.last_timestamp_ms
+    machine.last_term, machine.access.cluster_secret = 0, b""
+    if (unfinished := keyspace.restore) is not None:
+        # A commit with a wrong count aborts it.
+        abort = RestoreCommit(unfinished.restore_id, unfinished.chunk_count + 1)
+        keyspace.apply([abort], last_ms, want_results=False)
+    for head in heads:
+        # Of a source whose clock is ahead, the time since its last piece is not known.
+        lost_ms = _LOST_MS if head.created_at_ms > wall_ms else 0
+        header = BackupHeader(
+            created_at_ms=head.created_at_ms + lost_ms,
+            source_sequence=0,
+            source_revision=head.source_revision or msgspec.UNSET,
+        )
+        source_wall_ms = max(wall_ms, header.created_at_ms + lost_ms)
+        advance = revision_advance(
+            header, keyspace, now_ms=max(wall_ms, last_ms), wall_ms=source_wall_ms
+        )
+        if advance is not None:
+            # Not through the machine, where cluster maintenance would refuse it.
+            keyspace.apply([advance], last_ms, want_results=False)
+
+
+def _out_of_reach(
+    database: Database, time_ms: int | None, damage: list[DamagedFileError]
+) -> CorruptionError | RestorePointError:
+    spans = database.spans()
+    before = [span.last_ms for span in spans if time_ms is None or span.last_ms < time_ms]
+    if before:
+        remedy = f"the last time that can be reached is --to-time {time_text(before[-1])}"
+    elif spans:
+        remedy = f"the first time that can be reached is --to-time {time_text(spans[0].first_ms)}"
+    else:
+        remedy = "no other time can be reached either"
+    what = "the newest state" if time_ms is None else time_text(time_ms)
+    if damage:
+        reason = f"{damage[0].reason}, so {what} cannot be restored"
+        return CorruptionError(reason, path=damage[0].path, remedy=remedy)
+    if time_ms is None and database.chains:
+        return CorruptionError(f"a file is missing, so {what} cannot be restored", remedy=remedy)
+    return RestorePointError(f"the backup does not reach {what}", remedy=remedy)

@@ -1,0 +1,167 @@
+"""Retention: which files of a database no restore within the window needs, and their removal.
+
+Any wall clock can jump, and a directory has the same one as its node. So age is measured in
+*uptime*: a new chain continues from the highest uptime in the folder, by a monotonic clock. Along
+the chains that continued from each other it never runs faster than real time. It stands still while
+all nodes are down, which only keeps files for longer.
+
+1. A file is *recent* while its uptime is within the window.
+2. A chain with a recent file has an *anchor*: its last file before the window, or else its first.
+   The *horizon* is the earliest log time of all anchors, so it lies before the window.
+3. A chain that has no recent file and ends before the horizon is removed. Any other loses what
+   precedes its last base before the horizon, once that base has been read back.
+4. Nothing is removed unless the node's own chain is whole and its newest base has been read back,
+   nor before the store's own timestamps agree that the file is older than the window.
+
+Listings are streamed, since a week can have millions of pieces.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from vaylix_server.backups.files import DamagedFileError
+from vaylix_server.backups.names import database_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from vaylix_server.backups.files import BackupFiles
+    from vaylix_server.backups.names import FileName
+    from vaylix_server.interfaces import StoredFile
+
+
+@dataclass(slots=True)
+class ChainSummary:
+    """What a listing shows of a chain. `first`, `last` and `last_old` are by uptime."""
+
+    first: FileName
+    last: FileName
+    last_old: FileName | None = None
+    last_piece: FileName | None = None
+    time_ms_max: int = 0
+    modified_ms: int = 0
+    bases: dict[FileName, StoredFile] = field(default_factory=dict)
+
+    def add(self, file: FileName, stored: StoredFile, old_until_ms: int) -> None:
+        """Take a file of the chain into account."""
+        self.first = min(self.first, file, key=_by_uptime)
+        self.last = max(self.last, file, key=_by_uptime)
+        if file.uptime_ms <= old_until_ms:
+            self.last_old = max(self.last_old or file, file, key=_by_uptime)
+        if file.is_base:
+            self.bases[file] = stored
+        else:
+            self.last_piece = max(self.last_piece or file, file)
+        self.time_ms_max = max(self.time_ms_max, file.time_ms)
+        self.modified_ms = max(self.modified_ms, stored.modified_ms)
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether it has a file within the window."""
+        return self.last != self.last_old
+
+    def last_base_until(self, time_ms: int) -> FileName | None:
+        """Return the last base up to a time, of those that the pieces have caught up with."""
+        piece = self.last_piece
+        usable = (
+            base
+            for base in self.bases
+            if piece is not None
+            and base.serial <= piece.serial
+            and base.last_index <= piece.last_index
+            and base.time_ms <= time_ms
+        )
+        return max(usable, default=None)
+
+
+@dataclass(slots=True)
+class Survey:
+    """The chains of one database by name, and whether the store has files of another key."""
+
+    chains: dict[str, ChainSummary] = field(default_factory=dict)
+    has_other_key: bool = False
+
+
+def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
+    """Summarize the listing of the store; files up to an uptime count as old."""
+    found = Survey()
+    for stored in files.list():
+        folder = database_of(stored.name)
+        if folder is not None and not files.key.opens(folder):
+            found.has_other_key = True
+        elif folder == database and (file := files.key.parse(stored.name)) is not None:
+            if file.chain not in found.chains:
+                found.chains[file.chain] = ChainSummary(file, file)
+            found.chains[file.chain].add(file, stored, old_until_ms)
+    return found
+
+
+def prune(
+    files: BackupFiles, found: Survey, base: FileName, last_piece: FileName, window_ms: int
+) -> None:
+    """Remove what is not needed. `base` and `last_piece` are the newest of the node's own chain.
+
+    Raises `DamagedFileError`, having removed nothing, if that chain could not be restored.
+    """
+    own = found.chains.get(base.chain)
+    if own is None or base not in own.bases or not _has_pieces(files, base, last_piece):
+        raise DamagedFileError(base, files.key.path(base), "files of its chain are missing")
+    recent = [chain for chain in found.chains.values() if chain.is_recent or chain is own]
+    horizon_ms = _horizon_ms(recent)
+    stored_until_ms = own.modified_ms - window_ms
+    # By chain: the first base that stays, None if nothing does.
+    cuts: dict[str, FileName | None] = {}
+    for name, chain in found.chains.items():
+        if chain is not own and not chain.is_recent and chain.time_ms_max < horizon_ms:
+            if chain.modified_ms <= stored_until_ms:
+                cuts[name] = None
+        elif (kept := chain.last_base_until(horizon_ms)) is not None:
+            is_due = chain.bases[kept].modified_ms <= stored_until_ms
+            if is_due and chain.first.serial < kept.serial and _is_intact(files, kept, chain):
+                cuts[name] = kept
+    if cuts:
+        files.authenticate(base, own.bases[base].size_bytes)
+    for name, kept in cuts.items():
+        chain = found.chains[name]
+        # Not what was uploaded since the survey.
+        _remove_before(files, chain, chain.last.serial + 1 if kept is None else kept.serial)
+
+
+def _horizon_ms(recent: Iterable[ChainSummary]) -> int:
+    return min((chain.last_old or chain.first).time_ms for chain in recent)
+
+
+def _has_pieces(files: BackupFiles, base: FileName, last_piece: FileName) -> bool:
+    wanted = range(base.serial, last_piece.serial + 1)
+    return sum(piece.serial in wanted for piece in _pieces(files, base)) == len(wanted)
+
+
+def _is_intact(files: BackupFiles, base: FileName, chain: ChainSummary) -> bool:
+    try:
+        files.authenticate(base, chain.bases[base].size_bytes)
+    except DamagedFileError:
+        # The base before it stays, until the next one can replace both.
+        return False
+    return True
+
+
+def _remove_before(files: BackupFiles, chain: ChainSummary, serial: int) -> None:
+    """Bases go first, so an interruption leaves no base with missing pieces."""
+    for base in sorted(chain.bases):
+        if base.serial < serial:
+            files.delete(base)
+    for piece in _pieces(files, chain.first):
+        if piece.serial < serial:
+            files.delete(piece)
+
+
+def _pieces(files: BackupFiles, member: FileName) -> Iterable[FileName]:
+    listed = files.list(f"{member.database}/{member.chain}/")
+    parsed = (files.key.parse(stored.name) for stored in listed)
+    return (file for file in parsed if file is not None and not file.is_base)
+
+
+def _by_uptime(file: FileName) -> tuple[int, FileName]:
+    return file.uptime_ms, file

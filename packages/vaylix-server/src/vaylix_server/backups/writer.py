@@ -1,0 +1,363 @@
+"""The continuous backup of a node: uploads a base, then pieces, and now and then a new base.
+
+The log is the queue. Nothing is kept for the backup, so a store that is slow, full or gone delays
+no write. If the log has lost the next entry, or the store a file, a new chain begins.
+
+One task uploads pieces. A second one uploads later bases and prunes, since both take long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from concurrent.futures import Future
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+
+from vaylix_server.backups.files import DamagedFileError, Origin, PieceHead
+from vaylix_server.backups.names import FileName, chain_number
+from vaylix_server.backups.retention import prune, survey
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Sequence
+
+    from vaylix_server.backups.files import BackupFiles
+    from vaylix_server.backups.retention import Survey
+    from vaylix_server.backups.source import Source
+    from vaylix_server.telemetry.problems import Problems
+    from vaylix_storage import Batch
+
+
+_T = TypeVar("_T")
+PIECE_BYTES: Final = 8 * 1024 * 1024
+# A restore replays at most so much, or as much as the base has.
+BASE_AFTER_BYTES: Final = 1024**3
+# What a batch takes in memory beside its payload.
+_BATCH_BYTES: Final = 128
+_BASE_SECONDS: Final = 86_400
+_PRUNE_SECONDS: Final = 3600
+# The rest of the interval is for the upload.
+_PERIOD_SHARE: Final = 0.8
+_POLL_SECONDS: Final = 0.2
+_RETRY_SECONDS_MAX: Final = 5.0
+SILENCE_SECONDS: Final = 20.0
+_SEEN_CHAINS_MAX: Final = 16
+_OTHER_KEY: Final = (
+    "the store also has files of another backup key; give all nodes the same --backup-key-file, "
+    "and a new key a new --backup-url"
+)
+
+
+class Runner(Protocol):
+    """Does blocking work away from the event loop."""
+
+    def __call__(self, work: Callable[[], _T], /) -> asyncio.Future[_T]:
+        """Begin the work."""
+
+
+def in_daemon_thread(work: Callable[[], _T], /) -> asyncio.Future[_T]:
+    """Do work in a new thread. That of an executor would keep the process alive while it hangs."""
+    future: Future[_T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:  # noqa: BLE001 - passed on to the waiting task.
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="vaylix-backup", daemon=True).start()
+    return asyncio.wrap_future(future)
+
+
+class _Piece(NamedTuple):
+    file: FileName
+    sealed: Sequence[bytes]
+    plain_bytes: int
+    # When it held all acknowledged writes, by the loop's clock; None if it never did.
+    complete_at: float | None
+    has_more: bool
+
+
+@dataclass(slots=True, kw_only=True)
+class _Chain:
+    """The chain that is being written. Times in seconds are by the loop's clock."""
+
+    origin: Origin
+    # When the uptime was 0.
+    zero_at: float
+    base: FileName
+    base_bytes: int
+    last_piece: FileName | None = None
+    # A failed upload may have arrived, so it is repeated with the same name and content.
+    unsent: _Piece | None = None
+    bytes_since_base: int = 0
+    probed_at: float = 0.0
+    prune_at: float = 0.0
+
+    @property
+    def next_serial(self) -> int:
+        return 1 if self.last_piece is None else self.last_piece.serial + 1
+
+    @property
+    def sent_index(self) -> int:
+        return (self.last_piece or self.base).last_index
+
+
+class BackupWriter:
+    """Writes the backup from `start` to `stop`. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        source: Source,
+        files: BackupFiles,
+        problems: Problems,
+        *,
+        interval_seconds: float,
+        window_seconds: float,
+        restored_from: str | None = None,
+        run: Runner = in_daemon_thread,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._source = source
+        self._files = files
+        self._problems = problems
+        self._restored_from = restored_from
+        self._run = run
+        self._period = interval_seconds * _PERIOD_SHARE
+        self._window_seconds = window_seconds
+        self._chain: _Chain | None = None
+        self._complete_at = self._loop.time()
+        self._failures: dict[str, str] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._stopping = asyncio.Event()
+        self._is_stopped = False
+        # Counted by the uploading thread, to tell a long upload from a silent store.
+        self._base_chunks = 0
+
+    def lag_seconds(self) -> int:
+        """Return the time since the backup last held all acknowledged writes, or the uptime."""
+        return int(self._loop.time() - self._complete_at)
+
+    def start(self) -> None:
+        """Begin a chain, as soon as the node is up to date."""
+        self._tasks = [
+            self._loop.create_task(self._upload()),
+            self._loop.create_task(self._maintain()),
+        ]
+
+    async def stop(self, timeout_seconds: float) -> bool:
+        """Upload what is left, within a time limit; return whether the backup has all of it."""
+        self._stopping.set()
+        upload, maintain = self._tasks
+        maintain.cancel()
+        await asyncio.wait((upload,), timeout=timeout_seconds)
+        self._is_stopped = True
+        upload.cancel()
+        await asyncio.wait(self._tasks)
+        chain = self._chain
+        if chain is None or chain.last_piece is None:
+            return False
+        return chain.sent_index >= self._source.position().last_index
+
+    # Pieces
+
+    async def _upload(self) -> None:
+        retry_seconds = min(self._period, _RETRY_SECONDS_MAX)
+        while True:
+            is_last = self._stopping.is_set()
+            begun_at, log_bytes = self._loop.time(), self._source.log_bytes()
+            has_worked = await self._attempt("upload", self._catch_up())
+            if is_last:
+                return
+            due_at = begun_at + self._period if has_worked else self._loop.time() + retry_seconds
+            while (left := due_at - self._loop.time()) > 0 and not self._stopping.is_set():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(left, _POLL_SECONDS)):
+                        await self._stopping.wait()
+                has_grown = self._source.log_bytes() - log_bytes >= PIECE_BYTES
+                if has_worked and (has_grown or self._chain is None):
+                    break
+
+    async def _catch_up(self) -> None:
+        """Upload pieces until one holds all that was applied when it was begun."""
+        if self._chain is None and self._source.position().is_current:
+            self._chain = await self._begin_chain()
+        while (chain := self._chain) is not None:
+            is_repeat = chain.unsent is not None
+            await self._probe(chain)
+            piece = chain.unsent = chain.unsent or await self._next_piece(chain)
+            if piece is None:
+                return
+            await self._in_store(lambda: self._files.put(piece.file, piece.sealed))  # noqa: B023
+            chain.last_piece, chain.unsent = piece.file, None
+            chain.bytes_since_base += piece.plain_bytes
+            self._complete_at = piece.complete_at or self._complete_at
+            self._report("upload", None)
+            if not (piece.has_more or is_repeat):
+                return
+
+    async def _probe(self, chain: _Chain) -> None:
+        """Notice a store that was emptied or unmounted, in which further pieces are of no use."""
+        file, now = chain.last_piece or chain.base, self._loop.time()
+        if now - chain.probed_at >= self._period / 2:
+            if not await self._in_store(lambda: self._files.exists(file)):
+                self._chain = None
+                raise DamagedFileError(file, self._files.key.path(file), "it has disappeared")
+            chain.probed_at = now
+
+    async def _next_piece(self, chain: _Chain) -> _Piece | None:
+        position, now = self._source.position(), self._loop.time()
+        index, time_ms = chain.sent_index, position.time_ms
+        if index > position.last_index or (
+            index == position.last_index and not position.is_current
+        ):
+            return None
+        groups: list[list[Batch]] = []
+        size = 0
+        while index < position.last_index and size < PIECE_BYTES:
+            batches = await self._source.read(index + 1, position.last_index)
+            if not batches:
+                self._chain = None
+                return None
+            groups.append(batches)
+            index = batches[-1].last_index
+            size += sum(len(batch.payload) + _BATCH_BYTES for batch in batches)
+        if has_more := index < position.last_index:
+            time_ms = max(0, groups[-1][-1].timestamp_ms - 1)
+        file = chain.base._replace(
+            serial=chain.next_serial,
+            last_index=index,
+            time_ms=time_ms,
+            uptime_ms=self._uptime_ms(chain),
+            is_base=False,
+        )
+        head = PieceHead(chain.origin, position.wall_ms, position.source_revision)
+        sealed = await self._run(lambda: self._files.seal_piece(file, head, groups))
+        return _Piece(
+            file, sealed, size, now if position.is_current and not has_more else None, has_more
+        )
+
+    # Bases and retention
+
+    async def _begin_chain(self) -> _Chain:
+        node_id, cluster_id = self._source.identity()
+        database = self._files.key.database(cluster_id or node_id, is_cluster=bool(cluster_id))
+        chains = self._note_keys(await self._in_store(lambda: survey(self._files, database))).chains
+        number = 1 + max(map(chain_number, chains), default=0)
+        uptime_ms = max((chain.last.uptime_ms for chain in chains.values()), default=0)
+        zero_at = self._loop.time() - uptime_ms / 1000
+        name = f"{number:06}-{os.urandom(8).hex()}"
+        base, size = await self._put_base(
+            FileName(database, name, 1, 0, 0, uptime_ms, is_base=True), "upload"
+        )
+        latest = sorted(chains, key=lambda name: chains[name].modified_ms)[-_SEEN_CHAINS_MAX:]
+        seen = {name: piece.serial if (piece := chains[name].last_piece) else 0 for name in latest}
+        origin = Origin(node_id, base.last_index, seen, self._restored_from)
+        return _Chain(origin=origin, zero_at=zero_at, base=base, base_bytes=size)
+
+    async def _put_base(self, draft: FileName, task: str) -> tuple[FileName, int]:
+        """Upload a new snapshot; return its name, which has its index and time, and its size."""
+        meta, snapshot = await self._source.snapshot()
+        time_ms = max(meta.timestamp_ms, self._source.position().time_ms)
+        file = draft._replace(last_index=meta.index, time_ms=time_ms)
+
+        def chunks() -> Iterator[bytes]:
+            for chunk in self._files.seal_base(file, snapshot):
+                if self._is_stopped:
+                    raise InterruptedError("the server has stopped")
+                self._base_chunks += 1
+                yield chunk
+
+        def put() -> None:
+            with closing(snapshot):
+                self._files.put(file, chunks())
+
+        await self._in_store(put, task)
+        return file, snapshot.size_bytes
+
+    async def _maintain(self) -> None:
+        pause = usual = min(_RETRY_SECONDS_MAX, self._window_seconds / 4)
+        while True:
+            await asyncio.sleep(pause)
+            chain = self._chain
+            if chain is not None and chain.last_piece is not None:
+                has_worked = await self._attempt("maintenance", self._renew_and_prune(chain))
+                # Each attempt may write a snapshot.
+                pause = usual if has_worked else min(2 * pause, 60 * usual)
+
+    async def _renew_and_prune(self, chain: _Chain) -> None:
+        # Pruning comes first, since it may free the space for a base. Its failure holds none up.
+        try:
+            if self._loop.time() >= chain.prune_at:
+                await self._prune(chain)
+                chain.prune_at = self._loop.time() + min(_PRUNE_SECONDS, self._window_seconds / 4)
+        finally:
+            if chain is self._chain and not self._stopping.is_set():
+                await self._renew_base(chain)
+
+    async def _renew_base(self, chain: _Chain) -> None:
+        uptime_ms, sent_bytes = self._uptime_ms(chain), chain.bytes_since_base
+        is_old = uptime_ms - chain.base.uptime_ms >= 1000 * min(_BASE_SECONDS, self._window_seconds)
+        is_due = is_old or sent_bytes >= max(BASE_AFTER_BYTES, chain.base_bytes)
+        # While pieces fail, bases would only fill the store.
+        if is_due and chain.unsent is None and chain.next_serial > chain.base.serial:
+            draft = chain.base._replace(serial=chain.next_serial, uptime_ms=uptime_ms)
+            chain.base, chain.base_bytes = await self._put_base(draft, "maintenance")
+            chain.bytes_since_base -= sent_bytes
+
+    async def _prune(self, chain: _Chain) -> None:
+        files, base, last_piece = self._files, chain.base, chain.last_piece
+        assert last_piece is not None
+        window_ms = round(1000 * self._window_seconds)
+        old_until_ms = self._uptime_ms(chain) - window_ms
+        found = self._note_keys(await self._run(lambda: survey(files, base.database, old_until_ms)))
+        try:
+            await self._run(lambda: prune(files, found, base, last_piece, window_ms))
+        except DamagedFileError:
+            if self._chain is chain:
+                self._chain = None
+            raise
+
+    def _uptime_ms(self, chain: _Chain) -> int:
+        return round(1000 * (self._loop.time() - chain.zero_at))
+
+    # Failures
+
+    async def _attempt(self, task: str, work: Awaitable[None]) -> bool:
+        try:
+            await work
+        except Exception as error:  # noqa: BLE001 - a store of a plugin may fail in any way.
+            self._report(task, str(error) or type(error).__name__)
+            return False
+        self._report(task, None)
+        return True
+
+    async def _in_store(self, work: Callable[[], _T], task: str = "upload") -> _T:
+        """Wait for a call of the store however long it takes, and report if it hangs."""
+        future = self._run(work)
+        try:
+            while not future.done():
+                chunks = self._base_chunks
+                await asyncio.wait((future,), timeout=SILENCE_SECONDS)
+                if not future.done() and chunks == self._base_chunks:
+                    self._report(task, "the backup store does not answer")
+            return future.result()
+        finally:
+            future.cancel()
+
+    def _note_keys(self, found: Survey) -> Survey:
+        self._report("key", _OTHER_KEY if found.has_other_key else None)
+        return found
+
+    def _report(self, task: str, failure: str | None) -> None:
+        if failure is not None:
+            self._failures[task] = failure
+        elif self._failures.pop(task, None) is None:
+            return
+        if self._failures:
+            self._problems.report("backup_failed", next(iter(self._failures.values())))
+        else:
+            self._problems.resolve("backup_failed")

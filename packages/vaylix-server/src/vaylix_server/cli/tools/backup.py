@@ -1,0 +1,213 @@
+"""`vaylix backup`: list, verify and restore the continuous backup."""
+
+from __future__ import annotations
+
+import sys
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from vaylix_server.app.plugins import load_plugins
+from vaylix_server.backups.catalog import choose, databases_in, time_text
+from vaylix_server.backups.files import BackupFiles
+from vaylix_server.backups.names import read_key
+from vaylix_server.backups.restore import install, rebuild
+from vaylix_server.backups.verify import find_damage, successors
+from vaylix_server.cli.tools._common import (
+    EXIT_CORRUPT,
+    PathOption,
+    emit,
+    errors_reported,
+    key_provider_option,
+    now_ms,
+    parse_time,
+    progress,
+    provider_for,
+)
+from vaylix_server.cli.tools._config_file import configured, disabled_plugins
+from vaylix_server.settings.quoting import unwrapped
+from vaylix_storage import RealVfs
+from vaylix_storage.errors import RestorePointError
+from vaylix_storage.internal import RestoreTarget
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.backups.restore import Restored
+
+
+_FRESH_SECONDS: Final = 600
+
+
+def _store_options(command: Callable[..., None]) -> Callable[..., None]:
+    command = click.option(
+        "--backup-key-file",
+        type=PathOption(),
+        envvar="VAYLIX_BACKUP_KEY_FILE",
+        show_envvar=True,
+        help="File with the key of the backup; required unless --config has it.",
+    )(configured(command))
+    return click.option(
+        "--backup-url",
+        metavar="URL",
+        envvar="VAYLIX_BACKUP_URL",
+        show_envvar=True,
+        help="Directory or URL of the backup; required unless --config has it.",
+    )(command)
+
+
+_database_option = click.option(
+    "--database", metavar="NAME", help="Which database, if the URL has several."
+)
+_chain_option = click.option(
+    "--chain", metavar="NAME", help="Use only this chain; needed if a copy of a server has run."
+)
+
+
+@click.group()
+def backup() -> None:
+    """List, verify and restore the continuous backup."""
+
+
+@backup.command("list")
+@_store_options
+def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
+    """Show the times that can be restored, judging by the names of the files."""
+    with errors_reported():
+        files = _open(backup_url, backup_key_file)
+        databases = databases_in(files.list(), files.key)
+        replaced = successors(files, databases)
+    for name, database in databases.items():
+        emit(f"database {name}")
+        if name in replaced:
+            emit(f"  ended, and was restored as {replaced[name]}")
+        if not database.sizes:
+            emit("  written with another key")
+        for span in database.spans():
+            emit(f"  restorable from {time_text(span.first_ms)} to {time_text(span.last_ms)}")
+        for chain_name, chain in database.chains.items():
+            last = chain.last_piece
+            size = sum(database.sizes[file] for file in (*chain.bases, *chain.pieces.values()))
+            gaps = ", files are missing" if chain.missing_serials() or not chain.bases else ""
+            emit(
+                f"  chain {chain_name}: {time_text(chain.begun_ms)} to "
+                f"{time_text(max(last.time_ms, chain.begun_ms))}, up to entry {last.last_index}, "
+                f"{size} bytes{gaps}"
+            )
+
+
+@backup.command("verify")
+@_store_options
+@_database_option
+@_chain_option
+def verify_command(
+    backup_url: str | None, backup_key_file: Path | None, database: str | None, chain: str | None
+) -> None:
+    """Restore the newest state into a temporary directory, and authenticate all other files.
+
+    Fails also if the newest file is ten minutes old. It needs the memory of a server, and space for
+    a snapshot in TMPDIR.
+    """
+    with errors_reported():
+        files = _open(backup_url, backup_key_file)
+        listed_ms, databases = now_ms(), databases_in(files.list(), files.key)
+        for ended, successor in ({} if database else successors(files, databases)).items():
+            click.echo(f"note: {ended} is not checked; it was restored as {successor}", err=True)
+            del databases[ended]
+        chosen = choose(databases, database)
+        restored = rebuild(
+            files, chosen, time_ms=None, chain=chain, wall_ms=now_ms, progress=progress()
+        )
+        with tempfile.TemporaryDirectory(prefix="vaylix-verify-") as directory:
+            target = RestoreTarget(Path(directory) / "data", RealVfs())
+            provider = provider_for("file", None)
+            install(restored, target, provider, now_ms=now_ms(), force=False, progress=progress())
+        damage = find_damage(files, chosen, restored, progress())
+        _show(restored)
+        for line in damage:
+            click.echo(f"unusable: {line}", err=True)
+        if damage:
+            click.echo("the newest state can be restored, but some earlier times may not", err=True)
+            sys.exit(EXIT_CORRUPT)
+        age_seconds = (listed_ms - restored.newest_at_ms) // 1000
+        if age_seconds >= _FRESH_SECONDS:
+            raise RestorePointError(
+                f"the backup is intact, but its newest file is {age_seconds} s old",
+                remedy="see HEALTH of the servers for why they upload nothing",
+            )
+    click.echo(f"the backup restores, and its {len(chosen.sizes)} files are intact", err=True)
+
+
+@backup.command("restore")
+@_store_options
+@click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
+@click.option(
+    "--to-time",
+    help="Restore to this ISO 8601 time, such as 2026-11-24T20:15:00+01:00; the newest when unset.",
+)
+@_database_option
+@_chain_option
+@key_provider_option
+@click.option(
+    "--target-key-file",
+    "key_file",
+    type=PathOption(),
+    envvar="VAYLIX_KEY_FILE",
+    help="The --key-file of the server that will start from the target; by default that of "
+    "--config, or else storage.key in the target.",
+)
+@click.option("--force", is_flag=True, help="Rename an existing target instead of failing.")
+def restore_command(  # noqa: PLR0913 - one for each flag
+    *,
+    backup_url: str | None,
+    backup_key_file: Path | None,
+    target_dir: Path,
+    to_time: str | None,
+    database: str | None,
+    chain: str | None,
+    key_provider: str,
+    key_file: Path | None,
+    force: bool,
+) -> None:
+    """Restore keys, users, roles and grants into a new data directory.
+
+    For a cluster, restore only on the node whose name sorts first.
+    """
+    time_ms = None if to_time is None else parse_time(to_time)
+    provider = provider_for(key_provider, key_file, flag="--target-key-file")
+    with errors_reported():
+        files = _open(backup_url, backup_key_file)
+        target = RestoreTarget(target_dir, RealVfs())
+        target.check((), force=force)
+        chosen = choose(databases_in(files.list(), files.key), database)
+        restored = rebuild(
+            files, chosen, time_ms=time_ms, chain=chain, wall_ms=now_ms, progress=progress()
+        )
+        replaced = install(
+            restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
+        )
+    for error in restored.damage:
+        click.echo(f"note: other files replaced {error.path}: {error.reason}", err=True)
+    if replaced is not None:
+        click.echo(f"the old target is kept in {replaced}", err=True)
+    _show(restored)
+    click.echo(f"restored the state of {time_text(restored.time_ms)} into {target_dir}", err=True)
+
+
+def _open(url: str | None, key_file: Path | None) -> BackupFiles:
+    if not url or key_file is None:
+        raise click.UsageError("pass --backup-url and --backup-key-file, or a --config with both")
+    store = load_plugins(disabled=disabled_plugins()).backup_store(unwrapped(url))
+    return BackupFiles(store, read_key(key_file))
+
+
+def _show(restored: Restored) -> None:
+    machine = restored.machine
+    emit(f"database={restored.database.name}")
+    emit(f"chain={restored.chain}")
+    emit(f"time={time_text(restored.time_ms)}")
+    emit(f"sequence={machine.last_applied}")
+    emit(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
+    emit(f"users={len(machine.access.users)}")

@@ -1,0 +1,375 @@
+"""The continuous backup of real servers, and `vaylix backup`."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import shutil
+import threading
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from importlib import import_module
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
+from vaylix_server import hookimpl
+from vaylix_server.app import housekeeping
+from vaylix_server.backups import writer
+from vaylix_server.backups.catalog import time_text
+from vaylix_server.builtin.backup_directory import DirectoryStore
+from vaylix_server.cli.tools import backup as backup_tool
+from vaylix_server.errors import SettingsError, StartupError
+from vaylix_server.interfaces import BackupScheme
+from vaylix_server.settings import Settings
+from vaylix_server.testing import serve_in_memory
+
+PASSWORD = "a long Password 1"
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch) -> None:
+    monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.03)
+    monkeypatch.setattr(writer, "SILENCE_SECONDS", 0.5)
+    monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
+
+
+class Site:
+    """A store, its key, and servers that use them. `fault` is called before each upload."""
+
+    def __init__(self, path) -> None:
+        self.path, self.store, self.key = path, path / "store", path / "backup.key"
+        self.key.write_text("ab" * 32 + "\n")
+        self.settings = {
+            "backup_url": str(self.store),
+            "backup_key_file": self.key,
+            "backup_interval_seconds": 1,
+        }
+        self.fault = lambda: None
+
+    @hookimpl
+    def vaylix_backup_stores(self) -> list[BackupScheme]:
+        site = self
+
+        class FaultyStore(DirectoryStore):
+            def put(self, name, chunks) -> None:
+                site.fault()
+                super().put(name, chunks)
+
+        return [BackupScheme(name="faulty", open=lambda _url: FaultyStore(self.store))]
+
+    @asynccontextmanager
+    async def server(self, name="a", **settings):
+        own = Settings(
+            **self.settings | {"backup_url": "faulty://", "disable_auth": True} | settings
+        )
+        async with serve_in_memory(self.path / name, own, extra_plugins=[self]) as running:
+            self.running = running
+            yield await running.handshake()
+
+    async def write(self, client, value: bytes, key=b"k") -> int:
+        """Store a value and wait for its upload; return a time that has it as the last write."""
+        assert await client.ask(vtp.Set(key, value)) == vtp.Ok()
+        time_ms = self.running.server.services.write_path.read_time_ms()
+        await self.uploaded(time_ms)
+        return time_ms
+
+    async def uploaded(self, time_ms: int, chains: int = 1) -> None:
+        async def is_there() -> bool:
+            pieces = self.store.rglob("*.log")
+            later = {path.parent for path in pieces if int(path.name.split("-")[2]) >= time_ms}
+            return len(later) >= chains
+
+        await until(is_there)
+
+    def tool(self, *arguments):
+        variables = {"VAYLIX_BACKUP_URL": str(self.store), "VAYLIX_BACKUP_KEY_FILE": str(self.key)}
+        runner = CliRunner(env=variables)
+        return runner.invoke(backup_tool, list(map(str, arguments)), catch_exceptions=False)
+
+    def restore(self, *flags, name="restored"):
+        shutil.rmtree(self.path / name, ignore_errors=True)
+        return self.tool("restore", "--target-dir", self.path / name / "data", *flags)
+
+    async def restored_value(self, *flags):
+        done = self.restore(*flags)
+        assert done.exit_code == 0, done.output
+        async with serve_in_memory(self.path / "restored", Settings(disable_auth=True)) as running:
+            return (await (await running.handshake()).ask(vtp.Read((b"k",)))).items[0].value
+
+    def pieces_with_writes(self) -> list:
+        first = {path.name.split("-")[1]: path for path in sorted(self.store.rglob("*.log"))[::-1]}
+        return sorted(first.values())
+
+
+@pytest.fixture
+def site(tmp_path) -> Site:
+    return Site(tmp_path)
+
+
+async def health(client) -> dict[str, str]:
+    reply = await client.ask(vtp.Health())
+    return {key.decode(): value.decode() for key, value in reply.pairs}
+
+
+async def wait_for_reason(client, text: str) -> None:
+    async def has_it() -> bool:
+        return text in (await health(client))["reason"]
+
+    await until(has_it)
+
+
+async def test_a_restore_brings_back_keys_expiry_users_and_grants(site) -> None:
+    async with site.server(disable_auth=False) as client:
+        setup = [
+            vtp.Auth("vaylix", "vaylix"),
+            vtp.CreateUser("ann", PASSWORD),
+            vtp.CreateRole("r"),
+            vtp.GrantPermission("read", "k", "r"),
+            vtp.GrantRole("r", "ann"),
+        ]
+        assert await client.ask_all(setup) == [vtp.Ok()] * len(setup)
+        await site.write(client, b"a secret value")
+        assert int((await health(client))["backup_lag_seconds"]) >= 0
+        # Only the upload at the stop has this.
+        await client.ask(vtp.Expire(b"k", 3600))
+        (before,) = (await client.ask(vtp.Read((b"k",)))).items
+    assert not any(b"secret" in path.read_bytes() for path in site.store.rglob("*.*g"))
+    assert site.tool("verify").exit_code == site.restore().exit_code == 0
+    async with serve_in_memory(site.path / "restored") as running:
+        ann = await running.login("ann", PASSWORD)
+        (after,) = (await ann.ask(vtp.Read((b"k",)))).items
+        assert (after.value, after.revision) == (before.value, before.revision)
+        assert after.expires_at_ms == before.expires_at_ms > 0
+        assert isinstance(await ann.ask(vtp.Get(b"other")), vtp.ErrorReply)
+        assert "backup_lag_seconds" not in await health(ann)
+
+
+async def test_each_time_restores_its_value_and_others_name_the_nearest(site) -> None:
+    async with site.server() as client:
+        times = [await site.write(client, value) for value in (b"0", b"1", b"2")]
+    _, _, first, _, last = site.tool("list").stdout.splitlines()[1].split()
+    assert await site.restored_value("--to-time", time_text(times[1])) == b"1"
+    assert await site.restored_value("--to-time", last) == b"2"
+    for time, nearest in (("2001-01-01T00:00Z", first), ("2999-01-01T00:00Z", last)):
+        done = site.restore("--to-time", time)
+        assert done.exit_code == 1
+        assert f"--to-time {nearest}" in done.stderr
+
+
+@pytest.mark.parametrize("harm", ["flip", "cut", "remove", "swap"])
+async def test_a_harmed_piece_is_an_error_that_names_the_last_good_time(site, harm) -> None:
+    async with site.server() as client:
+        await site.uploaded(0)
+        for value in (b"good", b"lost", b"last"):
+            await site.write(client, value)
+    *_, other, piece, _ = site.pieces_with_writes()
+    content = piece.read_bytes()
+    piece.unlink()
+    flipped = content[:-40] + bytes([content[-40] ^ 1]) + content[-39:]
+    if harm != "remove":
+        piece.write_bytes({"flip": flipped, "cut": content[:-1], "swap": other.read_bytes()}[harm])
+    done = site.restore()
+    assert done.exit_code == site.tool("verify").exit_code == 8
+    assert not (site.path / "restored" / "data").exists()
+    assert await site.restored_value("--to-time", done.stderr.split()[-1]) == b"good"
+
+
+async def test_verify_finds_damage_that_the_newest_state_does_not_need(site) -> None:
+    for value in (b"old", b"new"):
+        async with site.server() as client:
+            await site.write(client, value)
+    base = min(site.store.rglob("*.base"))
+    base.write_bytes(base.read_bytes()[:-1])
+    done = site.tool("verify")
+    assert done.exit_code == 8
+    assert base.name in done.stderr
+    assert await site.restored_value() == b"new"
+
+
+async def test_verify_fails_for_a_backup_that_has_stopped(site, monkeypatch) -> None:
+    async with site.server() as client:
+        time_ms = await site.write(client, b"1")
+    monkeypatch.setattr(
+        import_module("vaylix_server.cli.tools.backup"), "now_ms", lambda: time_ms + 700_000
+    )
+    done = site.tool("verify")
+    assert done.exit_code == 1
+    assert "s old" in done.stderr
+
+
+async def test_a_wrong_key_restores_nothing_and_a_server_reports_it(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    site.key.write_text("cd" * 32)
+    for done in (site.restore(), site.tool("verify"), site.tool("list")):
+        assert done.exit_code == 1
+        assert "another key" in done.stderr
+    async with site.server() as client:
+        await wait_for_reason(client, "backup_failed: the store also has files of another")
+
+
+async def test_an_empty_replacement_does_not_win(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"precious")
+    (database,) = site.store.glob("server-*")
+    async with site.server("replacement") as client:
+        await site.write(client, b"other")
+    for done in (site.restore(), site.tool("verify")):
+        assert done.exit_code == 1
+        assert "--database" in done.stderr
+    assert await site.restored_value("--database", database.name) == b"precious"
+
+
+async def test_verify_follows_a_restored_database_unless_the_original_goes_on(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    assert site.restore(name="b").exit_code == 0
+    async with site.server("b") as client:
+        await site.write(client, b"2")
+    assert site.tool("verify").exit_code == 0
+    assert "was restored as" in site.tool("list").stdout
+    assert "--database" in site.restore().stderr
+    async with site.server() as client:
+        await site.write(client, b"3")
+    assert "--database" in site.tool("verify").stderr
+
+
+async def test_a_copy_beside_its_original_needs_a_chain_to_be_named(site) -> None:
+    async with site.server():
+        pass
+    shutil.copytree(site.path / "a", site.path / "copy")
+    async with site.server() as original:
+        await site.write(original, b"before")
+        chain = max(site.store.glob("server-*/*")).name
+        running = site.running
+        async with site.server("copy") as copy:
+            await site.write(copy, b"copy")
+        site.running = running
+        for value in (b"between", b"original"):
+            await site.write(original, value)
+    for done in (site.restore(), site.tool("verify")):
+        assert done.exit_code == 1
+        assert "--chain" in done.stderr
+    assert await site.restored_value("--chain", chain) == b"original"
+
+
+async def test_a_full_or_hanging_store_delays_no_write_and_is_caught_up(site) -> None:
+    release = threading.Event()
+
+    def full() -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async with site.server() as client:
+        for fault, reason in ((full, "No space left"), (release.wait, "does not answer")):
+            await site.write(client, b"before")
+            site.fault = fault
+            await wait_for_reason(client, reason)
+            assert await client.ask(vtp.Set(b"k", b"meanwhile")) == vtp.Ok()
+            assert (await health(client))["ready"] == "true"
+            site.fault = lambda: None
+        release.set()
+        await wait_for_reason(client, "none")
+    assert len(list(site.store.rglob("*.base"))) == 1
+    assert await site.restored_value() == b"meanwhile"
+
+
+async def test_a_store_that_has_lost_its_files_gets_a_new_chain(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+        site.store.rename(site.path / "unmounted")
+        await until(lambda: asyncio.to_thread(lambda: any(site.store.rglob("*.base"))))
+    assert await site.restored_value() == b"1"
+
+
+async def test_a_stop_does_not_wait_for_a_hanging_upload(site) -> None:
+    hangs, release = threading.Event(), threading.Event()
+    try:
+        async with site.server(stop_timeout_seconds=1) as client:
+            await site.write(client, b"1")
+            site.fault = lambda: (hangs.set(), release.wait())
+            await asyncio.to_thread(hangs.wait)
+            await client.ask(vtp.Set(b"k", b"2"))
+        assert "lacks the last writes" in site.running.output.getvalue()
+        assert not site.running.server.has_failed
+        assert all(each.daemon for each in threading.enumerate() if each.name == "vaylix-backup")
+    finally:
+        release.set()
+
+
+async def test_a_backlog_is_uploaded_in_pieces_of_bounded_size(site, monkeypatch) -> None:
+    monkeypatch.setattr(writer, "PIECE_BYTES", 1)
+    release = threading.Event()
+    async with site.server() as client:
+        await site.write(client, b"1")
+        site.fault = release.wait
+        for number in range(12):
+            await client.ask(vtp.Set(b"k", bytes([number]) * 250_000))
+        before = len(site.pieces_with_writes())
+        release.set()
+    assert len(site.pieces_with_writes()) >= before + 3
+    assert await site.restored_value() == bytes([11]) * 250_000
+
+
+async def test_settings_that_cannot_work_are_refused(site) -> None:
+    with pytest.raises(SettingsError, match="need each other"):
+        Settings(backup_url="somewhere")
+    with pytest.raises(SettingsError, match="--data-engine"):
+        Settings(**site.settings, data_engine="postgres")
+    with pytest.raises(SettingsError, match="--storage-backend memory"):
+        await site.server(storage_backend="memory").__aenter__()
+    site.key.write_text("too short")
+    with pytest.raises(StartupError, match="64 hexadecimal"):
+        await site.server().__aenter__()
+    site.key.unlink()
+    with pytest.raises(StartupError, match="backup key cannot be read"):
+        await site.server().__aenter__()
+    assert not site.key.exists()
+
+
+async def test_a_config_gives_the_keys_and_an_empty_volume_is_filled_in_place(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    key, config, volume = site.path / "own.key", site.path / "vaylix.toml", site.path / "b" / "data"
+    key.write_text("ef" * 32)
+    (volume / "lost+found").mkdir(parents=True)
+    config.write_text(
+        f'backup-url = "{site.store}"\nbackup-key-file = "{site.key}"\nkey-file = "{key}"\n'
+    )
+    arguments = ["restore", f"--config={config}", f"--target-dir={volume}"]
+    assert CliRunner().invoke(backup_tool, arguments).exit_code == 0
+    assert "not empty" in CliRunner().invoke(backup_tool, arguments).stderr
+    async with site.server("b", key_file=key) as client:
+        assert await client.ask(vtp.Get(b"k")) == vtp.Value(b"1")
+
+
+async def test_a_lost_cluster_begins_again_on_its_first_node_only(site) -> None:
+    async with LocalCluster(site.path / "old", **site.settings) as old:
+        leader, follower, _ = await old.roles()
+        assert await leader.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
+
+        async def shows_all_lags() -> bool:
+            fields = await follower.fields(vtp.ShowCluster())
+            return all(fields[f"member.n{n}.backup_lag_seconds"].isdigit() for n in (1, 2, 3))
+
+        await until(shows_all_lags)
+        await site.uploaded(0, chains=3)
+    # Two chains remain.
+    min(site.store.rglob("*.base")).write_bytes(b"damaged")
+    new = LocalCluster(site.path / "new", **site.settings)
+    first, second, third = new.nodes
+    for node in (first, second):
+        assert site.tool("restore", "--target-dir", node.settings.data_dir).exit_code == 0
+    with pytest.raises(StartupError, match="only n1, whose name sorts first"):
+        await second.start()
+    second.settings = replace(second.settings, data_dir=site.path / "empty")
+    async with new:
+        await first.wait_for(role="leader", ready="true")
+        for node in (second, third):
+            join = vtp.ClusterJoin(node.name, f"127.0.0.1:{node.settings.port}")
+            assert await first.ask(join) == vtp.Ok()
+        await new.roles()
+        assert await third.ask(vtp.Get(b"k")) == vtp.Value(b"1")
+    assert site.tool("verify").exit_code == 0
