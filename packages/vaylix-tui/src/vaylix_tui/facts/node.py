@@ -15,6 +15,8 @@ INFO: Final = "INFO"
 REPLICATION: Final = "SHOW REPLICATION"
 # The lag from which a follower counts as behind; a smaller one is normal under writes.
 BEHIND_ENTRIES: Final = 1000
+# The lag from which the continuous backup counts as behind, as in the alert VaylixBackupBehind.
+BACKUP_BEHIND_SECONDS: Final = 120
 # Reasons that are no fault of the node itself.
 _TRANSIENT: Final = frozenset(("election_in_progress", "awaiting_leader", "catching_up"))
 
@@ -101,6 +103,11 @@ class NodeFacts:
     def applied(self) -> int | None:
         """The last entry that it has applied."""
         return as_number(self.replication.get("local_last_applied_sequence"))
+
+    @property
+    def backup_lag_seconds(self) -> int | None:
+        """How far its continuous backup is behind; `None` if it has none, or does not answer."""
+        return as_number(self.health.get("backup_lag_seconds")) if self.answers else None
 
     @property
     def reason(self) -> str | None:

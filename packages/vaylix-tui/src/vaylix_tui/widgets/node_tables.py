@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from rich.cells import cell_len
 
-from vaylix_tui.facts.node import as_number
+from vaylix_tui.facts.node import BACKUP_BEHIND_SECONDS, as_number
 from vaylix_tui.facts.text import Grade, duration, entries, milliseconds, number, rate, size
 from vaylix_tui.widgets.lines import DIM, GRADES
 from vaylix_tui.widgets.rows import GAP, Column, Row
@@ -62,6 +62,7 @@ _RESOURCES: Final = (
     _Spec("UPTIME", 7),
     _Spec("MEMORY", is_right=False),
     _Spec("DISK", is_right=False),
+    _Spec("BACKUP", 8),
     _Spec("VERSION", is_right=False, is_optional=True),
     _Spec("KEYS", is_optional=True),
 )
@@ -74,7 +75,7 @@ def service_table(cluster: ClusterFacts, width: int) -> Table:
 
 
 def resource_table(cluster: ClusterFacts, width: int) -> Table:
-    """Return address, uptime, memory and disk of each node."""
+    """Return address, uptime, memory, disk and backup lag of each node."""
     cells = [
         _resources(cluster, node, has_meters=width >= _METERS_FROM_WIDTH) for node in cluster.nodes
     ]
@@ -141,9 +142,25 @@ def _resources(cluster: ClusterFacts, node: NodeFacts, *, has_meters: bool) -> l
         "–" if uptime is None else duration(uptime),
         memory,
         disk,
+        _backup_lag(node.backup_lag_seconds),
         info.get("server.version") or cluster.reported(node, "version") or "–",
         number(as_number(info.get("storage.key_count"))),
     ]
+
+
+def _backup_lag(seconds: int | None) -> _Cell:
+    if seconds is None:
+        return "–"
+    text = f"{duration(seconds)} ago"
+    if seconds <= BACKUP_BEHIND_SECONDS:
+        return text
+    return f"{Grade.WARNING.sign} {text}", GRADES[Grade.WARNING]
+
+
+def _is_shown(spec: _Spec, cluster: ClusterFacts) -> bool:
+    if spec.title == "BACKUP":
+        return any("backup_lag_seconds" in node.health for node in cluster.nodes)
+    return cluster.is_cluster or spec.title not in _OF_CLUSTERS
 
 
 def _usage(text: str, share: float, *, has_meter: bool) -> _Cell:
@@ -162,7 +179,7 @@ def _fitted(
     widths = {
         index: max(spec.width, len(spec.title), *(_width(row[index]) for row in cells))
         for index, spec in enumerate(specs)
-        if cluster.is_cluster or spec.title not in _OF_CLUSTERS
+        if _is_shown(spec, cluster)
     }
     while widths and 1 + sum(widths.values()) + GAP * (len(widths) - 1) > width:
         long = [i for i in widths if specs[i].may_shrink and widths[i] > _SHRUNK_WIDTH_MIN]
