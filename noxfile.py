@@ -546,15 +546,27 @@ def cockroach(session: nox.Session) -> None:
 def consul(session: nox.Session) -> None:
     """Compare the HTTP port with Consul, and run Consul's clients on it; needs `micromamba`."""
     _sync(session, "consul")
-    prefix = session.cache_dir / "-".join(CONSUL_PROGRAMS).replace("=", "-")
+    _test_isolated(session, "tests/consul", *CONSUL_PROGRAMS)
+
+
+@nox.session(default=False)
+def s3(session: nox.Session) -> None:
+    """Test the continuous backup against the S3 server of SeaweedFS; needs `micromamba`."""
+    _sync(session, "test")
+    _test_isolated(session, "tests/s3", "seaweedfs=4.18")
+
+
+def _test_isolated(session: nox.Session, folder: str, *programs: str) -> None:
+    """Install programs from conda-forge, and run the tests of a folder with only loopback."""
+    prefix = session.cache_dir / "-".join(programs).replace("=", "-")
     if not (prefix / "bin").exists():
         session.run_install(
             *("micromamba", "create", "--quiet", "--yes", f"--prefix={prefix.resolve()}"),
-            *("--override-channels", "--channel=conda-forge", *CONSUL_PROGRAMS),
+            *("--override-channels", "--channel=conda-forge", *programs),
             external=True,
         )
     path = os.pathsep.join((session.bin, str(prefix.resolve() / "bin"), os.environ["PATH"]))
-    command = session.posargs or ["pytest", "tests/consul"]
+    command = session.posargs or ["pytest", folder]
     session.run(*_ISOLATED, *command, env={"PATH": path}, external=True)
 
 

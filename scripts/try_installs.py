@@ -94,10 +94,19 @@ def use_alone(home: Path, package: str, server: Path) -> None:
     if package in PORTS:
         # Its example needs a Redis client or curl.
         check_whole(home, (package,))
+    elif package == "vaylix-s3":
+        check_s3(home)
     elif "```python" in readme.read_text(encoding="utf-8"):
         do_main_job(home, readme, server)
     elif package in COMMANDS:
         run(home / "bin" / package, "--help")
+
+
+def check_s3(home: Path) -> None:
+    """Fail unless an installation has the plugin for S3 and its library."""
+    listed = run(home / "bin" / "vaylix", "plugins", "list")
+    assert "(vaylix-s3): in use" in listed, listed
+    run(home / "bin" / "python", "-c", "import vaylix_s3._store")
 
 
 def check_compiled(home: Path) -> None:
@@ -203,6 +212,9 @@ def try_readmes(work: Path) -> None:
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "--data-engine: postgres" in listed, listed
     print("vaylix[postgres] brings the data engine", flush=True)
+    install_as_documented(work / "s3", "vaylix-s3")
+    check_s3(work / "s3")
+    print("vaylix[s3] brings the backup store", flush=True)
     libraries = [name for name in PACKAGES if "#subdirectory" in install_command(name)[0]]
     try_libraries(work, libraries, home / "bin" / "vaylix")
 

@@ -19,7 +19,7 @@ WHOLE = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["pr
 
 
 def test_the_repository_installs_as_all_of_its_packages_and_their_commands():
-    (options,) = WHOLE["optional-dependencies"].values()
+    options = [line for extra in WHOLE["optional-dependencies"].values() for line in extra]
     # An old pip needs the URL of each package without an extra, too.
     everything = sorted(each for each in WHOLE["dependencies"] + options if "[" not in each)
     assert everything == [f"{name} @ {{root:uri}}/packages/{name}" for name in PROJECTS]

@@ -1,0 +1,48 @@
+"""What happens before the library is loaded. tests/s3 has the tests with a bucket."""
+
+import subprocess
+import sys
+
+import pytest
+
+from vaylix_s3 import vaylix_backup_stores
+
+(SCHEME,) = vaylix_backup_stores()
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "s3://",
+        "s3:///a",
+        "s3://me:hunter2@b/a",
+        "s3://b/a?x=1",
+        "s3://b//a",
+        "s3://b/../a",
+        "s3://b/a b",
+    ],
+)
+def test_an_invalid_url_is_refused_without_being_repeated(url):
+    with pytest.raises(ValueError, match="expected s3://BUCKET/PREFIX") as raised:
+        SCHEME.open(url)
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "remedy"),
+    [("127.0.0.1:1", "form https://HOST"), ("", "form"), ("http://127.0.0.1:1", "AWS_ALLOW_HTTP")],
+)
+def test_an_unusable_endpoint_is_refused_with_its_remedy(monkeypatch, endpoint, remedy):
+    for name in ("AWS_ALLOW_HTTP", "AWS_ENDPOINT_URL_S3"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
+    with pytest.raises(ValueError, match=remedy):
+        SCHEME.open("s3://bucket/prefix")
+
+
+def test_a_server_finds_the_plugin_and_does_not_load_the_library():
+    command = [sys.executable, "-v", "-m", "vaylix_server", "plugins", "list"]
+    listed = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert "s3 (vaylix-s3): in use" in listed.stdout
+    assert "import 'vaylix_s3'" in listed.stderr
+    assert "import 'obstore" not in listed.stderr

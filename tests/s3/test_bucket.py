@@ -1,0 +1,182 @@
+"""The store of vaylix-s3 against a real S3 server, also through a proxy that fails."""
+
+import http.client
+import os
+import random
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from vaylix_server.testing import BACKUP_STORE_CHECKS, free_ports
+
+MIB = 2**20
+
+
+class Relay(BaseHTTPRequestHandler):
+    def relay(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        request = f"{self.command} {self.path}"
+        self.server.requests.append(request)
+        if fault := self.server.fault(request):
+            status, content = fault
+            headers = [("Content-Length", str(len(content)))]
+        else:
+            upstream = http.client.HTTPConnection("127.0.0.1", self.server.upstream, timeout=60)
+            upstream.request(self.command, self.path, body, dict(self.headers))
+            response = upstream.getresponse()
+            status, headers, content = response.status, response.getheaders(), response.read()
+            upstream.close()
+        self.send_response_only(status)
+        for name, value in headers:
+            if name.lower() != "transfer-encoding":
+                self.send_header(name, value)
+        self.end_headers()
+        # The client does not read every response.
+        with suppress(ConnectionError):
+            self.wfile.write(content)
+
+    do_GET = do_PUT = do_POST = do_DELETE = relay  # noqa: N815
+
+
+@pytest.fixture
+def proxy(s3_port, monkeypatch):
+    """Record the requests; `fault` may answer one with a status and a body."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+        server.upstream, server.requests, server.fault = s3_port, [], lambda _: None
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def count(proxy, *words):
+    return sum(all(word in request for word in words) for request in proxy.requests)
+
+
+def mebibytes(number):
+    return (random.Random(seed).randbytes(MIB) for seed in range(number))
+
+
+@pytest.mark.parametrize("check", BACKUP_STORE_CHECKS)
+def test_the_store_passes_the_checks(check, open_store, url):
+    check(open_store(url))
+
+
+def test_a_listing_has_all_pages_and_nothing_of_a_longer_prefix(open_store, url, proxy):
+    store, names = open_store(url), [f"a/{number:04}" for number in range(2100)]
+    open_store(f"{url}-other").put("a/other", [b"x"])
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda name: store.put(name, [b"x"]), names))
+    assert sorted(file.name for file in store.list("")) == names
+    assert count(proxy, "continuation-token") == 2
+
+
+@pytest.mark.parametrize(("size", "parts"), [(5, 0), (6, 2), (10, 2), (23, 5)])
+def test_only_a_large_file_is_sent_in_parts(open_store, url, proxy, size, parts):
+    store = open_store(url)
+    store.put("file", mebibytes(size))
+    assert count(proxy, "partNumber") == parts
+    assert b"".join(store.get("file")) == b"".join(mebibytes(size))
+
+
+def test_a_large_file_takes_little_memory(url):
+    program = """
+import os, re, sys, vaylix_s3
+def peak():
+    return int(re.search(r"VmHWM:\\s*(\\d+)", open("/proc/self/status").read())[1]) >> 10
+before = peak()
+store = vaylix_s3.vaylix_backup_stores()[0].open(sys.argv[1])
+store.put("file", (os.urandom(2**20) for _ in range(300)))
+print(sum(map(len, store.get("file"))) >> 20, peak() - before)
+"""
+    size, grown = map(int, subprocess.check_output([sys.executable, "-c", program, url]).split())
+    assert size == 300
+    assert grown < 60
+
+
+def test_an_upload_is_aborted_when_its_source_fails(open_store, url, proxy):
+    def failing():
+        yield from mebibytes(11)
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        open_store(url).put("file", failing())
+    assert count(proxy, "DELETE", "uploadId") == 1
+
+
+def test_an_upload_is_aborted_when_a_part_is_refused(open_store, url, proxy):
+    proxy.fault = lambda request: "partNumber=2" in request and (507, b"<Code>Full</Code>")
+    store, source = open_store(url), mebibytes(100)
+    with pytest.raises(OSError, match=r"507.*Full"):
+        store.put("file", source)
+    assert (count(proxy, "partNumber=2"), count(proxy, "DELETE", "uploadId")) == (5, 1)
+    assert next(source, None), "the whole source was read"
+    assert list(store.list("")) == []
+
+
+def test_a_file_may_have_as_many_parts_as_s3_allows(open_store, url, monkeypatch):
+    monkeypatch.setattr("vaylix_s3._store.PARTS_MAX", 2)
+    store = open_store(url)
+    store.put("largest", mebibytes(10))
+    with pytest.raises(OSError, match="more than 2 parts"):
+        store.put("larger", [*mebibytes(10), b"x"])
+    assert [file.name for file in store.list("")] == ["largest"]
+
+
+def test_each_request_is_repeated_after_a_server_error(open_store, url, proxy):
+    proxy.fault = lambda _: len(proxy.requests) % 2 and (503, b"<Code>SlowDown</Code>")
+    store = open_store(url)
+    for size in (1, 6):
+        store.put("file", mebibytes(size))
+        assert b"".join(store.get("file")) == b"".join(mebibytes(size))
+    store.delete("file")
+    assert list(store.list("")) == []
+
+
+def test_a_silent_store_times_out(open_store, url, proxy, monkeypatch):
+    released = threading.Event()
+    proxy.fault = lambda _: released.wait(120) and (500, b"")
+    monkeypatch.setenv("AWS_TIMEOUT", "200ms")
+    try:
+        with pytest.raises(OSError, match=r"(?i)timed ?out"):
+            open_store(url).put("file", [b"x"])
+    finally:
+        released.set()
+
+
+def test_a_slow_reader_does_not_time_out(open_store, url, monkeypatch):
+    open_store(url).put("file", mebibytes(23))
+    monkeypatch.setenv("AWS_TIMEOUT", "3s")
+    chunks = open_store(url).get("file")
+    first = next(chunks)
+    time.sleep(3.5)
+    assert first + b"".join(chunks) == b"".join(mebibytes(23))
+
+
+def test_an_error_names_its_cause_in_one_line_without_credentials(open_store, url, proxy):
+    key = os.environ["AWS_ACCESS_KEY_ID"]
+    body = f"<Error>\n<Code>InvalidAccessKeyId</Code><AWSAccessKeyId>{key}</AWSAccessKeyId></Error>"
+    proxy.fault = lambda _: (403, body.encode())
+    with pytest.raises(OSError, match=r"^S3: .*403 Forbidden: InvalidAccessKeyId$") as raised:
+        open_store(url).put("file", [b"x"])
+    assert key not in str(raised.value)
+
+
+def test_wrong_settings_are_no_empty_store(open_store, url, monkeypatch):
+    with pytest.raises(OSError, match="NoSuchBucket"):
+        list(open_store("s3://absent/prefix").list(""))
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    with pytest.raises(OSError, match="SignatureDoesNotMatch"):
+        list(open_store(url).list(""))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{free_ports(1)[0]}")
+    with pytest.raises(OSError, match="Connection refused"):
+        list(open_store(url).list(""))
+    monkeypatch.setenv("AWS_TIMEOUT", "soon")
+    with pytest.raises(ValueError, match="AWS_"):
+        open_store(url)
