@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from vaylix_s3 import vaylix_backup_stores
+from vaylix_server.testing import ServerProcess
 
 (SCHEME,) = vaylix_backup_stores()
 
@@ -46,3 +47,12 @@ def test_a_server_finds_the_plugin_and_does_not_load_the_library():
     assert "s3 (vaylix-s3): in use" in listed.stdout
     assert "import 'vaylix_s3'" in listed.stderr
     assert "import 'obstore" not in listed.stderr
+
+
+def test_a_server_without_the_plugin_names_the_remedy(tmp_path):
+    (tmp_path / "key").write_text("5a" * 32)
+    # With the plugin this URL would be refused, too, so the library cannot connect anywhere.
+    flags = ("--backup-url=s3://", f"--backup-key-file={tmp_path}/key", "--disable-plugins=s3")
+    code, errors = ServerProcess(tmp_path / "data", *flags).wait()
+    assert code != 0
+    assert "pip install '.[s3]'" in errors

@@ -121,9 +121,10 @@ class Plugins:
         name = "file" if found is None else found[1].lower()
         if name not in self.backup_schemes:
             known = ", ".join(f"{scheme}://" for scheme in self.backup_schemes)
+            remedy = "; install the plugin vaylix-s3, in a clone with `pip install '.[s3]'`"
             raise SettingsError(
                 f"invalid value for --backup-url: no plugin provides {name}://; expected a path "
-                f"or one of {known}" + ("; install vaylix-s3" if name == "s3" else "")
+                f"or one of {known}" + (remedy if name == "s3" else "")
             )
         try:
             return self.backup_schemes[name].open(url)
