@@ -45,6 +45,20 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the newest backup is {{ $value | humanizeDuration }} old"
+      # Each node uploads all writes, so one that keeps up is enough.
+      - alert: VaylixBackupBehind
+        expr: min by (job) (vaylix_backup_lag_seconds) > 120
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the continuous backup is {{ $value | humanizeDuration }} behind on all nodes; HEALTH gives the reason"
+      # Remove this rule if your backups are copies, dumps that a client fetches, or those of a data engine.
+      - alert: VaylixNoBackup
+        expr: count by (job) (vaylix_server_ready) unless on (job) (vaylix_backup_lag_seconds or vaylix_persistence_backup_age_seconds)
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "no node has a continuous backup or a dump; set --backup-url and --backup-key-file"
       - alert: VaylixDiskNearlyFull
         expr: vaylix_persistence_disk_used_percent > 0
         for: 1m

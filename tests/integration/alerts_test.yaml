@@ -37,6 +37,35 @@ tests:
         eval_time: 30m
         exp_samples: [{ labels: '{alertname="VaylixBackupOld"}', value: 1 }]
 
+  - name: a continuous backup alerts when it is behind on all nodes
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_backup_lag_seconds{job="one", instance="x"}', values: 30+60x10 }
+      - { series: 'vaylix_backup_lag_seconds{job="one", instance="y"}', values: 30x10 }
+      - { series: 'vaylix_backup_lag_seconds{job="all", instance="x"}', values: 900+60x10 }
+      - { series: 'vaylix_backup_lag_seconds{job="all", instance="y"}', values: 30+60x10 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="VaylixBackupBehind", job="all"}', value: 1 }]
+
+  - name: a cluster without any backup alerts once
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_server_ready{job="none", instance="x"}', values: 1x70 }
+      - { series: 'vaylix_server_ready{job="none", instance="y"}', values: 1x70 }
+      - { series: 'vaylix_server_ready{job="dump", instance="x"}', values: 1x70 }
+      - { series: 'vaylix_server_ready{job="dump", instance="y"}', values: 1x70 }
+      - { series: 'vaylix_persistence_backup_age_seconds{job="dump", instance="y"}', values: 0+60x70 }
+      - { series: 'vaylix_server_ready{job="continuous", instance="x"}', values: 1x70 }
+      - { series: 'vaylix_backup_lag_seconds{job="continuous", instance="x"}', values: 0x70 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 59m, exp_samples: [] }
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{ labels: '{alertname="VaylixNoBackup", job="none"}', value: 1 }]
+
   - name: a term that keeps rising and a tenth of failed requests alert
     interval: 1m
     input_series:

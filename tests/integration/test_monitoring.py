@@ -53,7 +53,10 @@ def scraped(tmp_path_factory):
     authority.cert_pem.write_to_path(directory / "ca.pem")
     context = ssl.create_default_context(cafile=str(directory / "ca.pem"))
     own = directory / "own.pem"
+    (directory / "backup.key").write_text("5a" * 32)
     flags = (
+        f"--backup-url={directory}/store",
+        f"--backup-key-file={directory}/backup.key",
         "--ssl",
         "--max-memory-bytes=4000000000",
         f"--tls-cert={own}",
