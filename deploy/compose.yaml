@@ -6,6 +6,7 @@
 # Redis clients use redis://vaylix:PASSWORD@vaylix:6379 there, and on this machine one of the ports
 # 6380 to 6382, which leave 6379 to a Redis:
 #   redis-cli -p 6380 -a PASSWORD
+# compose.backup.yaml adds a continuous backup.
 x-node: &node
   image: vaylix
   # Service a builds it; it is in no registry.

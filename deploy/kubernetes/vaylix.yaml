@@ -108,6 +108,9 @@ spec:
           envFrom:
             # From optional/tls.yaml.
             - configMapRef: {name: vaylix-tls, optional: true}
+            # From optional/continuous-backup.yaml.
+            - configMapRef: {name: vaylix-continuous-backup, optional: true}
+            - secretRef: {name: vaylix-s3, optional: true}
           env:
             - name: VAYLIX_NODE_ID
               valueFrom:
@@ -155,6 +158,7 @@ spec:
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
             - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
             - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
+            - {name: backup-key, mountPath: /run/secrets/vaylix-backup-key, readOnly: true}
       volumes:
         - name: password
           secret: {secretName: vaylix, defaultMode: 0440}
@@ -166,6 +170,8 @@ spec:
             items: [{key: key, path: key}]
         - name: tls
           secret: {secretName: vaylix-tls, defaultMode: 0440, optional: true}
+        - name: backup-key
+          secret: {secretName: vaylix-backup-key, defaultMode: 0440, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

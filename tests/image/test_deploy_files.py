@@ -119,3 +119,14 @@ def test_the_entry_point_prepares_the_directory_that_the_server_uses(tmp_path, m
     assert entry_point("true", VAYLIX_DATA_DIR=text).returncode == 0
     used = settings_from_text({}, {"VAYLIX_DATA_DIR": text}).data_dir
     assert list(tmp_path.iterdir()) == [used.absolute()] == [tmp_path / "data"]
+
+
+def test_the_backup_file_of_compose_gives_every_node_the_url_and_the_key():
+    added = yaml.safe_load((DEPLOY / "compose.backup.yaml").read_text(encoding="utf-8"))
+    assert added["services"].keys() == {*COMPOSE["services"], "verify"}
+    (secret,) = added["secrets"]
+    for service in added["services"].values():
+        settings = settings_from_text({}, service["environment"])
+        assert settings.backup_url.startswith("${VAYLIX_BACKUP_URL:?")
+        assert settings.backup_key_file == Path("/run/secrets", secret)
+        assert service["secrets"] == [secret]

@@ -248,6 +248,12 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
         assert finished.returncode == 0, finished.stdout
 
 
+def test_the_image_has_the_store_for_s3_and_certificates_to_trust(engine):
+    assert "(vaylix-s3): in use" in engine.run("vaylix", "vaylix", "plugins", "list").stdout
+    trusted = engine.run("vaylix", "test", "-s", "/etc/ssl/certs/ca-certificates.crt")
+    assert trusted.returncode == 0
+
+
 def test_the_systemd_recipe_installs_what_the_unit_starts(engine):
     manual = (ROOT / "docs/guide/running.md").read_text(encoding="utf-8")
     recipe = re.search(r"## Run as a systemd service.*?```sh\n(.*?)```", manual, re.DOTALL)[1]

@@ -3,6 +3,7 @@
 import os
 import re
 import secrets
+import shlex
 import sys
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 import trustme
 import yaml
 
+from support.backup_recipes import wait_for_upload
 from support.pods import ADDRESSES, Pods
 from support.processes import eventually
 from vaylix_server.settings import settings_from_text
@@ -28,6 +30,9 @@ OBJECTS = load(*sorted(FOLDER.rglob("*.yaml")))
 NODES = OBJECTS["StatefulSet vaylix"]["spec"]
 NODE = NODES["template"]["spec"]
 JOB = OBJECTS["CronJob vaylix-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+VERIFY = OBJECTS["CronJob vaylix-verify"]["spec"]["jobTemplate"]["spec"]["template"]
+RESTORE = OBJECTS["Job vaylix-restore"]["spec"]["template"]
+JOBS = {"backup": JOB, "verify": VERIFY, "restore": RESTORE}
 RELEASED = load(Path(__file__).parent / "data/kubernetes-097d748.yaml")["StatefulSet vaylix"][
     "spec"
 ]
@@ -39,7 +44,9 @@ def test_kubernetes_accepts_every_object(name):
     kubernetes_validate.validate(OBJECTS[name], kubernetes_validate.latest_version(), strict=True)
 
 
-@pytest.mark.parametrize("pod", [NODE, JOB["spec"]], ids=["node", "backup"])
+@pytest.mark.parametrize(
+    "pod", [NODE, *(job["spec"] for job in JOBS.values())], ids=["node", *JOBS]
+)
 def test_a_pod_meets_the_restricted_pod_security_standard(pod):
     assert not pod.keys() & {"hostNetwork", "hostPID", "hostIPC"}
     context = pod["securityContext"]
@@ -48,7 +55,7 @@ def test_a_pod_meets_the_restricted_pod_security_standard(pod):
     assert context["seccompProfile"] == {"type": "RuntimeDefault"}
     assert not context.keys() & {"sysctls", "seLinuxOptions", "appArmorProfile"}
     for volume in pod["volumes"]:
-        assert volume.keys() <= {"name", "secret", "persistentVolumeClaim"}
+        assert volume.keys() <= {"name", "secret", "persistentVolumeClaim", "emptyDir"}
     for container in (*pod.get("initContainers", ()), *pod["containers"]):
         assert container["securityContext"] == {
             "allowPrivilegeEscalation": False,
@@ -67,9 +74,16 @@ def test_log_and_audit_log_keep_to_a_third_of_the_volume():
     assert log_bytes + audit_bytes <= int(size.removesuffix("Gi")) * 2**30 / 3
 
 
-def test_the_service_sends_no_client_to_the_backup_job():
+def test_the_service_sends_no_client_to_a_job():
     selector = OBJECTS["Service vaylix"]["spec"]["selector"]
-    assert not selector.items() <= JOB["metadata"]["labels"].items()
+    for job in JOBS.values():
+        assert not selector.items() <= job["metadata"]["labels"].items()
+
+
+def test_the_restore_makes_the_volume_that_the_first_pod_would_get():
+    (template,) = NODES["volumeClaimTemplates"]
+    claim = OBJECTS[f"PersistentVolumeClaim {template['metadata']['name']}-vaylix-0"]
+    assert claim["spec"] == template["spec"]
 
 
 def test_an_upgrade_changes_no_immutable_field():
@@ -100,6 +114,18 @@ def start(pods, spec, names=ADDRESSES):
     for name in names:
         pods.start(name, spec)
     eventually(lambda: all(fetch(pods, name, "/readyz") for name in ADDRESSES))
+
+
+def turn_on_tls(pods):
+    authority = trustme.CA()
+    names = re.findall(r"`(.*?)`", re.search(r"It must name(.*?), and", README, re.DOTALL)[1])
+    certificate = authority.issue_cert(*names)
+    pods.secrets["vaylix-tls"] = {
+        "ca.crt": authority.cert_pem.bytes(),
+        "tls.crt": certificate.cert_chain_pems[0].bytes(),
+        "tls.key": certificate.private_key_pem.bytes(),
+    }
+    pods.config_maps["vaylix-tls"] = OBJECTS["ConfigMap vaylix-tls"]["data"]
 
 
 def shell(pods, name, *commands):
@@ -150,18 +176,61 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
     assert back_up().returncode != 0
     assert set(dumps.iterdir()) == kept
 
-    authority = trustme.CA()
-    names = re.findall(r"`(.*?)`", re.search(r"It must name(.*?), and", README, re.DOTALL)[1])
-    certificate = authority.issue_cert(*names)
-    pods.secrets["vaylix-tls"] = {
-        "ca.crt": authority.cert_pem.bytes(),
-        "tls.crt": certificate.cert_chain_pems[0].bytes(),
-        "tls.key": certificate.private_key_pem.bytes(),
-    }
-    pods.config_maps["vaylix-tls"] = OBJECTS["ConfigMap vaylix-tls"]["data"]
+    turn_on_tls(pods)
     start(pods, NODE)
     assert "certificate_remaining_days" in fetch(pods, "vaylix-2", "/metrics")
     assert back_up().stderr == ""
     (newest,) = set(dumps.iterdir()) - kept
     assert "greeting" in newest.read_text()
     assert not (pods.home / "job/tls/tls.key").exists()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_job_restores_a_cluster_that_has_lost_all_volumes(pods):
+    def run(job):
+        return pods.run("job", job["spec"], job["spec"]["containers"][0])
+
+    def as_application(name, *command):
+        login = ("--user=web", "--password=long-secret-42", f"--host={name}.vaylix-nodes")
+        tls = ("--ssl", "--tls-ca-cert=/run/secrets/vaylix-tls/ca.crt")
+        return pods.exec(name, "vaylix-client", *login, *tls, *command)
+
+    turn_on_tls(pods)
+    store = pods.home / "store"
+    pods.secrets["vaylix-backup-key"] = {"backup.key": secrets.token_hex(32).encode() + b"\n"}
+    pods.config_maps["vaylix-continuous-backup"] = {
+        **OBJECTS["ConfigMap vaylix-continuous-backup"]["data"],
+        "VAYLIX_BACKUP_URL": str(store),
+        "VAYLIX_BACKUP_INTERVAL_SECONDS": "1",
+    }
+    assert run(VERIFY).returncode != 0
+    start(pods, NODE)
+    grants = [f"grant permission {right} on shop/* to shop" for right in ("read", "write")]
+    user = ("create user web password long-secret-42", "grant role shop to web")
+    shell(pods, "vaylix-0", "create role shop", *grants, *user)
+    assert as_application("vaylix-1", "incr", "shop/orders").stdout == "1\n"
+    wait_for_upload(store)
+    verified = run(VERIFY)
+    assert verified.returncode == 0, verified.stderr
+
+    for name in ADDRESSES:
+        pods.lose(name)
+    pods.secrets["vaylix-key"] = {"key": secrets.token_hex(32).encode() + b"\n"}
+    (pods.home / "vaylix-0/data/lost+found").mkdir(parents=True)
+    restored = run(RESTORE)
+    assert restored.returncode == 0, restored.stderr
+    assert list(pods.home.glob("*/data/storage.key*")) == []
+    assert run(RESTORE).returncode != 0
+    for name in ADDRESSES:
+        pods.start(name, NODE)
+    eventually(lambda: fetch(pods, "vaylix-0", "/readyz"))
+    for name, command in re.findall(r"(?m)^kubectl exec (\S+) -- (.*)", README):
+        joined = pods.exec(name, *shlex.split(command))
+        assert joined.returncode == 0, joined.stderr
+    start(pods, NODE, ())
+    assert as_application("vaylix-2", "incr", "shop/orders").stdout == "2\n"
+    assert "SRV-017" in as_application("vaylix-2", "get", "other").stderr
+    wait_for_upload(store)
+    verified = run(VERIFY)
+    assert verified.returncode == 0, verified.stderr

@@ -32,6 +32,7 @@ from typing import NamedTuple
 import pytest
 
 import vaylix_protocol as vtp
+from support.backup_recipes import CONTINUOUS_BACKUP_SCENARIOS
 from support.cluster_recipes import CLUSTER_SCENARIOS, PASSWORD
 from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 from vaylix_storage import RealVfs
@@ -47,13 +48,13 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).resolve().parents[2]
 TOPICS = {
     "guide": ("running", "production", "cluster", "backup", "security", "monitoring"),
-    "reference": ("settings", "limits", "migration"),
+    "reference": ("settings", "limits", "recovery", "migration"),
 }
 PAGES = [ROOT / "docs" / shelf / f"{topic}.md" for shelf in TOPICS for topic in TOPICS[shelf]]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"
 PROGRAMS = Path(sys.executable).parent
 # What a machine has before anybody follows a recipe.
-DIRECTORIES = ("/var/lib", "/var/backups", "/archive", "/backup", "/etc")
+DIRECTORIES = ("/var/lib", "/var/backups", "/archive", "/backup", "/mnt", "/etc")
 DIRECTORY = re.compile(rf"(?<![\w/.])(?=(?:{'|'.join(DIRECTORIES)})/)")
 SERVER = re.compile(r"vaylix --(?!.* config show$)")
 # An entry and a moment that a restore should go back to.
@@ -159,7 +160,11 @@ class Recipe:
 
     def borrow(self, heading: str) -> Result:
         """Run the first script of another section."""
-        return self.script(self.local(steps_by_section()[heading][0].text))
+        return self.script(self.text_of(heading))
+
+    def text_of(self, heading: str) -> str:
+        """Return the first step of another section."""
+        return self.local(steps_by_section()[heading][0].text)
 
     def script(self, text: str) -> Result:
         """Run any script on the machine of the recipe."""
@@ -651,8 +656,8 @@ def migrate(recipe: Recipe) -> None:
 
 
 BACKUP_SCENARIOS: dict[str, Callable[[Recipe], None]] = {
-    "Backup": back_up,
-    "Restore": restore,
+    "Write a dump": back_up,
+    "Restore a dump": restore,
     "Check a dump without a server": check_dump,
     "Verify": verify,
     "Repair": repair,
@@ -672,6 +677,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Keys": keep_keys,
     "A key in a variable": keep_key_in_a_variable,
     **CLUSTER_SCENARIOS,
+    **CONTINUOUS_BACKUP_SCENARIOS,
     **BACKUP_SCENARIOS,
     "Steps": migrate,
 }

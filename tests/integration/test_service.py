@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from support.processes import eventually
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import ServerProcess
 
@@ -82,8 +83,9 @@ def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
     ]
     topics = ("running", "cluster", "backup", "security", "monitoring")
     pages = [UNIT.parents[1] / "docs/guide" / f"{topic}.md" for topic in topics]
+    pages.append(UNIT.parents[1] / "docs/reference/recovery.md")
     manual = "\n".join(page.read_text(encoding="utf-8") for page in pages)
-    flags = "data-dir|backup-dir|wal-archive-dir|audit-log-path"
+    flags = "data-dir|backup-url|backup-dir|wal-archive-dir|audit-log-path"
     # Lines that start a server; tools run outside the unit.
     lines = re.findall(r"(?m)^ *vaylix --.*", manual)
     written = set(re.findall(rf"--(?:{flags}) (/[\w/.]+)", "\n".join(lines)))
@@ -113,3 +115,19 @@ def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: 
         for _ in range(2):
             assert b"status=ok" in subprocess.check_output(command)
     assert len(list(nightly.glob("????-??-??T*Z.json"))) == 2
+
+
+def test_the_nightly_check_passes_only_if_there_is_a_backup(tmp_path: Path) -> None:
+    text = UNIT.with_name("vaylix-verify.service").read_text()
+    unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))
+    for shared in ("User", "EnvironmentFile", "RestrictAddressFamilies"):
+        assert f"{shared}={unit[shared]}\n" in UNIT.read_text()
+    line = unit["ExecStart"].replace("/usr/local/bin", str(Path(sys.executable).parent))
+    command = shlex.split(line.replace("/etc/vaylix", str(tmp_path)))
+    (tmp_path / "key").write_text("5a" * 32)
+    config = tmp_path / "vaylix.toml"
+    config.write_text(f'backup-url = "{tmp_path}/store"\nbackup-key-file = "{tmp_path}/key"\n')
+    assert subprocess.run(command, capture_output=True, check=False).returncode != 0
+    with ServerProcess(tmp_path / "data", f"--config={config}"):
+        eventually(lambda: list(tmp_path.rglob("*.base")))
+        subprocess.run(command, check=True)

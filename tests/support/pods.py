@@ -7,6 +7,7 @@ programs are those of this environment, and keep the user of the tests.
 import contextlib
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -49,6 +50,13 @@ class Pods(contextlib.ExitStack):
             process.terminate()
             process.wait(60)
 
+    def lose(self, name):
+        """Kill a pod, and erase its volumes."""
+        process, _ = self._running.pop(name)
+        process.kill()
+        process.wait(60)
+        shutil.rmtree(self.home / name)
+
     def run(self, name, spec, container):
         """Run one container to its end."""
         described = self._describe(name, spec, container)
@@ -61,7 +69,11 @@ class Pods(contextlib.ExitStack):
     def _describe(self, name, spec, container):
         variables = dict(IMAGE_VARIABLES)
         for source in container.get("envFrom", ()):
-            variables |= _look_up(self.config_maps, source["configMapRef"], "name")
+            if "secretRef" in source:
+                entries = _look_up(self.secrets, source["secretRef"], "name")
+                variables |= {key: content.decode() for key, content in entries.items()}
+            else:
+                variables |= _look_up(self.config_maps, source["configMapRef"], "name")
         # The only `valueFrom` is the name of the pod.
         variables |= {each["name"]: each.get("value", name) for each in container.get("env", ())}
         anywhere, own = IMAGE_VARIABLES["VAYLIX_BIND"], ADDRESSES.get(name, "127.0.0.1")
@@ -82,8 +94,11 @@ class Pods(contextlib.ExitStack):
 
     def _make_volume(self, name, spec, volume):
         directory = self.home / name / volume
-        directory.mkdir(parents=True, exist_ok=True)
         declared = {each["name"]: each for each in spec["volumes"]}.get(volume, {})
+        claim = declared.get("persistentVolumeClaim", {}).get("claimName", "")
+        if (owner := claim.removeprefix("data-")) in ADDRESSES:
+            directory = self.home / owner / "data"
+        directory.mkdir(parents=True, exist_ok=True)
         if secret := declared.get("secret"):
             entries = _look_up(self.secrets, secret, "secretName")
             paths = {item["key"]: item["path"] for item in secret.get("items", ())}
