@@ -186,6 +186,8 @@ async def test_verify_finds_damage_that_the_newest_state_does_not_need(site) -> 
     done = site.tool("verify")
     assert done.exit_code == 8
     assert base.name in done.stderr
+    base.unlink()
+    assert "the base of piece 1 is missing" in site.tool("verify").stderr
     assert await site.restored_value() == b"new"
 
 

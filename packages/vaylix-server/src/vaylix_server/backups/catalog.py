@@ -65,6 +65,11 @@ class Chain:
             if pieces and pieces[-1].last_index >= base.last_index:
                 yield Route(base, pieces)
 
+    def orphans(self) -> set[int]:
+        """Return the pieces before the first base: it is lost, or retention is removing them."""
+        first = min((base.serial for base in self.bases), default=max(self.pieces) + 1)
+        return {serial for serial in self.pieces if serial < first}
+
     def missing_serials(self) -> set[int]:
         """Return the pieces that are missing between the first base and the last piece."""
         first = min((base.serial for base in self.bases), default=max(self.pieces))

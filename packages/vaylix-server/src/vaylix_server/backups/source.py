@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Batch, SnapshotMeta
     from vaylix_storage.backend import SnapshotTransfer, Storage
+
+
+# Writes wait during a read, and each batch is decrypted on its own.
+_READ_BATCHES_MAX: Final = 1024
 
 
 class Position(NamedTuple):
@@ -116,4 +121,5 @@ class NodeSource:
         assert log is not None
         if first_index < log.first_index:
             return None
-        return list(log.read(first_index, last_index=last_index, bytes_max=CHUNK_BYTES))
+        batches = log.read(first_index, last_index=last_index, bytes_max=CHUNK_BYTES)
+        return list(islice(batches, _READ_BATCHES_MAX))

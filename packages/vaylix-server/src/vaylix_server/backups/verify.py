@@ -31,7 +31,7 @@ def successors(files: BackupFiles, databases: Mapping[str, Database]) -> dict[st
 def find_damage(
     files: BackupFiles, database: Database, restored: Restored, progress: Progress
 ) -> list[str]:
-    """Return a line for each damaged file, and for each chain with missing pieces."""
+    """Return a line for each damaged file, and for each chain with missing files."""
     damage = list(restored.damage)
     others = sorted(database.sizes.keys() - {*restored.used, *(error.file for error in damage)})
     total = sum(database.sizes[file] for file in others)
@@ -46,6 +46,8 @@ def find_damage(
     lines = [f"{error.path}: {error.reason}" for error in damage if error.file in later.sizes]
     for name in sorted(database.chains.keys() & later.chains.keys()):
         first, second = database.chains[name], later.chains[name]
+        if (orphans := first.orphans()) and orphans == second.orphans():
+            lines.append(f"{database.name}/{name}: the base of piece {min(orphans)} is missing")
         if missing := first.missing_serials() & second.missing_serials():
             lines.append(
                 f"{database.name}/{name}: pieces are missing, {len(missing)} from number "

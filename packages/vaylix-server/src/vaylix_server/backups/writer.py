@@ -9,11 +9,11 @@ One task uploads pieces. A second one uploads later bases and prunes, since both
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from secrets import token_hex
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 from vaylix_server.backups.files import DamagedFileError, Origin, PieceHead
@@ -41,7 +41,8 @@ _PRUNE_SECONDS: Final = 3600
 # The rest of the interval is for the upload.
 _PERIOD_SHARE: Final = 0.8
 _POLL_SECONDS: Final = 0.2
-_RETRY_SECONDS_MAX: Final = 5.0
+_RETRY_SECONDS: Final = 5.0
+_BACKOFF_MAX: Final = 12
 SILENCE_SECONDS: Final = 20.0
 _SEEN_CHAINS_MAX: Final = 16
 _OTHER_KEY: Final = (
@@ -165,14 +166,16 @@ class BackupWriter:
     # Pieces
 
     async def _upload(self) -> None:
-        retry_seconds = min(self._period, _RETRY_SECONDS_MAX)
+        pause = usual = min(self._period, _RETRY_SECONDS)
         while True:
             is_last = self._stopping.is_set()
             begun_at, log_bytes = self._loop.time(), self._source.log_bytes()
             has_worked = await self._attempt("upload", self._catch_up())
             if is_last:
                 return
-            due_at = begun_at + self._period if has_worked else self._loop.time() + retry_seconds
+            due_at = begun_at + self._period if has_worked else self._loop.time() + pause
+            # Each attempt to begin a chain may write a snapshot.
+            pause = usual if has_worked or self._chain else min(2 * pause, _BACKOFF_MAX * usual)
             while (left := due_at - self._loop.time()) > 0 and not self._stopping.is_set():
                 with suppress(TimeoutError):
                     async with asyncio.timeout(min(left, _POLL_SECONDS)):
@@ -249,7 +252,7 @@ class BackupWriter:
         number = 1 + max(map(chain_number, chains), default=0)
         uptime_ms = max((chain.last.uptime_ms for chain in chains.values()), default=0)
         zero_at = self._loop.time() - uptime_ms / 1000
-        name = f"{number:06}-{os.urandom(8).hex()}"
+        name = f"{number:06}-{token_hex(8)}"
         base, size = await self._put_base(
             FileName(database, name, 1, 0, 0, uptime_ms, is_base=True), "upload"
         )
@@ -279,14 +282,14 @@ class BackupWriter:
         return file, snapshot.size_bytes
 
     async def _maintain(self) -> None:
-        pause = usual = min(_RETRY_SECONDS_MAX, self._window_seconds / 4)
+        pause = usual = min(_RETRY_SECONDS, self._window_seconds / 4)
         while True:
             await asyncio.sleep(pause)
             chain = self._chain
             if chain is not None and chain.last_piece is not None:
                 has_worked = await self._attempt("maintenance", self._renew_and_prune(chain))
                 # Each attempt may write a snapshot.
-                pause = usual if has_worked else min(2 * pause, 60 * usual)
+                pause = usual if has_worked else min(2 * pause, _BACKOFF_MAX**2 * usual)
 
     async def _renew_and_prune(self, chain: _Chain) -> None:
         # Pruning comes first, since it may free the space for a base. Its failure holds none up.

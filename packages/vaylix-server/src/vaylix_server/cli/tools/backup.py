@@ -90,7 +90,7 @@ def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
         for chain_name, chain in database.chains.items():
             last = chain.last_piece
             size = sum(database.sizes[file] for file in (*chain.bases, *chain.pieces.values()))
-            gaps = ", files are missing" if chain.missing_serials() or not chain.bases else ""
+            gaps = ", files are missing" if chain.missing_serials() or chain.orphans() else ""
             emit(
                 f"  chain {chain_name}: {time_text(chain.begun_ms)} to "
                 f"{time_text(max(last.time_ms, chain.begun_ms))}, up to entry {last.last_index}, "

@@ -1,0 +1,70 @@
+"""The continuous backup against a model. `VAYLIX_BACKUP_SEEDS=500` tries more seeds."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from support.simulated_backup import World
+from vaylix_server.backups import catalog, restore, retention, source, writer
+from vaylix_storage.snapshot._snapshot import SnapshotWriter
+
+STEPS = 48
+
+
+def simulate(seed: int, monkeypatch) -> None:
+    world = World(seed)
+    monkeypatch.setattr(source, "wall_ms", world.wall_ms)
+    monkeypatch.setattr(writer, "PIECE_BYTES", 500)
+    monkeypatch.setattr(writer, "BASE_AFTER_BYTES", 3000)
+    monkeypatch.setattr(writer, "_POLL_SECONDS", 10)
+    monkeypatch.setattr(writer, "token_hex", lambda size: world.rng.randbytes(size).hex())
+    world.run(STEPS)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("VAYLIX_BACKUP_SEEDS", "4"))))
+def test_every_offered_time_restores_what_was_committed_then(seed, monkeypatch) -> None:
+    simulate(seed, monkeypatch)
+
+
+def _horizon_at_the_end(recent) -> int:
+    return min(chain.last.time_ms for chain in recent)
+
+
+def _uptime_by_the_wall_clock(_writer, _chain) -> int:
+    return source.wall_ms()
+
+
+def _never_stale(node):
+    now_ms = node.write_path.read_time_ms()
+    return source.position_of(node.machine, now_ms, source.wall_ms(), is_current=True)
+
+
+def _fixed_salt(*arguments, create=SnapshotWriter.create, **keywords):
+    return create(*arguments, **keywords, random_bytes=bytes)
+
+
+def _ignoring_the_time(files, needed, sizes, _time_ms, progress, replay=restore._replay):
+    return replay(files, needed, sizes, None, progress)
+
+
+# What is replaced, by what, a seed that shows it, and the rule that it breaks.
+BUGS = {
+    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 1, "was removed"),
+    "wall clock": (writer.BackupWriter, "_uptime_ms", _uptime_by_the_wall_clock, 1, "was removed"),
+    "no retention": (retention, "_remove_before", lambda *_: None, 1, "too much is kept"),
+    "stale member": (source.NodeSource, "position", _never_stale, 0, "differs"),
+    "whole pieces": (restore, "_replay", _ignoring_the_time, 1, "differs"),
+    "all chains": (catalog.Database, "serving", lambda database, _: database, 1, "differs"),
+    "no advance": (restore, "revision_advance", lambda *_, **__: None, 1, "token repeats"),
+    "fixed salt": (SnapshotWriter, "create", _fixed_salt, 1, "share a key"),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
+    owner, name, replacement, seed, rule = BUGS[bug]
+    monkeypatch.setattr(owner, name, replacement)
+    with pytest.raises(AssertionError, match=rule):
+        simulate(seed, monkeypatch)

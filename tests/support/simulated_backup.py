@@ -1,0 +1,438 @@
+"""Real backup writers, retention and restores on simulated nodes, clocks and a faulty store.
+
+The model records the state after each committed entry, and the store remembers what it deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import random
+import selectors
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+from types import SimpleNamespace
+
+from vaylix_server.backups.catalog import Database
+from vaylix_server.backups.files import BackupFiles
+from vaylix_server.backups.names import BackupKey
+from vaylix_server.backups.restore import rebuild
+from vaylix_server.backups.source import NodeSource
+from vaylix_server.backups.writer import BackupWriter
+from vaylix_server.interfaces import StoredFile
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
+from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version
+from vaylix_server.state.sections import StateSnapshot
+from vaylix_storage import Batch, BatchKind, Keyring, Keyspace
+from vaylix_storage import commands as c
+from vaylix_storage.errors import StorageError
+from vaylix_storage.offline import no_progress
+from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
+from vaylix_storage.snapshot._transfer import SnapshotSender
+from vaylix_storage.testing import MemoryVfs
+
+KEY = BackupKey(bytes(32))
+# Most of the time of a run goes into the MACs of listed names.
+KEY.parse = lru_cache(4096)(KEY.parse)
+KEYS = (b"a", b"b", b"c")
+INTERVAL, WINDOW, STALE = 15, 200, 6
+START_MS, DAY_MS = 1_800_000_000_000, 86_400_000
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """Jumps to its next timer instead of waiting."""
+
+    def __init__(self) -> None:
+        self.now = 1000.0
+        loop = self
+
+        class Selector(selectors.SelectSelector):
+            def select(self, timeout=None) -> list:
+                loop.now += timeout and timeout + 1e-6
+                return []
+
+        super().__init__(Selector())
+
+    def time(self) -> float:
+        return self.now
+
+
+class Store:
+    """Fails before or after a call, and damages bases. `ever` also has what was deleted."""
+
+    def __init__(self, world) -> None:
+        self._world = world
+        self.files, self.ever, self.damaged = {}, {}, set()
+        # The history of the calling node, and that of each file.
+        self.caller, self.histories = None, {}
+        self.failure_rate = self.damage_rate = self.offset_ms = 0
+
+    def _may_fail(self) -> None:
+        if self.failure_rate and self._world.rng.random() < self.failure_rate:
+            raise OSError(errno.EIO, "the request was lost")
+
+    def put(self, name, chunks) -> None:
+        self._may_fail()
+        content = b"".join(chunks)
+        assert self.ever.get(name, content) == content or name in self.damaged, "a name is reused"
+        self.damaged.discard(name)
+        if name.endswith(".base") and self._world.rng.random() < self.damage_rate:
+            content = content[:-1] + bytes([content[-1] ^ 1])
+            self.damaged.add(name)
+        self.files[name] = content, self._world.wall_ms() + self.offset_ms
+        self.ever[name], self.histories[name] = content, self.caller
+        self._may_fail()
+
+    def get(self, name):
+        self._may_fail()
+        if name not in self.files:
+            raise FileNotFoundError(name)
+        yield self.files[name][0]
+
+    def list(self, prefix):
+        self._may_fail()
+        names = [name for name in self.files if name.startswith(prefix)]
+        self._world.rng.shuffle(names)
+        return [StoredFile(name, len(self.files[name][0]), self.files[name][1]) for name in names]
+
+    def delete(self, name) -> None:
+        self._may_fail()
+        self.files.pop(name, None)
+        self._may_fail()
+
+
+def state_of(machine: StateMachine) -> dict:
+    return machine.keyspace.table.entries()
+
+
+class History:
+    """Committed entries while the log time does not go back: a cluster, or one run of a server."""
+
+    def __init__(self, world, batches=()) -> None:
+        self._world = world
+        self.batches, self.states, self.committed_at = [], [{}], [0.0]
+        # Pairs of real time and log time.
+        self.moments = []
+        self.machine = StateMachine(Keyspace())
+        for batch in batches:
+            self._apply(batch)
+        self._offset_ms = self.machine.last_timestamp_ms - world.real_ms()
+        self.first_ms = self.last_ms = self.now_ms()
+
+    def now_ms(self) -> int:
+        world = self._world
+        self._offset_ms = max(self._offset_ms, world.wall_ms() - world.real_ms())
+        self.last_ms = world.real_ms() + self._offset_ms
+        return self.last_ms
+
+    def commit(self, kind: int, payload: bytes) -> None:
+        index, now_ms = len(self.batches) + 1, self.now_ms()
+        self._apply(
+            Batch.create(
+                first_index=index, count=1, term=1, kind=kind, timestamp_ms=now_ms, payload=payload
+            )
+        )
+
+    def _apply(self, batch: Batch) -> None:
+        self.machine.replay(batch)
+        self.batches.append(batch)
+        self.states.append(state_of(self.machine))
+        self.committed_at.append(self._world.loop.time())
+
+    def state_at(self, time_ms: int) -> dict:
+        return self.states[sum(batch.timestamp_ms <= time_ms for batch in self.batches)]
+
+
+class Node:
+    """One process, with as much of a storage and a write path as a `NodeSource` uses."""
+
+    def __init__(self, world, directory_id: str) -> None:
+        self._world, self._history = world, world.history
+        self.node_id, self.first_index, self.size_bytes = directory_id, 1, 0
+        self.machine, self.cut_off_at, self.current = StateMachine(Keyspace()), None, None
+        self.log = self.group_log = self.snapshots = self.group_snapshots = self
+        self.read_time_ms = self._history.now_ms
+        self.follow()
+        source = NodeSource(
+            storage=self,
+            machine=self.machine,
+            write_path=self,
+            snapshotter=self,
+            cluster_id=lambda: "cluster" if world.is_cluster else None,
+            is_current=self.is_current,
+            stale_ms=1000 * STALE if world.is_cluster else 0,
+        )
+        self.problems = {}
+        problems = SimpleNamespace(report=self.problems.__setitem__, resolve=self.problems.pop)
+        self.writer = BackupWriter(
+            source,
+            world.files,
+            problems,
+            interval_seconds=INTERVAL,
+            window_seconds=WINDOW,
+            run=self._run,
+        )
+        self.is_alive = True
+        self.writer.start()
+
+    def is_current(self) -> bool:
+        return self.cut_off_at is None or self._world.loop.time() - self.cut_off_at < STALE - 1
+
+    def follow(self) -> None:
+        if self.cut_off_at is None:
+            for batch in self._history.batches[self.machine.last_applied :]:
+                self.machine.replay(batch)
+
+    def _run(self, work):
+        """Do a call after a while; that of a killed process may still arrive."""
+        world = self._world
+        future, delay = world.loop.create_future(), world.rng.uniform(0.01, 0.5)
+
+        def finish() -> None:
+            if not self.is_alive and (delay > 1 or world.rng.random() < 0.5):
+                return
+            world.store.caller = self._history
+            try:
+                result = work()
+            except (StorageError, OSError) as error:
+                if not future.done():
+                    future.set_exception(error)
+            except Exception as error:  # noqa: BLE001 - the writer would only report it.
+                world.crashes.append(error)
+            else:
+                if not future.done():
+                    future.set_result(result)
+
+        if world.rng.random() < world.hang_rate:
+            delay = world.rng.uniform(10, 1.5 * WINDOW)
+        world.loop.call_later(delay, finish)
+        return future
+
+    async def between_batches(self, work):
+        await asyncio.sleep(0.01)
+        return work()
+
+    def read(self, first_index: int, *, last_index: int, bytes_max: int):
+        del bytes_max
+        return self._history.batches[first_index - 1 : min(last_index, first_index + 1)]
+
+    async def take(self) -> None:
+        """Write a snapshot under a new storage key, as after a rotation or a rewrap."""
+        while self.machine.keyspace.is_being_restored:
+            await asyncio.sleep(1)
+        rng, state = self._world.rng, StateSnapshot(self.machine, created_at_ms=1)
+        key_id, vfs, path = rng.randbytes(16), MemoryVfs(), Path("/data/snapshot")
+        keyring, section = Keyring(key_id, {key_id: rng.randbytes(32)}), None
+        vfs.make_directory(path.parent)
+        writer = SnapshotWriter.create(path, state.meta, vfs=vfs, keyring=keyring, timeline=key_id)
+        while (chunk := state.next_chunk()) is not None:
+            if chunk[0] != section:
+                writer.begin_section(section := chunk[0])
+            writer.add(*chunk[1:])
+        state.close()
+        end_tag, self.current = writer.finish().end_tag, state.meta
+        self.open_transfer = lambda: SnapshotSender(
+            SnapshotReader.open(path, vfs=vfs, keyring=keyring, timeline=key_id), end_tag
+        )
+
+    async def end(self, timeout_seconds: float) -> None:
+        """Stop; without any time, that is a kill."""
+        self.is_alive = timeout_seconds > 0
+        await self.writer.stop(timeout_seconds)
+        self.is_alive = False
+
+
+class World:
+    """One run. Even seeds have a cluster, odd ones a single server."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng, self.is_cluster = random.Random(seed), seed % 2 == 0
+        self.loop, self.store = VirtualLoop(), Store(self)
+        self.files = BackupFiles(self.store, KEY)
+        self.wall_offset_ms = self.hang_rate = 0
+        # Retention keeps more after a clock has gone back, so half of the runs have no such jump.
+        self._signs = (1,) if seed % 4 < 2 else (1, 1, -1)
+        self.crashes, self.nodes, self.foreign = [], [], set()
+        self.history = History(self)
+        self.histories = [self.history]
+
+    def real_ms(self) -> int:
+        return START_MS + int(1000 * self.loop.time())
+
+    def wall_ms(self) -> int:
+        return self.real_ms() + self.wall_offset_ms
+
+    def run(self, steps: int) -> None:
+        with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
+            runner.run(self._run(steps))
+
+    async def _run(self, steps: int) -> None:
+        self.history.commit(BatchKind.SEMANTICS, encode_semantics_version(SEMANTICS_VERSION))
+        self.nodes = [Node(self, f"n{number}") for number in range(3 if self.is_cluster else 1)]
+        for step in range(steps):
+            await self._live(self.rng.choice((1, 5, 20, 60)))
+            await self._disturb()
+            self.check_retention()
+            if step % 8 == 7:
+                self.check_restores()
+        self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
+        for node in self.nodes:
+            node.cut_off_at = None
+        self._write(c.RestoreCommit(bytes(16), 1))
+        await self._live(5 * WINDOW)
+        self.check_retention()
+        self.check_restores()
+        self.check_calm()
+
+    async def _live(self, seconds: float) -> None:
+        end, is_idle = self.loop.time() + seconds, self.rng.random() < 0.2
+        while self.loop.time() < end:
+            await asyncio.sleep(self.rng.uniform(0, min(seconds, 20)))
+            for _ in range(0 if is_idle else self.rng.choice((1, 1, 4))):
+                self._write(c.Set(self.rng.choice(KEYS), self.rng.randbytes(4)))
+                await asyncio.sleep(self.rng.choice((0, 0.002)))
+            self.history.moments.append((self.loop.time(), self.history.now_ms()))
+
+    def _write(self, command) -> None:
+        payload = join_payload(0, [("", 1)], 1, [encode_items([command])])
+        self.history.commit(BatchKind.KEYSPACE, payload)
+        for node in self.nodes:
+            node.follow()
+
+    async def _disturb(self) -> None:
+        rng, store = self.rng, self.store
+        node = rng.choice(self.nodes)
+        match rng.randrange(12):
+            case 0 | 1:
+                await self._restart(node)
+            case 2 if self.is_cluster:
+                # A deposed leader, or a follower that is cut off.
+                node.cut_off_at = self.loop.time() if node.cut_off_at is None else None
+                node.follow()
+            case 3:
+                node.first_index = node.machine.last_applied + 1
+            case 4:
+                self.wall_offset_ms += rng.choice(self._signs) * rng.choice((100_000, 365 * DAY_MS))
+            case 5:
+                store.offset_ms += rng.choice(self._signs) * DAY_MS
+            case 6:
+                store.failure_rate = rng.choice((0, 0, 0.1, 0.3, 1))
+            case 7:
+                self.hang_rate, store.damage_rate = rng.choice(((0, 0), (0.03, 0), (0, 0.5)))
+            case 8:
+                self._write(c.RestoreBegin(bytes(16)))
+                self._write(c.RestoreChunk(bytes(16), ((KEYS[0], rng.randbytes(4), 1, 0),)))
+                await self._live(20)
+                self._write(c.RestoreCommit(bytes(16), 1))
+            case 9:
+                self._write(c.AdvanceRevisions(DAY_MS))
+            case 10 if store.files:
+                name = rng.choice(sorted(store.files))
+                for foreign in (f"{name}.copy", name.replace("/0000", "/00000"), "notes"):
+                    if foreign != name:
+                        store.files[foreign] = b"foreign", 0
+                        self.foreign.add(foreign)
+
+    async def _restart(self, node: Node) -> None:
+        """Kill or stop a node. A member may be replaced, a server may start from an old copy."""
+        rng = self.rng
+        await node.end(rng.choice((0, 0, 3)))
+        self.nodes.remove(node)
+        directory_id = node.node_id
+        await asyncio.sleep(rng.choice((1, 1, 2 * WINDOW)))
+        if not self.is_cluster:
+            batches = self.history.batches
+            kept = rng.randint(1, len(batches)) if rng.random() < 0.3 else len(batches)
+            self.history = History(self, batches[:kept])
+            self.histories.append(self.history)
+            self._write(c.RestoreCommit(bytes(16), 2))
+        elif rng.random() < 0.3:
+            directory_id = rng.randbytes(4).hex()
+        self.nodes.append(Node(self, directory_id))
+
+    # The rules
+
+    def database(self, names) -> Database:
+        parsed = {name: KEY.parse(name) for name in names}
+        sizes = {file: len(self.store.ever[name]) for name, file in parsed.items() if file}
+        return Database(
+            KEY.database("cluster" if self.is_cluster else "n0", is_cluster=self.is_cluster), sizes
+        )
+
+    def check_retention(self) -> None:
+        """Require all that the store would offer within the window without any retention."""
+        store = self.store
+        assert not self.crashes, self.crashes
+        assert self.foreign <= store.files.keys(), "a foreign file was removed"
+        ever, left = store.ever.keys() - store.damaged, store.files.keys() - store.damaged
+        assert self._can_restore(left) or not self._can_restore(ever), "the only backup was removed"
+        for history in self.histories:
+            recent = [ms for real, ms in history.moments if real >= self.loop.time() - WINDOW]
+            own = {name for name in ever if recent and store.histories[name] is history}
+            whole, kept = self.database(own).spans(), self.database(own & left).spans()
+            for ms in (ms for ms in recent if any(a <= ms <= b for a, b in whole)):
+                assert any(a <= ms <= b for a, b in kept), "a time in the window was removed"
+
+    def _can_restore(self, names) -> bool:
+        return self.database(names).route_to(None, 0) is not None
+
+    def _restore(self, time_ms: int | None):
+        """Restore on a machine whose clock is right; None where a damaged base may prevent it."""
+        store = self.store
+        rate, store.failure_rate = store.failure_rate, 0
+        try:
+            with suppress(StorageError if store.damaged & store.files.keys() else ()):
+                return rebuild(
+                    self.files,
+                    self.database(store.files),
+                    time_ms=time_ms,
+                    chain=None,
+                    wall_ms=self.real_ms,
+                    progress=no_progress,
+                )
+            return None
+        finally:
+            store.failure_rate = rate
+
+    def check_restores(self) -> None:
+        """Restore times that are offered, and hold the nodes to the lag that they report."""
+        spans = self.database(self.store.files).spans()
+        written = [batch.timestamp_ms for each in self.histories for batch in each.batches]
+        for first_ms, last_ms in self.rng.sample(spans, min(2, len(spans))):
+            inside = [ms for ms in written if first_ms < ms <= last_ms] or [last_ms]
+            edge_ms = self.rng.choice(inside)
+            for time_ms in {first_ms, last_ms, edge_ms, max(first_ms, edge_ms - 1)}:
+                if (restored := self._restore(time_ms)) is not None:
+                    # A server's log time can go back at a start, and then a time occurs twice.
+                    then = [
+                        each.state_at(time_ms)
+                        for each in self.histories
+                        if each.first_ms - 1000 * STALE <= time_ms <= each.last_ms
+                    ]
+                    assert state_of(restored.machine) in then, "a restore differs from the model"
+        uploading = [
+            node for node in self.nodes if node.writer._chain and node.writer._chain.last_piece
+        ]
+        if uploading and (restored := self._restore(None)) is not None:
+            lag = min(node.writer.lag_seconds() for node in uploading) + 1 + STALE * self.is_cluster
+            safe = sum(at < self.loop.time() - lag for at in self.history.committed_at[1:])
+            assert state_of(restored.machine) in self.history.states[safe:], "the newest differs"
+
+    def check_calm(self) -> None:
+        """After a while without faults, the backup is current, small, and keeps tokens growing."""
+        for node in self.nodes:
+            assert not node.problems, node.problems
+            assert node.writer.lag_seconds() <= INTERVAL, "the backup has not caught up"
+        database = self.database(self.store.files)
+        first_ms = database.spans()[-1].first_ms
+        if -1 not in self._signs:
+            assert len(database.sizes) < len(self.nodes) * 4 * WINDOW / INTERVAL, "too much is kept"
+        for time_ms in (None, first_ms):
+            if (restored := self._restore(time_ms)) is not None:
+                machine = restored.machine
+                now_ms = max(self.real_ms(), machine.last_timestamp_ms)
+                revision = machine.keyspace.table.next_revision(now_ms)
+                assert revision > self.history.machine.keyspace.table.revision, "a token repeats"
+        salts = [content[80:112] for content in self.store.ever.values()]
+        assert len(set(salts)) == len(salts), "two files share a key and its nonces"
