@@ -1,6 +1,7 @@
 """A server backs up to a bucket, and is restored from it."""
 
 import random
+import socket
 import subprocess
 import sys
 
@@ -24,7 +25,7 @@ def test_a_killed_server_is_restored_from_the_bucket(url, open_store, tmp_path):
         return {file.name for file in store.list("") if file.name.endswith(".log")}
 
     store, flags = open_store(url), flags_for(url, tmp_path)
-    values = {b"k%d" % number: random.Random(number).randbytes(2**19) for number in range(24)}
+    values = {b"k%d" % number: random.Random(number).randbytes(2**15) for number in range(384)}
     with ServerProcess(tmp_path / "data") as server, server.admin() as client:
         for key, value in values.items():
             assert client.ask(vtp.Set(key, value)) == vtp.Ok()
@@ -57,3 +58,18 @@ def test_a_server_serves_and_stops_while_its_store_is_gone(url, tmp_path, monkey
     assert failed.returncode != 0
     assert "Connection refused" in failed.stderr
     assert "Traceback" not in failed.stderr
+
+
+def test_a_server_stops_while_a_request_to_its_store_hangs(url, tmp_path, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(60)
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{silent.getsockname()[1]}")
+        monkeypatch.setenv("AWS_TIMEOUT", "1h")
+        flags = (*flags_for(url, tmp_path), "--stop-timeout-seconds=20")
+        with (
+            ServerProcess(tmp_path / "data", *flags) as server,
+            silent.accept()[0],
+            server.admin() as client,
+        ):
+            assert client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+            assert server.stop() == 0

@@ -607,8 +607,8 @@ async def test_a_member_that_was_lost_earlier_is_shown_as_the_leader_sees_it(fin
 async def test_the_first_screen_shows_how_far_a_continuous_backup_is_behind():
     async with ToyCluster() as toys, console_on(toys) as driver:
         assert "BACKUP" not in driver.screen
-        toys.say("node-1", said={"backup_lag_seconds": "12"})
+        toys.say("node-1", said={"backup_lag_seconds": "97"})
         toys.say("node-2", said={"backup_lag_seconds": "600"})
-        await driver.see("12 s ago")
-        await driver.see(f"{Grade.WARNING.sign} 10 min ago")
-        assert f"{Grade.WARNING.sign} 12 s ago" not in driver.screen
+        await driver.see("97 s")
+        await driver.see(f"{Grade.WARNING.sign} 10 min")
+        assert f"{Grade.WARNING.sign} 97 s" not in driver.screen

@@ -25,6 +25,7 @@ _PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
     *("persistence.last_", "persistence.oldest_", "persistence.wal_segment_count"),
     *("persistence.wal_size_bytes", "security.storage_key_id", "usage."),
+    "persistence.backup_lag_seconds",
 )
 
 

@@ -62,7 +62,7 @@ _RESOURCES: Final = (
     _Spec("UPTIME", 7),
     _Spec("MEMORY", is_right=False),
     _Spec("DISK", is_right=False),
-    _Spec("BACKUP", 8),
+    _Spec("BACKUP LAG"),
     _Spec("VERSION", is_right=False, is_optional=True),
     _Spec("KEYS", is_optional=True),
 )
@@ -151,14 +151,14 @@ def _resources(cluster: ClusterFacts, node: NodeFacts, *, has_meters: bool) -> l
 def _backup_lag(seconds: int | None) -> _Cell:
     if seconds is None:
         return "–"
-    text = f"{duration(seconds)} ago"
+    text = duration(seconds)
     if seconds <= BACKUP_BEHIND_SECONDS:
         return text
     return f"{Grade.WARNING.sign} {text}", GRADES[Grade.WARNING]
 
 
 def _is_shown(spec: _Spec, cluster: ClusterFacts) -> bool:
-    if spec.title == "BACKUP":
+    if spec.title == "BACKUP LAG":
         return any("backup_lag_seconds" in node.health for node in cluster.nodes)
     return cluster.is_cluster or spec.title not in _OF_CLUSTERS
 
