@@ -17,7 +17,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
-from vaylix_server.backups import writer
+from vaylix_server.backups import source, writer
 from vaylix_server.backups.catalog import time_text
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
@@ -313,6 +313,37 @@ async def test_a_backlog_is_uploaded_in_pieces_of_bounded_size(site, monkeypatch
         release.set()
     assert len(site.pieces_with_writes()) >= before + 3
     assert await site.restored_value() == bytes([11]) * 250_000
+
+
+async def test_a_server_prunes_its_backup_and_what_is_left_restores(site) -> None:
+    async with site.server(backup_window_seconds=1) as client:
+        await site.write(client, b"1")
+        first = min(site.store.rglob("*.log"))
+        await until(lambda: asyncio.to_thread(lambda: not first.exists()))
+        await site.write(client, b"2")
+    assert await site.restored_value() == b"2"
+
+
+async def test_revisions_grow_after_a_restore_to_a_moment_of_cluster_maintenance(
+    site, monkeypatch
+) -> None:
+    # The node's clock is a day ahead, and that of the restore is right.
+    ahead = source.wall_ms() + 86_400_000
+    monkeypatch.setattr(source, "wall_ms", lambda: ahead)
+    alone = {"replication_election_timeout_min_ms": 150, "replication_election_timeout_max_ms": 160}
+    async with LocalCluster(site.path / "old", 1, **site.settings, **alone) as old:
+        (leader,) = await old.roles()
+        await site.uploaded(0)
+        assert await leader.ask(vtp.ClusterMaintenanceOn("")) == vtp.Ok()
+    assert site.restore().exit_code == 0
+    async with serve_in_memory(site.path / "restored", Settings(disable_auth=True)) as running:
+        client = await running.handshake()
+        assert (await health(client))["maintenance_mode"] == "true"
+        assert (
+            await client.ask_all([vtp.ClusterMaintenanceOff(), vtp.Set(b"k", b"1")])
+            == [vtp.Ok()] * 2
+        )
+        assert (await client.ask(vtp.Read((b"k",)))).items[0].revision > ahead * 1024
 
 
 async def test_settings_that_cannot_work_are_refused(site) -> None:

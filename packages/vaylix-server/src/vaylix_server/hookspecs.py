@@ -107,7 +107,7 @@ def vaylix_wire_protocols() -> list[WireProtocol]:  # type: ignore[empty-body]
 def vaylix_backup_stores() -> list[BackupScheme]:  # type: ignore[empty-body]
     """Return stores for the continuous backup; the scheme of `--backup-url` chooses one.
 
-    Example:
+    Since 0.14. Example:
         @hookimpl
         def vaylix_backup_stores():
             return [BackupScheme(name="sftp", open=SftpStore)]

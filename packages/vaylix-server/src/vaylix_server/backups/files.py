@@ -19,7 +19,7 @@ from vaylix_storage.errors import (
     KeyringError,
     StorageError,
 )
-from vaylix_storage.internal import SnapshotReader, SnapshotReceiver, SnapshotWriter
+from vaylix_storage.offline.internal import SnapshotReader, SnapshotReceiver, SnapshotWriter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Sequence

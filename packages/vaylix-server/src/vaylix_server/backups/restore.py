@@ -23,8 +23,9 @@ from vaylix_server.state.sections import StateLoader, StateSnapshot
 from vaylix_storage import Keyspace
 from vaylix_storage.commands import RestoreCommit
 from vaylix_storage.errors import CorruptionError, RestorePointError
-from vaylix_storage.internal import NewHistory, Section, restore_history, revision_advance
+from vaylix_storage.internal import revision_advance
 from vaylix_storage.logical_backup import BackupHeader
+from vaylix_storage.offline.internal import NewHistory, Section, restore_history
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -34,8 +35,8 @@ if TYPE_CHECKING:
     from vaylix_server.backups.files import BackupFiles, PieceHead
     from vaylix_server.backups.names import FileName
     from vaylix_storage import KeyProvider
-    from vaylix_storage.internal import RestoreTarget
     from vaylix_storage.offline import Progress
+    from vaylix_storage.offline.internal import RestoreTarget
 
 
 # What entries let expire or clear must not pile up during the replay.

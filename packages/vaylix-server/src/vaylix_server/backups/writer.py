@@ -43,6 +43,7 @@ _PERIOD_SHARE: Final = 0.8
 _POLL_SECONDS: Final = 0.2
 _RETRY_SECONDS: Final = 5.0
 _BACKOFF_MAX: Final = 12
+_MAINTENANCE_PAUSE_SECONDS_MAX: Final = 600
 SILENCE_SECONDS: Final = 20.0
 _SEEN_CHAINS_MAX: Final = 16
 _OTHER_KEY: Final = (
@@ -97,6 +98,7 @@ class _Chain:
     bytes_since_base: int = 0
     probed_at: float = 0.0
     prune_at: float = 0.0
+    retry_at: float = 0.0
 
     @property
     def next_serial(self) -> int:
@@ -284,12 +286,16 @@ class BackupWriter:
     async def _maintain(self) -> None:
         pause = usual = min(_RETRY_SECONDS, self._window_seconds / 4)
         while True:
-            await asyncio.sleep(pause)
+            await asyncio.sleep(usual)
             chain = self._chain
-            if chain is not None and chain.last_piece is not None:
-                has_worked = await self._attempt("maintenance", self._renew_and_prune(chain))
+            if chain is None or chain.last_piece is None or self._loop.time() < chain.retry_at:
+                continue
+            if await self._attempt("maintenance", self._renew_and_prune(chain)):
+                pause = usual
+            else:
                 # Each attempt may write a snapshot.
-                pause = usual if has_worked else min(2 * pause, _BACKOFF_MAX**2 * usual)
+                pause = min(2 * pause, _MAINTENANCE_PAUSE_SECONDS_MAX, self._window_seconds)
+                chain.retry_at = self._loop.time() + pause
 
     async def _renew_and_prune(self, chain: _Chain) -> None:
         # Pruning comes first, since it may free the space for a base. Its failure holds none up.

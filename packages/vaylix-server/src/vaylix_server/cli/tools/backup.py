@@ -30,7 +30,7 @@ from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import RestorePointError
-from vaylix_storage.internal import RestoreTarget
+from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
     from collections.abc import Callable
