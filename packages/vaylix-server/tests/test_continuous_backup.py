@@ -348,7 +348,7 @@ async def test_revisions_grow_after_a_restore_to_a_moment_of_cluster_maintenance
 
 async def test_settings_that_cannot_work_are_refused(site) -> None:
     with pytest.raises(SettingsError, match="need each other"):
-        Settings(backup_url="somewhere")
+        await site.server(backup_key_file=None).__aenter__()
     with pytest.raises(SettingsError, match="--data-engine"):
         Settings(**site.settings, data_engine="postgres")
     with pytest.raises(SettingsError, match="--storage-backend memory"):

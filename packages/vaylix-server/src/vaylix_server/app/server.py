@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from vaylix_server.commands.services import Services
-    from vaylix_server.interfaces import DataEngine, Listener
+    from vaylix_server.interfaces import BackupStore, DataEngine, Listener
     from vaylix_server.settings import Settings
     from vaylix_server.wire_protocols import WireProtocol
     from vaylix_storage.backend import Storage
@@ -93,7 +93,7 @@ class Server:
             data_engine=_choose_engine(settings, plugins),
             highest_limits=self._wire.highest_limits,
             highest_port_limits=self._wire.highest_port_limits,
-            backup_store=plugins.backup_store(settings.backup_url) if settings.backup_url else None,
+            backup_store=_choose_backup_store(settings, plugins),
         )
         self._composition: Composition | None = None
         self._listener: Listeners | None = None
@@ -417,6 +417,16 @@ def _choose_engine(settings: Settings, plugins: Plugins) -> DataEngine | None:
     if name is not None and settings.forms_cluster:
         raise SettingsError(ENGINE_IN_CLUSTER)
     return None if name is None else plugins.data_engine(name)
+
+
+def _choose_backup_store(settings: Settings, plugins: Plugins) -> BackupStore | None:
+    url = settings.backup_url
+    if (url is None) is not (settings.backup_key_file is None):
+        raise SettingsError(
+            "--backup-url and --backup-key-file need each other; create the key with "
+            "`openssl rand -hex 32 > backup.key`, and keep a copy elsewhere"
+        )
+    return None if url is None else plugins.backup_store(url)
 
 
 def compose(

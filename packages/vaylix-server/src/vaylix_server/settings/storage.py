@@ -202,11 +202,6 @@ class Storage:
                 "in this --backup-dir a backup could overwrite the data; choose a directory "
                 "outside --data-dir, or `backups` inside it"
             )
-        if (self.backup_url is None) is not (self.backup_key_file is None):
-            raise SettingsError(
-                "--backup-url and --backup-key-file need each other; create the key with "
-                "`openssl rand -hex 32 > backup.key`, and keep a copy elsewhere"
-            )
         if self.backup_url is not None and self.data_engine is not None:
             raise SettingsError(
                 "--backup-url cannot be used with --data-engine, whose keys are not in the log; "
