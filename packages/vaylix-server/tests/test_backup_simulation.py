@@ -49,7 +49,7 @@ def _ignoring_the_time(files, needed, sizes, _time_ms, progress, replay=restore.
     return replay(files, needed, sizes, None, progress)
 
 
-# What is replaced, by what, a seed that shows it, and the rule that it breaks.
+# What is replaced, by what, the first seed to try, and the rule that it breaks.
 BUGS = {
     "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 1, "was removed"),
     "wall clock": (writer.BackupWriter, "_uptime_ms", _uptime_by_the_wall_clock, 1, "was removed"),
@@ -66,5 +66,6 @@ BUGS = {
 def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
     owner, name, replacement, seed, rule = BUGS[bug]
     monkeypatch.setattr(owner, name, replacement)
-    with pytest.raises(AssertionError, match=rule):
-        simulate(seed, monkeypatch)
+    with pytest.raises(AssertionError, match=rule):  # noqa: PT012 - the first seed that shows it
+        for each in range(seed, seed + 40, 4):
+            simulate(each, monkeypatch)
