@@ -1,4 +1,4 @@
-"""Functions that only the tools of vaylix-server need. They are not public."""
+"""Names that only the tools and the continuous backup of vaylix-server need. They are not public."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ from typing import TYPE_CHECKING
 
 from vaylix_storage._names import WAL_NAME
 from vaylix_storage.directory._archive import files_in, list_periods, read_segment_header
+from vaylix_storage.directory._builder import NewHistory, Section
 from vaylix_storage.log._catalog import parse_segment_name
+from vaylix_storage.offline.pitr._restore import restore_history
+from vaylix_storage.offline.pitr._restored_target import RestoreTarget
+from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
+from vaylix_storage.snapshot._transfer import SnapshotReceiver
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -14,7 +19,16 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
 
-__all__ = ["is_behind_archive"]
+__all__ = [
+    "NewHistory",
+    "RestoreTarget",
+    "Section",
+    "SnapshotReader",
+    "SnapshotReceiver",
+    "SnapshotWriter",
+    "is_behind_archive",
+    "restore_history",
+]
 
 
 def is_behind_archive(directory: Path, archive: Path, *, vfs: Vfs) -> bool:

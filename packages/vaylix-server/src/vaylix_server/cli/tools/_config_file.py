@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 _KEY_SETTINGS = frozenset(("key_provider", "key_file"))
 _HISTORY_SETTINGS = frozenset(("wal_archive_dir", "audit_log_path"))
-_SETTINGS = ("data_dir", *_HISTORY_SETTINGS, *_KEY_SETTINGS)
+_SETTINGS = ("data_dir", "backup_url", "backup_key_file", *_HISTORY_SETTINGS, *_KEY_SETTINGS)
 
 
 class Taken(NamedTuple):
