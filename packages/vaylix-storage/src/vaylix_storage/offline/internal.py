@@ -1,4 +1,4 @@
-"""Names that only the tools and the continuous backup of vaylix-server need. They are not public."""
+"""Names that only the tools and the backup of vaylix-server need. They are not public."""
 
 from __future__ import annotations
 
