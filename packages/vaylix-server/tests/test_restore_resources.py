@@ -144,6 +144,28 @@ async def test_a_restore_needs_disk_space_and_counts_history_as_free(tmp_path, d
             assert await client.ask(kind("a")) == CountReply(COUNT)
 
 
+async def test_a_restore_that_would_fill_the_disk_of_a_follower_is_refused(tmp_path, monkeypatch):
+    async with serve_in_memory(tmp_path / "source") as server:
+        client = await server.login()
+        await fill(client, 1)
+        dump = (await client.ask(vtp.Backup())).data.decode()
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        assert await leader.ask(vtp.RestoreCheck(dump)) == CountReply(1)
+        space = RealVfs.disk_space
+
+        def small_at_the_follower(vfs, path):
+            is_small = path.is_relative_to(follower.settings.data_dir)
+            return DiskSpace(MB, 1000) if is_small else space(vfs, path)
+
+        async def is_refused():
+            return await leader.ask(vtp.RestoreCheck(dump)) != CountReply(1)
+
+        monkeypatch.setattr(RealVfs, "disk_space", small_at_the_follower)
+        await until(is_refused)
+        assert f"{follower.name} has at most" in (await leader.ask(vtp.Restore(dump))).message
+
+
 @pytest.mark.parametrize("is_asked", [True, False], ids=["SAVE", "automatic"])
 async def test_a_snapshot_that_has_grown_takes_the_space_of_history(tmp_path, disk, is_asked):
     async with serve_in_memory(tmp_path, SMALL_SEGMENTS) as server:

@@ -458,6 +458,7 @@ class ServerBuilder:
             memory=memory,
             space=space,
             history_bytes=storage.history_bytes,
+            voter_disk_bytes=dict if cluster is None else cluster.voter_disk_bytes,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),
         )

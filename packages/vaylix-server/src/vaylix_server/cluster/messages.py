@@ -82,6 +82,8 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     contact_ms: int | None = None
     version: str | None = None
     backup_lag_seconds: int | None = None
+    # The most that its disk could take: the free space, and that of its log.
+    disk_bytes: int | None = None
 
     @property
     def is_reachable(self) -> bool | None:
@@ -92,7 +94,7 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 class ClusterView(Control, frozen=True, tag=64, kw_only=True):
     """The members as `observer` sees them. Only for a node whose hello has `accepts_views`.
 
-    With the term 0, which is never current, a member only reports the lag of its own backup.
+    With the term 0, which is never current, a member only reports on its own backup and disk.
     """
 
     observer: str

@@ -182,6 +182,7 @@ class ClusterNode(Application):
             voters=self._voters,
             maintenance=host.maintenance,
             backup_lag_seconds=host.backup_lag_seconds,
+            disk_bytes=self._disk_bytes,
         )
         self._pause = Pause(store.node_id, driver, events)
         self._promotion = Promotion(settings, driver, peers, events)
@@ -299,6 +300,18 @@ class ClusterNode(Application):
         """Pause or resume the replication to this node."""
         return self._pause.begin() if is_paused else self._pause.end()
 
+    def voter_disk_bytes(self) -> dict[str, int]:
+        """Return how much log the disks of the other voters could take at most, if they say so."""
+        view, status = self._views.current(), self._driver.status.raft
+        if view is None or status is None:
+            return {}
+        others = set(status.configuration.voters) - {self.node_id}
+        return {
+            name: member.disk_bytes
+            for name, member in view.members.items()
+            if name in others and member.disk_bytes is not None
+        }
+
     def accept_peer(self, address: str) -> asyncio.Protocol:
         """Return the protocol for the connection of a peer that has dialed from this address."""
         return self._peers.accept(address)
@@ -331,6 +344,10 @@ class ClusterNode(Application):
         if isinstance(error, NotLeaderError) and (refusal := self._persister.refusal()) is not None:
             return refusal
         return ErrorCode.INVALID_ARGUMENTS.reply(f"the members are not changed: {error}")
+
+    def _disk_bytes(self) -> int | None:
+        metrics, log = self._host.metrics, self._host.storage.log
+        return metrics.disk_free_bytes + log.size_bytes if metrics.disk_total_bytes else None
 
     def _log_upgrade(self) -> None:
         """Log when a rolling upgrade has activated a new state machine version."""

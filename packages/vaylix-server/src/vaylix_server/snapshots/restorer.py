@@ -18,6 +18,7 @@ from vaylix_server.limits.allocator import Trimmer
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
 from vaylix_storage.commands import RestoreCommit
+from vaylix_storage.errors import BackupFileError
 from vaylix_storage.internal import revision_advance
 from vaylix_storage.operations import OPERATIONS
 
@@ -50,7 +51,7 @@ _SERVER: Final = ""
 class Restorer:
     """Runs one restore at a time. All methods run on the loop's thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
         *,
         machine: StateMachine,
@@ -59,6 +60,7 @@ class Restorer:
         memory: MemoryLimit,
         space: DumpSpace,
         history_bytes: Callable[[], int] | None,
+        voter_disk_bytes: Callable[[], dict[str, int]],
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
     ) -> None:
@@ -69,6 +71,7 @@ class Restorer:
         self._memory = memory
         self._space = space
         self._history_bytes = history_bytes
+        self._voter_disk_bytes = voter_disk_bytes
         self._wall_ms = wall_ms
         self._new_id = new_id
         self._trimmer = Trimmer()
@@ -93,7 +96,7 @@ class Restorer:
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
         """Return why the memory of this node does not suffice for a restore, None if it does.
 
-        Raises BackupFileError if its disk does not.
+        Raises BackupFileError if its disk does not, or that of another voter.
         """
         # The new keyspace is built beside the live one.
         refusal = await self.refuse_memory(dump.content_bytes, dump.live_count)
@@ -104,6 +107,12 @@ class Restorer:
             history_bytes = await self._write_path.between_batches(self._history_bytes)
         log_bytes = dump.content_bytes + _LOGGED_ENTRY_BYTES * dump.live_count
         await asyncio.to_thread(self._space.require_restore, log_bytes, history_bytes)
+        for name, disk_bytes in self._voter_disk_bytes().items():
+            if disk_bytes < log_bytes:
+                raise BackupFileError(
+                    f"no space for the restore: it needs {log_bytes} bytes on the disk of each "
+                    f"voter, and {name} has at most {disk_bytes}; enlarge that disk"
+                )
         return None
 
     async def refuse_memory(self, content_bytes: int, entry_count: int) -> ErrorReply | None:

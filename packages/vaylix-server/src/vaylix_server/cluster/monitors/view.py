@@ -48,6 +48,7 @@ class ViewExchange:
         voters: VoterWatch,
         maintenance: Maintenance,
         backup_lag_seconds: Callable[[], int | None] = lambda: None,
+        disk_bytes: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._version = options.program
         self._timeout_ms = max(options.election_max_ms, _TIMEOUT_MS_MIN)
@@ -61,8 +62,9 @@ class ViewExchange:
         self._sent_summary: object = None
         self._sent_at = 0.0
         self._backup_lag_seconds = backup_lag_seconds
-        # By member: the lag of its backup, and when it said so.
-        self._backup_lags: dict[str, tuple[int, float]] = {}
+        self._disk_bytes = disk_bytes
+        # By member: what it has said of itself, and when.
+        self._reports: dict[str, tuple[MemberView, float]] = {}
 
     def current(self) -> ClusterView | None:
         """Return the best view that this node has; None before it has joined a cluster."""
@@ -93,21 +95,21 @@ class ViewExchange:
         return self._silent_among(view.members) if view is not None and is_current else []
 
     def receive(self, sender: str, view: ClusterView) -> None:
-        """Keep the view of the present leader, and the lag of the sender's backup."""
+        """Keep the view of the present leader, and what the sender says of itself."""
         own = view.members.get(sender)
-        if own is not None and own.backup_lag_seconds is not None:
-            self._backup_lags[sender] = own.backup_lag_seconds, self._driver.now()
+        if own is not None:
+            self._reports[sender] = own, self._driver.now()
         if view.term and sender == self._driver.leader_id:
             self._received, self._received_at = view, self._driver.now()
 
     def tick(self) -> None:
-        """On the leader, send the view if that is due; on others, the lag of their backup."""
+        """On the leader, send the view if that is due; on others, a report on themselves."""
         status = self._driver.raft
         if status is None:
             return
         if not self._driver.is_leader:
             if self._ms_since(self._sent_at) >= _SEND_INTERVAL_MS:
-                self._report_backup(status)
+                self._report(status)
             return
         members = self._members(status)
         states = [each.state for each in members.values()]
@@ -117,12 +119,9 @@ class ViewExchange:
         self._sent_summary, self._sent_at = summary, self._driver.now()
         self._send(self._leader_view(status, members), status)
 
-    def _report_backup(self, status: Status) -> None:
+    def _report(self, status: Status) -> None:
         self._sent_at, name = self._driver.now(), self._driver.node_id
-        if self._backup_lag_seconds() is not None:
-            self._send(
-                ClusterView(observer=name, term=0, members={name: self._member(name)}), status
-            )
+        self._send(ClusterView(observer=name, term=0, members={name: self._member(name)}), status)
 
     def _send(self, view: ClusterView, status: Status) -> None:
         for name in (member.node_id for member in status.configuration.members):
@@ -159,6 +158,7 @@ class ViewExchange:
                 contact_ms=0,
                 version=self._version,
                 backup_lag_seconds=self._backup_lag_seconds(),
+                disk_bytes=self._disk_bytes(),
             )
         contact = self._peers.contact(name)
         if contact is None:
@@ -171,10 +171,11 @@ class ViewExchange:
                 # A follower of such a release sends nothing to other followers.
                 state = "unknown"
         version = None if hello is None else hello.program
-        lag, reported_at = self._backup_lags.get(name, (None, 0.0))
+        member = MemberView(state=state, contact_ms=idle_ms, version=version)
+        own, reported_at = self._reports.get(name, (member, 0.0))
         if self._ms_since(reported_at) > self._timeout_ms:
-            lag = None
-        return MemberView(state=state, contact_ms=idle_ms, version=version, backup_lag_seconds=lag)
+            return member
+        return replace(member, backup_lag_seconds=own.backup_lag_seconds, disk_bytes=own.disk_bytes)
 
     def _with_progress(self, member: MemberView, peer: PeerStatus, status: Status) -> MemberView:
         """Add what only the leader knows. `match` is 0 until the member confirms in this term."""
