@@ -22,6 +22,7 @@ RELEASES = {
     "0.10.0": "79324c418507699d39e764601490e34818e3e889",
     "0.11.0": "71d06f0689028c3898748eed2ec7470296fab0ae",
     "0.12.0": "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
+    "0.13.0": "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
