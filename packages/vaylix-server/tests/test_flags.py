@@ -91,6 +91,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "replication_password_file": ("password.txt", Path("password.txt")),
     "write_ack_mode": ("other", "other"),
     "replication_ack_timeout_ms": ("1", 1),
+    "replication_outcome_cache_bytes": ("1", 1),
     "replication_poll_interval_ms": ("1", 1),
     "replication_fetch_batch_size": ("1", 1),
     "replication_stale_after_seconds": ("1", 1),
