@@ -1,139 +1,226 @@
-"""What retention of the continuous backup keeps, case by case."""
+"""Dumps and the archive do not fill the disk."""
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
+import time
+from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
-from vaylix_server.backups.catalog import is_fork
-from vaylix_server.backups.files import BackupFiles, DamagedFileError, Origin, PieceHead
-from vaylix_server.backups.names import BackupKey, FileName
-from vaylix_server.backups.retention import prune, survey
-from vaylix_server.builtin.backup_directory import DirectoryStore
+import vaylix_protocol as vtp
+from vaylix_protocol import Ok
+from vaylix_server.cli.command import root_command
+from vaylix_server.settings import Settings
+from vaylix_server.testing import serve_in_memory
+from vaylix_storage import RealVfs
 
-KEY = BackupKey(bytes(32))
-DATABASE = KEY.database("a", is_cluster=True)
-HEAD = PieceHead(Origin("a", 0, {}), 0, None)
-WINDOW = 25
-
-
-class Folder:
-    """Files with one serial a second. All clocks agree, unless a test changes them."""
-
-    def __init__(self, root) -> None:
-        self.root, self.files = root, BackupFiles(DirectoryStore(root), KEY)
-
-    def chain(self, number, seconds, bases, *, database=DATABASE, clock=lambda at: at) -> list:
-        made = [
-            FileName(
-                database, f"{number:06}-{number:016}", at, at, 1000 * clock(at), 1000 * at, kind
-            )
-            for at in seconds
-            for kind in ((True, False) if at in bases else (False,))
-        ]
-        for file in made:
-            path = self.path(file)
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(b"".join(self.files.seal_piece(file, HEAD, [])))
-            os.utime(path, (clock(file.serial),) * 2)
-        return made
-
-    def path(self, file):
-        return self.root / KEY.path(file)
-
-    def prune(self, own: list) -> None:
-        base = max(file for file in own if file.is_base)
-        found = survey(self.files, DATABASE, own[-1].uptime_ms - 1000 * WINDOW)
-        prune(self.files, found, base, own[-1], 1000 * WINDOW)
-
-    def left(self, chain: list) -> list:
-        return [file for file in chain if self.path(file).exists()]
+MIB = 1024 * 1024
+DAY_SECONDS = 86_400
 
 
 @pytest.fixture
-def folder(tmp_path) -> Folder:
-    return Folder(tmp_path)
+def days(monkeypatch):
+    """By how many days the time of dumps and snapshots is ahead, as the only item."""
+    ahead = [0]
+    monkeypatch.setattr(
+        "vaylix_server.app.composition.wall_ms",
+        lambda: int((time.time() + ahead[0] * DAY_SECONDS) * 1000),
+    )
+    return ahead
 
 
-def test_the_last_base_before_the_window_stays_with_all_that_follows(folder) -> None:
-    ended = folder.chain(1, range(1, 5), {1})
-    other = folder.chain(2, range(1, 49), {1, 10})
-    own = folder.chain(3, range(5, 51), {5, 20, 30})
-    folder.prune(own)
-    assert folder.left(ended) == []
-    assert folder.left(other) == [file for file in other if file.serial >= 10]
-    assert folder.left(own) == [file for file in own if file.serial >= 20]
+async def back_up(directory, days, *names, step=1, **settings):
+    """Run a server for some dumps, a day apart; return the names that it lists then."""
+    async with serve_in_memory(directory, Settings(**settings)) as server:
+        client = await server.login()
+        for name in names:
+            days[0] += step
+            assert await client.ask(vtp.BackupTo(name)) == Ok()
+            assert isinstance(await client.ask(vtp.BackupVerifyFrom(name)), vtp.Entries)
+        return [name.decode() for name, _ in (await client.ask(vtp.ShowBackups())).pairs]
 
 
-def test_a_jump_of_the_clocks_of_both_node_and_store_removes_nothing(folder) -> None:
-    ended = folder.chain(1, range(1, 5), {1})
-    own = folder.chain(2, range(5, 20), {5, 9, 15}, clock=lambda at: at + 10**8 * (at > 10))
-    folder.prune(own)
-    assert folder.left(ended + own) == ended + own
+async def test_the_newest_dumps_are_kept_across_restarts(tmp_path, days):
+    assert await back_up(tmp_path, days, "z", "n/y", "x", backup_retain=2) == ["n/y", "x"]
+    assert await back_up(tmp_path, days, "w", backup_retain=2) == ["w", "x"]
+    assert len(list(tmp_path.rglob("*.manifest.json"))) == 2
+    assert await back_up(tmp_path, days, "v") == ["v", "w", "x"]
 
 
-def test_files_that_the_store_calls_recent_stay(folder) -> None:
-    ended, own = folder.chain(1, range(1, 5), {1}), folder.chain(2, range(5, 51), {5, 20})
-    for file in ended + own:
-        os.utime(folder.path(file), (50, 50))
-    folder.prune(own)
-    assert folder.left(ended + own) == ended + own
+async def test_retention_removes_only_what_this_node_wrote_under_it(tmp_path, days):
+    shared = tmp_path / "shared"
+    await back_up(tmp_path / "a", days, "before", backup_dir=shared)
+    await back_up(tmp_path / "b", days, "other", backup_dir=shared, backup_retain=1)
+    await back_up(tmp_path / "a", days, "own", backup_dir=shared, backup_retain=1)
+    for suffix in ("", ".manifest.json"):
+        shutil.copy(shared / f"own{suffix}", shared / f"copy{suffix}")
+    (shared / "notes").touch()
+    kept = await back_up(tmp_path / "a", days, "new", backup_dir=shared, backup_retain=1)
+    assert kept == ["before", "copy", "new", "notes", "other"]
 
 
-def test_the_base_before_a_damaged_one_stays(folder) -> None:
-    own = folder.chain(1, range(1, 51), {1, 20, 30})
-    folder.path(next(file for file in own if file.serial == 20)).write_bytes(b"damaged")
-    folder.prune(own)
-    assert folder.left(own) == own
+async def test_a_new_dump_stays_although_the_clock_went_back(tmp_path, days):
+    assert await back_up(tmp_path, days, "a", "b", step=-1, backup_retain=1) == ["b"]
 
 
-@pytest.mark.parametrize("harm", ["damaged base", "missing base", "missing piece"])
-def test_a_node_whose_own_chain_is_broken_removes_nothing(folder, harm) -> None:
-    ended, own = folder.chain(1, range(1, 5), {1}), folder.chain(2, range(5, 51), {5})
-    path = folder.path(own[0 if harm.endswith("base") else 7])
-    if harm.startswith("damaged"):
-        path.write_bytes(path.read_bytes()[:-1])
-    else:
-        path.unlink()
-    with pytest.raises(DamagedFileError):
-        folder.prune(own)
-    assert folder.left(ended) == ended
+@pytest.mark.parametrize("error_days", [3000, -3000])
+async def test_dumps_go_in_their_order_after_a_wrong_clock(tmp_path, days, error_days):
+    await back_up(tmp_path, days, "a", backup_retain=2)
+    await back_up(tmp_path, days, "b", step=error_days, backup_retain=2)
+    assert await back_up(tmp_path, days, "c", step=-error_days, backup_retain=2) == ["b", "c"]
+    assert await back_up(tmp_path, days, "d", backup_retain=2) == ["c", "d"]
 
 
-def test_foreign_files_and_other_databases_stay(folder) -> None:
-    other = folder.chain(1, range(1, 5), {1}, database=KEY.database("b", is_cluster=True))
-    ended, own = folder.chain(1, range(1, 5), {1}), folder.chain(2, range(5, 51), {5})
-    beside = folder.path(ended[0]).parent
-    foreign = [beside / "notes.txt", beside / f"0000000002-2-2000-2000-{'0' * 16}.log"]
-    for path in foreign:
-        path.touch()
-        os.utime(path, (0, 0))
-    folder.prune(own)
-    assert sorted(beside.iterdir()) == sorted(foreign)
-    assert folder.left(other) == other
+async def test_damaged_and_stale_dumps_do_not_displace_the_last_good_one(tmp_path, days):
+    await back_up(tmp_path, days, "old", "good", "damaged", backup_retain=3)
+    damaged = tmp_path / "data/backups/damaged"
+    damaged.write_bytes(damaged.read_bytes()[::-1])
+    async with serve_in_memory(tmp_path, Settings(backup_retain=1)) as server:
+        server.server.services.backups.stale_reason = lambda: "no_leader"
+        assert await (await server.login()).ask(vtp.BackupTo("stale")) == Ok()
+    assert await back_up(tmp_path, days) == ["good", "stale"]
 
 
-def test_equal_content_under_one_name_shares_no_salt_and_no_ciphertext(folder) -> None:
-    file = FileName(DATABASE, f"000001-{0:016}", 1, 1, 1, 1, is_base=False)
-    sealed = [part for _ in range(50) for part in folder.files.seal_piece(file, HEAD, [])]
-    assert len({part[8:] for part in sealed}) == len(sealed)
-    assert KEY.keyring.key(KEY.keyring.active_key_id) != bytes(32)
+async def test_retention_removes_the_partial_dump_of_a_crash(tmp_path, days):
+    names = [f"crashed.{'0' * 16}.tmp", "notes.tmp", f"running.{'0' * 16}.tmp"]
+    (backups := tmp_path / "backups").mkdir()
+    for name in names:
+        (backups / name).touch()
+    for name in names[:2]:
+        os.utime(backups / name, (0, 0))
+    await back_up(tmp_path, days, "a", step=0, backup_dir=backups, backup_retain=1)
+    assert sorted(path.name for path in backups.glob("*.tmp")) == names[1:]
 
 
-@pytest.mark.parametrize(
-    ("is_cluster", "serial", "index", "expected"),
-    [
-        (False, 5, 10, False),  # A restart.
-        (False, 6, 10, False),  # The last upload of a killed process has arrived late.
-        (False, 5, 11, False),  # A server starts from an older copy.
-        (False, 6, 11, True),
-        (False, 7, 10, True),
-        (True, 5, 10, False),
-        (True, 5, 11, True),  # The abandoned history of a cluster would reach furthest.
-    ],
-)
-def test_which_chains_of_one_directory_conflict(is_cluster, serial, index, expected) -> None:
-    database = KEY.database("a", is_cluster=is_cluster)
-    earlier = FileName(database, "1-a", serial, index, 0, 0, is_base=False)
-    assert is_fork(earlier, "2-b", Origin("a", 10, {"1-a": 5})) is expected
+def refuse(*_arguments, **_options):
+    raise PermissionError(errno.EACCES, "Permission denied")
+
+
+async def reason(client):
+    return dict((await client.ask(vtp.Health())).pairs)[b"reason"].decode()
+
+
+async def test_a_dump_that_cannot_be_removed_is_reported_and_fails_no_backup(tmp_path, monkeypatch):
+    async with serve_in_memory(tmp_path, Settings(backup_retain=1)) as server:
+        client = await server.login()
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "unlink", refuse)
+            assert await client.ask_all([vtp.BackupTo("a"), vtp.BackupTo("b")]) == [Ok()] * 2
+        assert "backup_retention_failed" in await reason(client)
+        assert await client.ask(vtp.BackupTo("c")) == Ok()
+        assert "backup_retention_failed" not in await reason(client)
+
+
+async def test_dumps_and_uploads_leave_the_last_space_to_the_log(tmp_path, monkeypatch):
+    backups = tmp_path / "data/backups"
+
+    def usage(_path):
+        # A tenth is the reserve.
+        return 100 * MIB, 0, 12 * MIB - sum(path.stat().st_size for path in backups.iterdir())
+
+    async with serve_in_memory(tmp_path) as server:
+        monkeypatch.setattr(shutil, "disk_usage", usage)
+        client = await server.login()
+        await client.ask_all([vtp.Set(b"%d" % number, bytes(100_000)) for number in range(10)])
+        assert await client.ask(vtp.BackupTo("a")) == Ok()
+        before = {path: path.read_bytes() for path in backups.iterdir()}
+        for name in ("a", "b"):
+            refusal = await client.ask(vtp.BackupTo(name))
+            assert (refusal.code, "kept for the log" in refusal.message) == ("SRV-004", True)
+        for offset in range(0, 9_000_000, 1_000_000):
+            reply = await client.ask(vtp.DumpUpload(offset, bytes(1_000_000)))
+        assert "kept for the log" in reply.message
+        assert {path: path.read_bytes() for path in backups.iterdir()} == before
+        assert isinstance(await client.ask(vtp.DumpDownload(0)), vtp.Entries)
+
+
+# The archive
+
+
+def archiving(directory, seconds):
+    settings = Settings(
+        wal_archive_dir=directory / "archive",
+        wal_archive_retain_seconds=seconds,
+        wal_retain_segments=0,
+        snapshot_retain=1,
+    )
+    return serve_in_memory(directory, settings)
+
+
+async def save_daily(client, days, count):
+    for _ in range(count):
+        days[0] += 1
+        for command in (vtp.Incr(b"n"), vtp.Incr(b"n"), vtp.Save()):
+            assert not isinstance(await client.ask(command), vtp.ErrorReply)
+
+
+def archived(directory, suffix):
+    return sorted(
+        (directory / "archive").rglob(f"*.{suffix}"),
+        key=lambda path: int(path.stem.partition("-")[0]),
+    )
+
+
+@pytest.mark.parametrize(("seconds", "kept"), [(None, 5), (5 * DAY_SECONDS // 2, 3), (0, 1)])
+async def test_the_archive_keeps_what_restores_its_window(tmp_path, days, seconds, kept):
+    async with archiving(tmp_path, seconds) as server:
+        await save_daily(await server.login(), days, 6)
+    snapshots = archived(tmp_path, "snapshot")
+    assert (len(snapshots), len(archived(tmp_path, "wal"))) == (kept, kept + (seconds is None))
+    flags = [f"--source-dir={tmp_path}/data", f"--wal-archive-dir={tmp_path}/archive"]
+    flags += [f"--target-dir={tmp_path}/new/data", f"--to-sequence={int(snapshots[0].stem) + 1}"]
+    (tmp_path / "new").mkdir()
+    result = CliRunner().invoke(root_command(), ["pitr", "restore", *flags])
+    assert result.exit_code == 0, result.output
+    async with serve_in_memory(tmp_path / "new") as server:
+        reply = await (await server.login()).ask(vtp.Get(b"n"))
+    assert int(reply.data) == 2 * (6 - kept) + 1
+
+
+async def test_the_archive_keeps_its_window_after_a_wrong_clock(tmp_path, days):
+    async with archiving(tmp_path, 7 * DAY_SECONDS) as server:
+        client = await server.login()
+        await save_daily(client, days, 2)
+        needed = archived(tmp_path, "snapshot")
+        for jump in (-3000, 3000):
+            days[0] += jump
+            await save_daily(client, days, 1)
+        assert [path.exists() for path in needed] == [True]
+        # A snapshot that is dated in the future must not stop retention.
+        for jump in (3000, -3000, 10):
+            days[0] += jump
+            await save_daily(client, days, 1)
+        assert len(archived(tmp_path, "snapshot")) == 1
+
+
+async def test_a_damaged_snapshot_displaces_nothing_and_foreign_files_stay(tmp_path, days):
+    async with archiving(tmp_path, 3 * DAY_SECONDS // 2) as server:
+        client = await server.login()
+        await save_daily(client, days, 3)
+        good, damaged = archived(tmp_path, "snapshot")
+        needed = archived(tmp_path, "wal")
+        damaged.write_bytes(damaged.read_bytes()[:-40])
+        foreign = good.with_stem("1")
+        foreign.write_text("of somebody else")
+        await save_daily(client, days, 1)
+        assert all(path.exists() for path in (good, *needed))
+        await save_daily(client, days, 1)
+        assert [path.exists() for path in (good, damaged, foreign)] == [False, False, True]
+
+
+async def test_the_log_is_shortened_although_the_archive_cannot_be(tmp_path, days, monkeypatch):
+    unlink = RealVfs.unlink
+    monkeypatch.setattr(
+        RealVfs,
+        "unlink",
+        lambda vfs, path: refuse() if "archive" in path.parts else unlink(vfs, path),
+    )
+    async with archiving(tmp_path, 0) as server:
+        client = await server.login()
+        await save_daily(client, days, 3)
+        assert "retention_failed" in await reason(client)
+        assert not list((tmp_path / "data/wal").glob("[0-9]*-*.wal"))
