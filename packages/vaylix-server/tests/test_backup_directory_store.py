@@ -33,7 +33,13 @@ def test_a_file_url_names_a_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "expected"), [("file://host/path", "three slashes"), ("ftp://a:secret@b", "ftp://")]
+    ("url", "expected"),
+    [
+        ("file://host/path", "three slashes"),
+        ("ftp://a:secret@b", "ftp://"),
+        ("s3:/bucket/prefix", "SCHEME://"),
+        ("host:/export", "SCHEME://"),
+    ],
 )
 def test_an_unusable_url_is_refused(url: str, expected: str) -> None:
     with pytest.raises(SettingsError, match=expected) as caught:

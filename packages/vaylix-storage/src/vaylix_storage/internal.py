@@ -1,11 +1,13 @@
 """Functions that only vaylix-server needs. They are not public, and any release may change them."""
 
+from vaylix_storage._text import as_utf8
 from vaylix_storage.keyspace._scan import restricted_page
 from vaylix_storage.log._discarded_revisions import advance_past
 from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 
 __all__ = [
     "advance_past",
+    "as_utf8",
     "restricted_page",
     "revision_advance",
     "with_revision",

@@ -177,7 +177,11 @@ def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Dat
 
 def choose(databases: Mapping[str, Database], name: str | None) -> Database:
     """Return the named database, or the only one. An empty replacement must not win as newest."""
-    names = list(databases) if name is None else [name] if name in databases else []
+    if name is not None and name not in databases:
+        raise RestorePointError(
+            f"this URL has no database {name}", remedy=f"name one of {', '.join(databases)}"
+        )
+    names = list(databases) if name is None else [name]
     if len(names) != 1:
         raise RestorePointError(
             f"this URL has the databases {', '.join(databases)}",

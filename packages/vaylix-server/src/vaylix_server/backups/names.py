@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_storage import Keyring
 from vaylix_storage.errors import KeyringError
+from vaylix_storage.internal import as_utf8
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -84,7 +85,9 @@ def read_key(path: Path) -> BackupKey:
     remedy = "name the file that `openssl rand -hex 32` made for this backup in --backup-key-file"
     try:
         with path.open("rb") as file:
-            text = file.read(_KEY_FILE_BYTES_MAX).strip()
+            text = as_utf8(file.read(_KEY_FILE_BYTES_MAX)).strip()
+    except UnicodeDecodeError:
+        text = b""
     except OSError as error:
         reason = f"the backup key cannot be read: {error.strerror}"
         raise KeyringError(reason, path=path, remedy=remedy) from error

@@ -100,6 +100,9 @@ class DirectoryStore:
 def _open(url: str) -> DirectoryStore:
     scheme, separator, path = url.partition("://")
     if not separator or scheme.lower() != "file":
+        # As a relative path, `s3:/bucket` would quietly keep the backup on the node's own disk.
+        if ":" in url.partition("/")[0]:
+            raise ValueError("expected SCHEME://..., or a path; begin one that has a colon with ./")
         return DirectoryStore(Path(os.path.expanduser(url)))  # noqa: PTH111 - never raises
     if not path.startswith("/"):
         raise ValueError("expected file:///PATH, with three slashes")

@@ -207,6 +207,12 @@ class Storage:
                 "--backup-url cannot be used with --data-engine, whose keys are not in the log; "
                 "back up the engine's database instead"
             )
+        url = self.backup_url
+        if url is not None and "://" not in url and _is_within(Path(url), self.data_dir):
+            raise SettingsError(
+                "a --backup-url inside --data-dir would be lost with the data; choose a directory "
+                "that is mounted from another machine, or a bucket"
+            )
         archive = self.wal_archive_dir
         if archive is not None and _is_among_live_files(archive, self.data_dir, "archive"):
             raise SettingsError(

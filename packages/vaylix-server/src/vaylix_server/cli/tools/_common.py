@@ -174,6 +174,10 @@ def parse_time(text: str) -> int:
         raise click.UsageError(f"--to-time: {text!r} is not an ISO 8601 time") from None
     if moment.tzinfo is None:
         raise click.UsageError("--to-time: include a UTC offset, such as Z or +01:00")
+    try:
+        moment = moment.astimezone(UTC)
+    except OverflowError:
+        raise click.UsageError(f"--to-time: {text!r} is not within the years 1 to 9999") from None
     return (moment - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
 
 
