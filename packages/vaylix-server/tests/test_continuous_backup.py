@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import random
 import shutil
 import threading
 from contextlib import asynccontextmanager
@@ -136,7 +137,6 @@ async def test_a_restore_brings_back_keys_expiry_users_and_grants(site) -> None:
         # Only the upload at the stop has this.
         await client.ask(vtp.Expire(b"k", 3600))
         (before,) = (await client.ask(vtp.Read((b"k",)))).items
-    assert not any(b"secret" in path.read_bytes() for path in site.store.rglob("*.*g"))
     assert site.tool("verify").exit_code == site.restore().exit_code == 0
     async with serve_in_memory(site.path / "restored") as running:
         ann = await running.login("ann", PASSWORD)
@@ -145,6 +145,44 @@ async def test_a_restore_brings_back_keys_expiry_users_and_grants(site) -> None:
         assert after.expires_at_ms == before.expires_at_ms > 0
         assert isinstance(await ann.ask(vtp.Get(b"other")), vtp.ErrorReply)
         assert "backup_lag_seconds" not in await health(ann)
+
+
+async def test_neither_a_piece_nor_a_base_is_readable(site) -> None:
+    # Compression alone would leave these bytes as they are.
+    value = random.Random(1).randbytes(32)
+    async with site.server() as client:
+        await site.uploaded(0)
+        await site.write(client, value, b"a private key")
+    async with site.server():
+        await site.uploaded(0, chains=2)
+    stored = b"".join(path.read_bytes() for path in site.store.glob("*/*/*"))
+    assert stored
+    for secret in (b"private", value[8:24], bytes.fromhex(site.key.read_text())):
+        assert secret not in stored
+
+
+async def test_a_piece_with_too_late_a_time_does_not_end_a_restore(site, monkeypatch) -> None:
+    """A member names such a time if it lags or was frozen, and has not noticed yet."""
+    position = source.NodeSource.position
+
+    def too_late(node) -> source.Position:
+        return (true := position(node))._replace(time_ms=true.time_ms + 60_000)
+
+    async with site.server() as client:
+        await site.uploaded(0)
+        count = len(site.pieces_with_writes())
+        with monkeypatch.context() as patch:
+            patch.setattr(source.NodeSource, "position", too_late)
+            await client.ask(vtp.Set(b"k", b"early"))
+            await until(lambda: asyncio.to_thread(lambda: len(site.pieces_with_writes()) > count))
+        await client.ask(vtp.Set(b"k", b"late"))
+        time_ms = site.running.server.services.write_path.read_time_ms()
+
+        async def has_passed() -> bool:
+            return site.running.server.services.write_path.read_time_ms() > time_ms
+
+        await until(has_passed)
+    assert await site.restored_value("--to-time", time_text(time_ms)) == b"late"
 
 
 async def test_each_time_restores_its_value_and_others_name_the_nearest(site) -> None:
@@ -202,6 +240,34 @@ async def test_verify_fails_for_a_backup_that_has_stopped(site, monkeypatch) -> 
     assert "s old" in done.stderr
 
 
+async def test_a_clock_that_was_ahead_does_not_hide_that_the_backup_has_stopped(
+    site, monkeypatch
+) -> None:
+    now_ms = source.wall_ms()
+    monkeypatch.setattr(source, "wall_ms", lambda: now_ms + 86_400_000)
+    async with site.server() as client:
+        await site.write(client, b"1")
+    assert "dated in the future" in site.tool("verify").stderr
+    monkeypatch.setattr(source, "wall_ms", lambda: now_ms - 700_000)
+    async with site.server() as client:
+        await site.write(client, b"2")
+    done = site.tool("verify")
+    assert done.exit_code == 1
+    assert "s old" in done.stderr
+
+
+async def test_a_key_from_windows_is_read_and_bad_arguments_are_explained(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    assert "has no database other" in site.restore("--database", "other").stderr
+    assert "years 1 to 9999" in site.restore("--to-time", "9999-12-31T23:59-12:00").stderr
+    for encoding in ("utf-8-sig", "utf-16"):
+        site.key.write_bytes(("AB" * 32 + "\r\n").encode(encoding))
+        assert site.tool("list").exit_code == 0
+    site.key.write_bytes(site.key.read_bytes()[:-1])
+    assert "64 hexadecimal" in site.tool("list").stderr
+
+
 async def test_a_wrong_key_restores_nothing_and_a_server_reports_it(site) -> None:
     async with site.server() as client:
         await site.write(client, b"1")
@@ -223,6 +289,23 @@ async def test_an_empty_replacement_does_not_win(site) -> None:
         assert done.exit_code == 1
         assert "--database" in done.stderr
     assert await site.restored_value("--database", database.name) == b"precious"
+
+
+async def test_revisions_also_pass_those_of_a_database_that_served_meanwhile(
+    site, monkeypatch
+) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    (database,) = site.store.glob("server-*")
+    ahead = source.wall_ms() + 86_400_000
+    monkeypatch.setattr(source, "wall_ms", lambda: ahead)
+    async with site.server("meanwhile") as client:
+        await site.write(client, b"2")
+    assert site.restore("--database", database.name).exit_code == 0
+    async with serve_in_memory(site.path / "restored", Settings(disable_auth=True)) as running:
+        client = await running.handshake()
+        assert await client.ask(vtp.Set(b"k", b"3")) == vtp.Ok()
+        assert (await client.ask(vtp.Read((b"k",)))).items[0].revision > ahead * 1024
 
 
 async def test_verify_follows_a_restored_database_unless_the_original_goes_on(site) -> None:
@@ -351,6 +434,8 @@ async def test_settings_that_cannot_work_are_refused(site) -> None:
         await site.server(backup_key_file=None).__aenter__()
     with pytest.raises(SettingsError, match="--data-engine"):
         Settings(**site.settings, data_engine="postgres")
+    with pytest.raises(SettingsError, match="inside --data-dir"):
+        Settings(**site.settings, data_dir=site.path)
     with pytest.raises(SettingsError, match="--storage-backend memory"):
         await site.server(storage_backend="memory").__aenter__()
     site.key.write_text("too short")

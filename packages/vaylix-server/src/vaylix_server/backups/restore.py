@@ -53,8 +53,8 @@ class Restored:
     database: Database
     chain: str
     time_ms: int
-    # The wall clock of the newest piece of the database.
-    newest_at_ms: int
+    # The wall clock of each chain's node at its last piece.
+    uploaded_at_ms: list[int]
     used: list[FileName]
     damage: list[DamagedFileError] = field(default_factory=list)
 
@@ -67,8 +67,12 @@ def rebuild(
     chain: str | None,
     wall_ms: Callable[[], int],
     progress: Progress,
+    others: Iterable[Database] = (),
 ) -> Restored:
-    """Return the state at a time, or the newest; raises StorageError rather than return less."""
+    """Return the state at a time, or the newest; raises StorageError rather than return less.
+
+    Revisions also pass those of `others`, which may have served the same applications meanwhile.
+    """
     if chain is not None and chain not in database.chains:
         raise RestorePointError(
             f"{database.name} has no chain {chain}", remedy="`vaylix backup list` shows the chains"
@@ -77,11 +81,12 @@ def rebuild(
     usable = offered.serving(time_ms)
     newest = max((each.last_piece.last_index for each in usable.chains.values()), default=0)
     heads = last_heads(files, database)
+    other_heads = [head for other in others for head in last_heads(files, other).values()]
     damage: list[DamagedFileError] = []
     while (route := usable.route_to(time_ms, newest)) is not None:
         if chain is None:
             _refuse_fork(database, heads, route.base.chain, time_ms)
-        used = _needed(route, time_ms)
+        used = _with_entries(route)
         try:
             machine = _replay(files, used, database.sizes, time_ms, progress)
         except DamagedFileError as error:
@@ -90,14 +95,14 @@ def rebuild(
             error.__cause__ = error.__context__ = None
             usable, offered = usable.without(error.file), offered.without(error.file)
             continue
-        _prepare_for_new_history(machine, heads.values(), wall_ms())
+        _prepare_for_new_history(machine, [*heads.values(), *other_heads], wall_ms())
         reached_ms = max(route.span.last_ms, machine.last_timestamp_ms)
         return Restored(
             machine=machine,
             database=database,
             chain=route.base.chain,
             time_ms=reached_ms if time_ms is None else time_ms,
-            newest_at_ms=max((head.created_at_ms for head in heads.values()), default=0),
+            uploaded_at_ms=[head.created_at_ms for head in heads.values()],
             used=used,
             damage=damage,
         )
@@ -146,20 +151,19 @@ def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], N
 
     def add(size: int) -> None:
         nonlocal done
-        done += size
-        progress(what, min(done, total), total)
+        if done < total:
+            done += size
+            progress(what, min(done, total), total)
 
     return add
 
 
-def _needed(route: Route, time_ms: int | None) -> list[FileName]:
-    """Return the base and those of its pieces that have entries up to the time."""
+def _with_entries(route: Route) -> list[FileName]:
+    """Return the base and those of its pieces that add entries."""
     needed = [route.base]
     for piece in route.pieces:
         if piece.last_index > needed[-1].last_index:
             needed.append(piece)
-            if time_ms is not None and piece.time_ms >= time_ms:
-                break
     return needed
 
 
@@ -170,20 +174,25 @@ def _replay(
     time_ms: int | None,
     progress: Progress,
 ) -> StateMachine:
+    """Replay until an entry is too late. A member that lagged may have named too late a time."""
     base, *pieces = needed
-    on_read = byte_counter(progress, "reading the backup", sum(sizes[file] for file in needed))
+    expected = [base, *(each for each in pieces if time_ms is None or each.time_ms <= time_ms)]
+    on_read = byte_counter(progress, "reading the backup", sum(sizes[file] for file in expected))
     machine = StateMachine(Keyspace())
     with files.open(base, sizes[base], on_read) as reader:
         loader = StateLoader(machine, reader.meta)
         for section, plain in reader.chunks():
             loader.add(section, plain)
         loader.finish()
+    is_in_time = True
     for piece in pieces:
         for batch in files.batches(piece, sizes[piece], on_read):
             is_in_time = time_ms is None or batch.timestamp_ms <= time_ms
             if is_in_time and batch.last_index > machine.last_applied:
                 machine.replay(batch)
                 machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
+        if not is_in_time:
+            break
     return machine
 
 

@@ -131,12 +131,7 @@ def verify_command(
         if damage:
             click.echo("the newest state can be restored, but some earlier times may not", err=True)
             sys.exit(EXIT_CORRUPT)
-        age_seconds = (listed_ms - restored.newest_at_ms) // 1000
-        if age_seconds >= _FRESH_SECONDS:
-            raise RestorePointError(
-                f"the backup is intact, but its newest file is {age_seconds} s old",
-                remedy="see HEALTH of the servers for why they upload nothing",
-            )
+        _check_age(restored, listed_ms)
     click.echo(f"the backup restores, and its {len(chosen.sizes)} files are intact", err=True)
 
 
@@ -181,9 +176,16 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         files = _open(backup_url, backup_key_file)
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
-        chosen = choose(databases_in(files.list(), files.key), database)
+        databases = databases_in(files.list(), files.key)
+        chosen = choose(databases, database)
         restored = rebuild(
-            files, chosen, time_ms=time_ms, chain=chain, wall_ms=now_ms, progress=progress()
+            files,
+            chosen,
+            time_ms=time_ms,
+            chain=chain,
+            wall_ms=now_ms,
+            progress=progress(),
+            others=[other for other in databases.values() if other is not chosen],
         )
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
@@ -201,6 +203,22 @@ def _open(url: str | None, key_file: Path | None) -> BackupFiles:
         raise click.UsageError("pass --backup-url and --backup-key-file, or a --config with both")
     store = load_plugins(disabled=disabled_plugins()).backup_store(unwrapped(url))
     return BackupFiles(store, read_key(key_file))
+
+
+def _check_age(restored: Restored, listed_ms: int) -> None:
+    # A file that is dated in the future would pass for recent until then.
+    latest_ms = now_ms() + 1000 * _FRESH_SECONDS
+    plausible = [at_ms for at_ms in restored.uploaded_at_ms if at_ms < latest_ms]
+    if not plausible:
+        raise RestorePointError(
+            "the backup is intact, but of unknown age: its newest files are dated in the future",
+            remedy="correct the clocks of the servers, or that of this machine",
+        )
+    if (age_seconds := (listed_ms - max(plausible)) // 1000) >= _FRESH_SECONDS:
+        raise RestorePointError(
+            f"the backup is intact, but its newest file is {age_seconds} s old",
+            remedy="see HEALTH of the servers for why they upload nothing",
+        )
 
 
 def _show(restored: Restored) -> None:
