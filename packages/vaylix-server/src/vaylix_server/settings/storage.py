@@ -207,8 +207,9 @@ class Storage:
                 "--backup-url cannot be used with --data-engine, whose keys are not in the log; "
                 "back up the engine's database instead"
             )
-        url = self.backup_url
-        if url is not None and "://" not in url and _is_within(Path(url), self.data_dir):
+        # Links are not resolved, since a mount that hangs must not delay the start.
+        url, data = self.backup_url, self.data_dir
+        if url is not None and "://" not in url and _lexical(url).is_relative_to(_lexical(data)):
             raise SettingsError(
                 "a --backup-url inside --data-dir would be lost with the data; choose a directory "
                 "that is mounted from another machine, or a bucket"
@@ -235,3 +236,7 @@ def _is_among_live_files(path: Path, data: Path, own_name: str) -> bool:
 def _is_within(path: Path, directory: Path) -> bool:
     """Return whether a path is `directory` or inside it, after resolving symlinks."""
     return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(directory))
+
+
+def _lexical(path: str | Path) -> Path:
+    return Path(os.path.abspath(path))  # noqa: PTH100 - `resolve` would ask the file system
