@@ -27,6 +27,18 @@ def test_a_directory_keeps_the_rules(check: Callable[[BackupStore], None], tmp_p
     check(open_store(str(tmp_path / "store")))
 
 
+def test_nothing_is_written_while_the_directory_is_not_mounted(tmp_path, monkeypatch) -> None:
+    mounts, store = {tmp_path.parent, tmp_path}, open_store(str(tmp_path / "store"))
+    monkeypatch.setattr(os.path, "ismount", mounts.__contains__)
+    store.put("first", [b"x"])
+    mounts.remove(tmp_path)
+    with pytest.raises(OSError, match="not mounted"):
+        store.put("second", [b"x"])
+    mounts.add(tmp_path)
+    store.put("third", [b"x"])
+    assert sorted(file.name for file in store.list("")) == ["first", "third"]
+
+
 def test_a_file_url_names_a_directory(tmp_path: Path) -> None:
     open_store((tmp_path / "a b").as_uri()).put("file", [b"x"])
     assert (tmp_path / "a b" / "file").read_bytes() == b"x"

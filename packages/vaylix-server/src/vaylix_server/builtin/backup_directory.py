@@ -31,9 +31,12 @@ class DirectoryStore:
     def __init__(self, root: Path) -> None:
         self._root = root.absolute()
         self._vfs = RealVfs()
+        # The innermost mount point that the root has been in.
+        self._mount: Path | None = None
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write a file under a temporary name, sync it, and rename it."""
+        self._check_mount()
         path, staged = self._root / name, self._root / _STAGING / f"{os.urandom(16).hex()}.tmp"
         self._vfs.make_directory(staged.parent)
         file = self._vfs.create(staged)
@@ -87,6 +90,13 @@ class DirectoryStore:
             except OSError as error:
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOENT):
                     raise
+
+    def _check_mount(self) -> None:
+        """Keep the backup off the node's own disk while its file system is not mounted."""
+        if self._mount is not None and not os.path.ismount(self._mount):
+            raise OSError(f"{self._mount} is not mounted any more")
+        root = self._root.resolve()
+        self._mount = next(filter(os.path.ismount, (root, *root.parents)), None)
 
     def _remove_abandoned(self, staged: Path) -> None:
         """Remove what killed processes have left, by the clock of the file system."""
