@@ -94,7 +94,6 @@ _PORT_LIMITS: Final = (
     "--max-keys-per-batch",
     "--max-transaction-queue-len",
 )
-_OWN_FLAG: Final = " (on this port, --resp-max-... overrides it)"
 
 
 def error_of(reply: ErrorReply) -> Error:
@@ -104,10 +103,11 @@ def error_of(reply: ErrorReply) -> Error:
     if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
         prefix = "OOM"
     if reply.message == _SOME_QUOTA:
-        remedy = f"send less, or raise {_QUOTA_FLAGS}{_OWN_FLAG}"
-        return Error(f"ERR {_SOME_QUOTA}; {remedy} [{code}]", reply)
+        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
     if code == "SRV-013" and reply.message.endswith(_PORT_LIMITS):
-        return Error(f"{prefix} {reply.message}{_OWN_FLAG} [{code}]", reply)
+        cause, _, remedy = reply.message.rpartition("; ")
+        own_flag = "--resp-" + remedy.rpartition("--")[2]
+        return Error(f"{prefix} {cause} (set by {own_flag}, if given); {remedy} [{code}]", reply)
     if code in _WITHOUT_MESSAGE:
         return Error(f"{prefix} [{code}]", reply)
     return Error(f"{prefix} {reply.message} [{code}]", reply)
