@@ -87,13 +87,6 @@ _WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "TRN-012", "ENG-015",
 _MEMORY_LIMIT: Final = "memory limit"
 _SOME_QUOTA: Final = "request exceeds configured quotas"
 _QUOTA_FLAGS: Final = "--max-key-bytes, --max-value-bytes or --max-keys-per-batch"
-# The limits for which the port has flags of its own.
-_PORT_LIMITS: Final = (
-    "--max-request-payload-bytes",
-    "--max-value-bytes",
-    "--max-keys-per-batch",
-    "--max-transaction-queue-len",
-)
 
 
 def error_of(reply: ErrorReply) -> Error:
@@ -104,10 +97,6 @@ def error_of(reply: ErrorReply) -> Error:
         prefix = "OOM"
     if reply.message == _SOME_QUOTA:
         return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
-    if code == "SRV-013" and reply.message.endswith(_PORT_LIMITS):
-        cause, _, remedy = reply.message.rpartition("; ")
-        own_flag = "--resp-" + remedy.rpartition("--")[2]
-        return Error(f"{prefix} {cause} (set by {own_flag}, if given); {remedy} [{code}]", reply)
     if code in _WITHOUT_MESSAGE:
         return Error(f"{prefix} [{code}]", reply)
     return Error(f"{prefix} {reply.message} [{code}]", reply)
