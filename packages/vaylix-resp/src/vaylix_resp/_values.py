@@ -87,6 +87,13 @@ _WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "TRN-012", "ENG-015",
 _MEMORY_LIMIT: Final = "memory limit"
 _SOME_QUOTA: Final = "request exceeds configured quotas"
 _QUOTA_FLAGS: Final = "--max-key-bytes, --max-value-bytes or --max-keys-per-batch"
+# The limits for which the port has flags of its own.
+_PORT_LIMITS: Final = (
+    "raise --max-request-payload-bytes",
+    "raise --max-value-bytes",
+    "raise --max-keys-per-batch",
+    "raise --max-transaction-queue-len",
+)
 
 
 def error_of(reply: ErrorReply) -> Error:
@@ -97,6 +104,11 @@ def error_of(reply: ErrorReply) -> Error:
         prefix = "OOM"
     if reply.message == _SOME_QUOTA:
         return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
+    if code == "SRV-013" and reply.message.endswith(_PORT_LIMITS):
+        # Programs compare the start and the end of these messages.
+        start, _, name = reply.message.rpartition("--")
+        remedy = f"--resp-{name} if it is set, else raise --{name}"
+        return Error(f"{prefix} {start}{remedy} [{code}]", reply)
     if code in _WITHOUT_MESSAGE:
         return Error(f"{prefix} [{code}]", reply)
     return Error(f"{prefix} {reply.message} [{code}]", reply)
