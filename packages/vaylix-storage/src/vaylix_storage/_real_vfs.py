@@ -185,7 +185,7 @@ class RealVfs:
         lock = _RealLock()
 
         def remove() -> None:
-            # While it is locked, so that it is nobody else's by now.
+            # While it is locked, so that no other writer has taken the name.
             with suppress(OSError):
                 path.unlink()
             lock.release()

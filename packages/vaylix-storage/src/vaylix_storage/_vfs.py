@@ -194,7 +194,7 @@ def disk_space(vfs: Vfs, path: Path) -> DiskSpace:
 def hold_lock_file(vfs: Vfs, path: Path) -> Callable[[], None]:
     """Create and lock a file; return the function that removes it. BlockingIOError if it is locked.
 
-    Where a file system has no locks, nobody is kept out.
+    Where a file system has no locks, no writer is excluded.
     """
     hold: Callable[[Path], Callable[[], None]] | None = getattr(vfs, "hold_lock_file", None)
     return (lambda: None) if hold is None else hold(path)

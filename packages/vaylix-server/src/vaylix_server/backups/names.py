@@ -81,7 +81,7 @@ class BackupKey:
 
 
 def read_key(path: Path) -> BackupKey:
-    """Read a key file; raises KeyringError. The server never creates one: nobody had a copy."""
+    """Read a key file; raises KeyringError. The server creates none: it would have no copy."""
     remedy = "name the file that `openssl rand -hex 32` made for this backup in --backup-key-file"
     try:
         with path.open("rb") as file:

@@ -1,4 +1,4 @@
-"""Writes a checked dump into the log, and ends the restores that nobody will finish.
+"""Writes a checked dump into the log, and ends the restores that were interrupted.
 
 A restore that is open holds a second keyspace, and prevents snapshots. Only the node that has begun
 it continues it. So a node that takes writes aborts an open restore that it is not writing, as after
@@ -80,7 +80,7 @@ class Restorer:
         self._abort: FutureOwner | None = None
 
     def poll(self) -> None:
-        """Abort a restore that nobody continues; to be called regularly."""
+        """Abort a restore that no node continues; to be called regularly."""
         restore, path = self._machine.keyspace.restore, self._write_path
         if (
             restore is None

@@ -60,7 +60,7 @@ def handshake_error(client: ssl.SSLContext, server: ssl.SSLContext, host: str | 
 class Expiries:
     """The expiries in the server's chain and in the files of authorities.
 
-    Bundles hold authorities that nobody uses. So one counts only if the server's chain leads to
+    Bundles hold authorities that are not in use. So one counts only if the server's chain leads to
     it, if it is the last of its file to expire, or while connections rely on it.
 
     Raises ValueError for a malformed name.
