@@ -186,7 +186,9 @@ TIMEOUTS = {CANCELLED.name, "CallTimeoutError", "NotSentTimeoutError"}
 UNRECOVERED = {"OutcomeUnknownError", "NotSentError", "NotLeaderError"}
 
 
-def find_excuse(user: User, now: Round, failure: Failure, *, is_near_restart: bool) -> str | None:
+def find_excuse(
+    user: User, now: Round, failure: Failure, *, is_early_read: bool, is_near_restart: bool
+) -> str | None:
     """Return the words of the manual that allow an error: of limits.md, or the client's README."""
     if user.client.protocol != "vtp2":
         if user.node != now.node:
@@ -200,6 +202,8 @@ def find_excuse(user: User, now: Round, failure: Failure, *, is_near_restart: bo
         return "Every call has a timeout"
     if user.client.gives_up and "blocking" in user.client.name and failure.name in UNRECOVERED:
         return "It tries that ... within the timeout of the call"
+    if is_early_read and not failure.is_certain:
+        return "A request is never repeated behind a later write of its pipeline"
     if is_near_restart and not failure.is_certain:
         return "The node that is asked has restarted ... since the write, or in the 5 s before it"
     return None
@@ -390,7 +394,7 @@ class Trial:
         failure = await user.client.open(targets)
         user.is_open = failure is None
         if failure is not None:
-            self._judge(user, now, "connect", failure, is_near_restart=False)
+            self._judge(user, now, "connect", failure, is_early_read=False, is_near_restart=False)
             await user.client.close()
         return user.is_open
 
@@ -409,11 +413,25 @@ class Trial:
             return
         if user.place != FAILING:
             now.slowest = max(now.slowest, (real_time() - began, f"{user}: {request.name}"))
-        failures = {outcome for _, outcome in results if isinstance(outcome, Failure)}
+        failures = {}
+        for position, (call, outcome) in enumerate(results):
+            if isinstance(outcome, Failure):
+                has_written_later = any(
+                    later.is_write and not isinstance(its, Failure)
+                    for later, its in results[position:]
+                )
+                failures[outcome] = not call.is_write and has_written_later
         self._progress[worker] += not failures
-        for failure in failures:
+        for failure, is_early_read in failures.items():
             is_near_restart = sent_at < self._restarted_at + RESTART_SECONDS
-            self._judge(user, now, request.name, failure, is_near_restart=is_near_restart)
+            self._judge(
+                user,
+                now,
+                request.name,
+                failure,
+                is_early_read=is_early_read,
+                is_near_restart=is_near_restart,
+            )
         if any(failure.name == CONNECTION_LOST for failure in failures):
             await user.client.close()
             user.is_open = False
