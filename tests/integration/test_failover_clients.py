@@ -187,7 +187,7 @@ UNRECOVERED = {"OutcomeUnknownError", "NotSentError", "NotLeaderError"}
 
 
 def find_excuse(
-    user: User, now: Round, failure: Failure, *, is_early_read: bool, is_near_restart: bool
+    user: User, now: Round, failure: Failure, *, is_between_writes: bool, is_near_restart: bool
 ) -> str | None:
     """Return the words of the manual that allow an error: of limits.md, or the client's README."""
     if user.client.protocol != "vtp2":
@@ -202,8 +202,8 @@ def find_excuse(
         return "Every call has a timeout"
     if user.client.gives_up and "blocking" in user.client.name and failure.name in UNRECOVERED:
         return "It tries that ... within the timeout of the call"
-    if is_early_read and not failure.is_certain:
-        return "A request is never repeated behind a later write of its pipeline"
+    if is_between_writes and not failure.is_certain:
+        return "If such a read reaches the server apart from both writes"
     if is_near_restart and not failure.is_certain:
         return "The node that is asked has restarted ... since the write, or in the 5 s before it"
     return None
@@ -394,7 +394,9 @@ class Trial:
         failure = await user.client.open(targets)
         user.is_open = failure is None
         if failure is not None:
-            self._judge(user, now, "connect", failure, is_early_read=False, is_near_restart=False)
+            self._judge(
+                user, now, "connect", failure, is_between_writes=False, is_near_restart=False
+            )
             await user.client.close()
         return user.is_open
 
@@ -420,16 +422,17 @@ class Trial:
                     later.is_write and not isinstance(its, Failure)
                     for later, its in results[position:]
                 )
-                failures[outcome] = not call.is_write and has_written_later
+                follows_write = any(earlier.is_write for earlier, _ in results[:position])
+                failures[outcome] = not call.is_write and follows_write and has_written_later
         self._progress[worker] += not failures
-        for failure, is_early_read in failures.items():
+        for failure, is_between_writes in failures.items():
             is_near_restart = sent_at < self._restarted_at + RESTART_SECONDS
             self._judge(
                 user,
                 now,
                 request.name,
                 failure,
-                is_early_read=is_early_read,
+                is_between_writes=is_between_writes,
                 is_near_restart=is_near_restart,
             )
         if any(failure.name == CONNECTION_LOST for failure in failures):

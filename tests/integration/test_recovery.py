@@ -367,16 +367,18 @@ async def test_reads_ahead_of_a_lost_write_have_their_results(balancer, key, kin
 
 
 @kinds
-@pytest.mark.parametrize("read", ["listing", "many reads", "read before a large write"])
+@pytest.mark.parametrize("read", ["listing", "leading read"])
 async def test_a_write_waits_for_the_reply_to_a_read_that_the_log_would_lack(
     balancer, key, kind, read
 ):
     async with opened(kind, balancer.url, **PATIENT) as client:
         await call(client.incr, "earlier")
         pipe, packets = client.pipeline(), []
-        for _ in range(20 if read == "many reads" else 1):
-            pipe.dbsize() if read == "listing" else pipe.get("earlier")
-        pipe.set(key, bytes(5000 if "large" in read else 1))
+        if read == "listing":
+            pipe.incr("earlier"), pipe.dbsize()
+        else:
+            pipe.get("earlier")
+        pipe.set(key, "v")
         balancer.losses.append((packets.append, False))
         await commit(pipe)
         balancer.losses.clear()

@@ -56,12 +56,6 @@ _BYTES_OF: Final[Mapping[type[Command], Callable[..., int]]] = {
 }
 
 
-def bulk_bytes(command: Command) -> int:
-    """Return the size of the values in a command that is no extension."""
-    bytes_of = _BYTES_OF.get(type(command))
-    return 0 if bytes_of is None else bytes_of(command)
-
-
 def depends_on_server(commands: Iterable[Command]) -> bool:
     """Whether some servers may not accept one of the commands, or one that follows a MULTI."""
     for command in commands:

@@ -1,15 +1,14 @@
 """Where a pipeline to a cluster waits for replies, so that a failover loses no read. Pure.
 
 A read ahead of an applied write cannot be repeated. The log has its result only if the read names
-its keys, and reaches the server together with a write. Any other read is answered before the next
-write is sent. The server would wait for that answer anyway, so a stage costs one round trip.
+its keys, and reaches the server together with a write. So listings, and the reads ahead of the
+first write, are answered before the next write is sent. A stage costs one round trip.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._base.request_limit import bulk_bytes
 from vaylix_client._connection.lost_requests import is_recoverable
 from vaylix_protocol import Exists, Get, MGet, Read, Ttl
 
@@ -20,10 +19,6 @@ if TYPE_CHECKING:
 
 
 _NAMED_READS: Final = frozenset((Get, Exists, MGet, Ttl, Read))
-# So much fits into one packet of any usual network.
-_PACKET_BYTES: Final = 1200
-# A frame with a short key.
-_REQUEST_BYTES: Final = 100
 
 
 def stage_starts(commands: Sequence[Command]) -> set[int]:
@@ -36,13 +31,8 @@ def stage_starts(commands: Sequence[Command]) -> set[int]:
                 type(command) not in _NAMED_READS and is_recoverable(command)
             )
             continue
-        # Later reads arrive with the end of the write before them.
-        is_apart = (
-            not has_write
-            and position > 0
-            and (position + 1) * _REQUEST_BYTES + bulk_bytes(command) > _PACKET_BYTES
-        )
-        if has_listing or is_apart:
+        # The server may get the leading reads alone. Later ones follow a write.
+        if has_listing or (position > 0 and not has_write):
             starts.add(position)
         has_listing, has_write = False, True
     return starts
