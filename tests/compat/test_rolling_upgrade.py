@@ -25,7 +25,7 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient,
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 # The newest release with an earlier state machine version.
-PREVIOUS_VERSION = "097d748849b4c10b4cbd0ca2942f0d2df75de6f8"
+PREVIOUS_VERSION = "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d"
 # Their leaders do not share what they know of the members.
 WITHOUT_LEADER_VIEW = (
     WITHOUT_REVISIONS,

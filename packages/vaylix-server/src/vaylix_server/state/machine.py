@@ -60,7 +60,8 @@ __all__ = [
 # Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
 # Version 6 adds `AdvanceRevisions`.
 # Version 7 adds the sources of writes, and `ClearSoleDatabase`.
-SEMANTICS_VERSION = 7
+# Version 8 adds the log commands whose records name it.
+SEMANTICS_VERSION = 8
 SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.
