@@ -133,8 +133,8 @@ class RequestAudit:
 
     def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
         """Record a run in its order."""
-        if run.source is not None:
-            requests = run.source.request_ids(run.first, run.count)
+        if run.cursor is not None:
+            requests = run.cursor.request_ids(run.first, run.count)
             self.answered(requests, run.encoded_results or outcomes, run)
         for position, note in run.watchers:
             note(outcomes[position])

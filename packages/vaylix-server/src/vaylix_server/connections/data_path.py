@@ -277,7 +277,7 @@ class DataPath:
             run.username = self._caller.username
             run.readable = self._caller.readable
             self._replies.waiting.append(run)
-        assert run.source is None, "a native run takes no further command"
+        assert run.cursor is None, "a native run takes no further command"
         return run
 
     def _charge(self, weight: int) -> None:

@@ -143,10 +143,10 @@ class ReplyQueue:
         self._leave(run)
         if self.is_muted:
             return
-        source, span = run.source, run.span
+        cursor, span = run.cursor, run.span
         try:
-            if source is not None and span is not None and run.encoded_results:
-                self._put_out(self._encode_natively(source, run.first, span, run.encoded_results))
+            if cursor is not None and span is not None and run.encoded_results:
+                self._put_out(self._encode_natively(cursor, run.first, span, run.encoded_results))
             else:
                 self._settle_each(run, results)
         except Exception:
@@ -156,13 +156,13 @@ class ReplyQueue:
 
     def _settle_each(self, run: Run, results: Sequence[Outcome]) -> None:
         run.spell_out()
-        source = run.source
+        cursor = run.cursor
         for position, command in enumerate(run.commands):
             reply = self._reply_to(command, readable_part(command, results[position], run.readable))
-            if source is None:
+            if cursor is None:
                 self._put_out(self._codec.send_reply(run.request_ids[position], reply))
             else:
-                self._put_out(source.send_reply(run.first + position, reply))
+                self._put_out(cursor.send_reply(run.first + position, reply))
 
     def note_gap(self) -> None:
         """Mark the runs that wait: the first of them has failed."""

@@ -41,7 +41,6 @@ from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
     UNMEASURED_BYTES_MAX,
     Hold,
-    event_bytes,
     has_input,
     may_lose_replies,
     peer_of,
@@ -53,8 +52,8 @@ from vaylix_server.connections.idle_timer import IdleTimer
 from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
+from vaylix_server.connections.session_memory import SessionMemory
 from vaylix_server.connections.socket_writer import SocketWriter
-from vaylix_server.limits.throttle import LARGE_BYTES
 from vaylix_server.status.clients import ClientStatus
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
@@ -104,12 +103,6 @@ class Session:
         self._registry = registry
         self._budget = services.budget
         self._throttle = services.budget.throttle
-        # The `received_count` at the last delay of its input: each delay is followed by a read.
-        self._delayed_count = 0
-        # What the budget knows of this session, and the size of `_pending` since the last decoding.
-        self._reported_bytes = 0
-        self._pending_bytes = 0
-        self._is_evicted = False
         self._codec = codec = vtp2_codec(services) if codec is None else codec
         self._decode = codec.receive_data
         self._transport: asyncio.Transport | None = None
@@ -121,6 +114,7 @@ class Session:
         self._is_held = False
         # Events that were decoded and not yet processed, the next one last.
         self._pending: list[object] = []
+        self._memory = SessionMemory(caller, codec, self._pending)
         # While events are processed, and whether a hold has ended behind the last of them.
         self._is_working = self._was_released = False
         self.replies = ReplyQueue(codec, services.keyspace, services.metrics)
@@ -179,9 +173,7 @@ class Session:
             self._wait = None
         if self._linger is not None:
             self._linger.cancel()
-        self._reported_bytes = 0
-        self._budget.note_buffers(self, 0)
-        self._throttle.forget(self)
+        self._memory.close(self)
         self._registry.remove(self)
 
     def eof_received(self) -> bool:
@@ -225,7 +217,7 @@ class Session:
 
     def evict(self, reason: str) -> None:
         """Close at once to free memory; tell the client why, if its protocol allows that."""
-        self._is_evicted, self._reported_bytes = True, 0
+        self._memory.note_eviction()
         self._services.metrics.connections_evicted += 1
         transport, code = self._transport, vtp.ErrorCode.QUOTA_EXCEEDED
         # The error would be taken for the reply to a request that is still in progress.
@@ -252,7 +244,7 @@ class Session:
         transport = self._transport
         if transport is None:
             return
-        if not self._is_evicted and may_lose_replies(transport):
+        if not self._memory.is_evicted and may_lose_replies(transport):
             self._loop.call_later(_LINGER_POLL_SECONDS, self._close_when_sent)
         else:
             transport.close()
@@ -313,11 +305,11 @@ class Session:
             self._receive(events)
         is_usual = run is not None and len(data) <= UNMEASURED_BYTES_MAX and not self._is_held
         is_native = self._caller.has_native_path and self._caller.is_authenticated
-        if self._reported_bytes or not (is_usual and is_native):
+        if self._memory.is_reported() or not (is_usual and is_native):
             self._report_buffers()
 
     def _events_of(self, data: bytes) -> Sequence[object]:
-        self._pending_bytes = 0
+        self._memory.note_decoding()
         try:
             return self._decode(data)
         except MemoryError as error:
@@ -441,18 +433,13 @@ class Session:
 
     def _delays_reply(self, value_bytes: int) -> bool:
         """Return whether a read of so many bytes must wait for memory."""
-        if value_bytes < LARGE_BYTES:
-            return False
-        # The next report returns the permit, also if the socket takes the whole reply.
-        self._reported_bytes = self._reported_bytes or 1
-        return self._is_throttled()
-
-    def _is_throttled(self) -> bool:
-        """Ask for the permit of the throttle, and hold the session if it has to wait."""
-        is_delayed = self._throttle.delays(self, partial(self._release, Hold.THROTTLE))
+        is_delayed = self._memory.delays_reply(self, value_bytes, self._end_throttling)
         if is_delayed:
             self._hold(Hold.THROTTLE)
         return is_delayed
+
+    def _end_throttling(self) -> None:
+        self._release(Hold.THROTTLE)
 
     def _wait_at_gate(self) -> None:
         self._data_path.awaits_gate = False
@@ -462,7 +449,7 @@ class Session:
     def _handle_request(self, request: Request, now_ms: int) -> None:
         run = self._data_path.run
         self._data_path.last_kind = self._latency.kind = type(request.command)
-        if run is not None and run.source is not None:
+        if run is not None and run.cursor is not None:
             self._close_run()
         if self._data_path.would_wait_at_gate(request.command):
             self._pending.append(request)
@@ -531,31 +518,22 @@ class Session:
 
     def _report_buffers(self) -> None:
         """Tell the memory budget what this session holds; that may evict any session."""
-        transport, caller = self._transport, self._caller
-        if transport is None or self._is_evicted:
+        if self._transport is None or self._memory.is_evicted:
             return
-        if not caller.is_authenticated:
+        if not self._caller.is_authenticated:
             self._handshake.note_logout(self)
         size = self.held_bytes()
-        if size or self._reported_bytes:
-            self._reported_bytes = size
-            self._budget.note_buffers(self, size, has_login=caller.is_authenticated)
-        is_new = size >= LARGE_BYTES and caller.received_count != self._delayed_count
-        if is_new and not (self._is_held or self._is_working) and self._is_throttled():
-            self._delayed_count = caller.received_count
+        self._memory.report(self, size)
+        may_delay = self._throttle.is_on and not (self._is_held or self._is_working)
+        if may_delay and self._memory.delays_input(self, size, self._end_throttling):
+            self._hold(Hold.THROTTLE)
 
     def held_bytes(self) -> int:
         """Return the size of the buffers that count against the memory budget."""
-        transport, caller = self._transport, self._caller
-        if transport is None or self._is_evicted:
+        transport = self._transport
+        if transport is None or self._memory.is_evicted:
             return 0
-        if not self._pending:
-            self._pending_bytes = 0
-        elif not self._pending_bytes:
-            self._pending_bytes = sum(map(event_bytes, self._pending))
-        size = self._codec.buffered_bytes + self._pending_bytes
-        if caller.transaction is not None:
-            size += caller.transaction.held_bytes
+        size = self._memory.input_bytes()
         # Below the high-water mark, unread output is not reported.
         if self._is_held and self._holds & Hold.OUTPUT:
             size += transport.get_write_buffer_size()
@@ -778,7 +756,7 @@ class Session:
         if not self.replies.waiting:
             self._timer.last_active = self._loop_time()
         if self._throttle.is_on:
-            self._throttle.note(self, self._reported_bytes)
+            self._memory.note_flush(self)
         if not self._is_held:
             return
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:

@@ -64,6 +64,7 @@ class Run:
         "access_revision",
         "change",
         "commands",
+        "cursor",
         "deadline",
         "encoded_results",
         "first",
@@ -79,7 +80,6 @@ class Run:
         "refused",
         "request_ids",
         "reservation_id",
-        "source",
         "span",
         "started",
         "stream",
@@ -105,7 +105,7 @@ class Run:
         # What the span has returned, unless a command has failed.
         self.encoded_results = b""
         # Instead of `request_ids`: who encodes the replies, and the index of the first there.
-        self.source: RunCursor | None = None
+        self.cursor: RunCursor | None = None
         self.first = 0
         self.change: AccessCommand | SetMaintenance | None = None
         # Callbacks for the result of the command at that position.
@@ -145,11 +145,11 @@ class Run:
         return len(self.logged) if self.span is None else self._span_write_count
 
     def hold(
-        self, span: Span, count: int, write_count: int, source: RunCursor | None, first: int
+        self, span: Span, count: int, write_count: int, cursor: RunCursor | None, first: int
     ) -> None:
         """Hold commands of the native path, and nothing else."""
         self.span, self._span_count, self._span_write_count = span, count, write_count
-        self.source, self.first = source, first
+        self.cursor, self.first = cursor, first
         self.payload_bytes = span.payload_bytes
 
     def spell_out(self) -> None:
@@ -190,9 +190,9 @@ class Run:
 
     def joined_ids(self) -> bytes:
         """Return the request ids of the commands, one behind the other."""
-        if self.source is None:
+        if self.cursor is None:
             return b"".join(self.request_ids)
-        return b"".join([each[0] for each in self.source.request_ids(self.first, self.count)])
+        return b"".join([each[0] for each in self.cursor.request_ids(self.first, self.count)])
 
     def watch(self, callback: Callable[[Outcome], None] | None) -> None:
         """Call `callback`, unless it is None, with the result of the last added command."""
