@@ -14,12 +14,12 @@ from functools import lru_cache
 from pathlib import Path
 from types import SimpleNamespace
 
-from vaylix_server.backups.catalog import Database
-from vaylix_server.backups.files import BackupFiles
-from vaylix_server.backups.names import BackupKey
-from vaylix_server.backups.restore import rebuild
-from vaylix_server.backups.source import NodeSource
-from vaylix_server.backups.writer import BackupWriter
+from vaylix_server.backups.continuous.catalog import Database
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import BackupKey
+from vaylix_server.backups.continuous.restore import rebuild
+from vaylix_server.backups.continuous.source import NodeSource
+from vaylix_server.backups.continuous.writer import BackupWriter
 from vaylix_server.interfaces import StoredFile
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version

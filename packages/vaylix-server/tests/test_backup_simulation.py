@@ -7,7 +7,7 @@ import os
 import pytest
 
 from support.simulated_backup import World
-from vaylix_server.backups import catalog, restore, retention, source, writer
+from vaylix_server.backups.continuous import catalog, restore, retention, source, writer
 from vaylix_storage.snapshot._snapshot import SnapshotWriter
 
 STEPS = 48

@@ -14,9 +14,9 @@ from support.simulated_cluster import simulate
 from vaylix_protocol import Ok
 from vaylix_replication.messages import AppendReply
 from vaylix_server.access import CreateRole
+from vaylix_server.backups.dumps import service
 from vaylix_server.cli.command import root_command
 from vaylix_server.settings import Settings
-from vaylix_server.snapshots import backups
 from vaylix_server.state.maintenance import SetMaintenance
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_server.write.changes import submit_change
@@ -69,13 +69,13 @@ async def test_a_restore_that_has_begun_is_completed_first(tmp_path, monkeypatch
     dump = {"version": 2, "created_at_ms": 1, "source_engine_version": 3, "source_sequence": 9}
     async with serve_in_memory(tmp_path) as server:
         client, operator, watcher = [await server.login() for _ in range(3)]
-        has_begun, may_end, parse = threading.Event(), threading.Event(), backups.parse_document
+        has_begun, may_end, parse = threading.Event(), threading.Event(), service.parse_document
 
         def parse_later(text):
             has_begun.set()
             return may_end.wait(60) and parse(text)
 
-        monkeypatch.setattr(backups, "parse_document", parse_later)
+        monkeypatch.setattr(service, "parse_document", parse_later)
         client.send(vtp.Restore(json.dumps(dump | {"entries": [entry]})))
         await asyncio.to_thread(has_begun.wait, 60)
         operator.send(ON)

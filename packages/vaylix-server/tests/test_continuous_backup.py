@@ -18,8 +18,8 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
-from vaylix_server.backups import source, writer
-from vaylix_server.backups.catalog import time_text
+from vaylix_server.backups.continuous import source, writer
+from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.errors import SettingsError, StartupError

@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from vaylix_server.backups.catalog import is_fork
-from vaylix_server.backups.files import BackupFiles, DamagedFileError, Origin, PieceHead
-from vaylix_server.backups.names import BackupKey, FileName
-from vaylix_server.backups.retention import prune, survey
+from vaylix_server.backups.continuous.catalog import is_fork
+from vaylix_server.backups.continuous.files import BackupFiles, DamagedFileError, Origin, PieceHead
+from vaylix_server.backups.continuous.names import BackupKey, FileName
+from vaylix_server.backups.continuous.retention import prune, survey
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
 KEY = BackupKey(bytes(32))

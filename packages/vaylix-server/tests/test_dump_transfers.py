@@ -12,8 +12,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import CountReply, DumpDownload, DumpUpload, Ok
+from vaylix_server.backups.dumps import transfers
 from vaylix_server.settings import Settings
-from vaylix_server.snapshots import transfers
 from vaylix_server.testing import serve_in_memory
 
 KEYS = 30

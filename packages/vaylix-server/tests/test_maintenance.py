@@ -12,8 +12,8 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server import IS_COMPILED
+from vaylix_server.backups.dumps import service
 from vaylix_server.settings import Settings
-from vaylix_server.snapshots import backups
 from vaylix_server.testing import WireClient, serve_in_memory
 
 REFUSED = "maintenance mode is enabled"
@@ -70,8 +70,8 @@ async def test_it_is_answered_once_all_earlier_writes_are_settled(tmp_path, monk
     async with serve_in_memory(tmp_path, Settings(max_value_bytes=1 << 20)) as server:
         client, operator = await server.login(), await server.login()
         # The restore lasts until the mode is on, however long the file of that takes.
-        is_on, parse = threading.Event(), backups.parse_document
-        monkeypatch.setattr(backups, "parse_document", lambda text: is_on.wait(60) and parse(text))
+        is_on, parse = threading.Event(), service.parse_document
+        monkeypatch.setattr(service, "parse_document", lambda text: is_on.wait(60) and parse(text))
         client.send(vtp.Restore(json.dumps(dump | {"entries": entries})))
         client.send(vtp.Incr(b"n"))
         await asyncio.sleep(0)

@@ -19,10 +19,14 @@ from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.app.engine_marker import adopt_engine
 from vaylix_server.app.upgrade_notes import upgrade_notes
 from vaylix_server.audit.opening import open_trail
-from vaylix_server.backups.files import BackupFiles
-from vaylix_server.backups.names import read_key
-from vaylix_server.backups.source import NodeSource
-from vaylix_server.backups.writer import BackupWriter
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.source import NodeSource
+from vaylix_server.backups.continuous.writer import BackupWriter
+from vaylix_server.backups.dumps.restorer import Restorer
+from vaylix_server.backups.dumps.retention import DumpRetention
+from vaylix_server.backups.dumps.service import Backups
+from vaylix_server.backups.dumps.space import DumpSpace
 from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.cluster.members.startup import check_startup, directory_errors_translated
@@ -35,11 +39,7 @@ from vaylix_server.limits.budget import Budget, budget_bytes
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
-from vaylix_server.snapshots.backups import Backups
-from vaylix_server.snapshots.dump_retention import DumpRetention
-from vaylix_server.snapshots.dump_space import DumpSpace
 from vaylix_server.snapshots.iteration_lock import IterationLock
-from vaylix_server.snapshots.restorer import Restorer
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.state.restore_report import read_restore_report

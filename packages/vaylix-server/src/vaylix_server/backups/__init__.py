@@ -1,1 +1,1 @@
-"""The continuous backup: its files, the writer in a server, retention, and the restore."""
+"""The two kinds of backups: dumps that a client asks for, and the continuous backup."""

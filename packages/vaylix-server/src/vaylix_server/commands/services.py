@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessState, Principal
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
+    from vaylix_server.backups.dumps.service import Backups
     from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.commands.tasks import TaskRunner
     from vaylix_server.limits.budget import Budget
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.settings import Settings
-    from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.clients import Clients
     from vaylix_server.status.info import Diagnostics

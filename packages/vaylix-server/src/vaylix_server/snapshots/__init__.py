@@ -1,1 +1,1 @@
-"""Work on the whole state while requests go on: snapshots, backups, restores."""
+"""Snapshots while requests go on, and what all work on the whole state shares."""

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from vaylix_node.internal.system.clock import Clock
     from vaylix_server.access import Rights
     from vaylix_server.access.authenticator import Authenticator
+    from vaylix_server.backups.dumps.service import Backups
     from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.settings import Settings
-    from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.usage import Usage
     from vaylix_server.system.certificates import Certificates

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_server.app.plugins import load_plugins
-from vaylix_server.backups.catalog import choose, databases_in, time_text
-from vaylix_server.backups.files import BackupFiles
-from vaylix_server.backups.names import read_key
-from vaylix_server.backups.restore import install, rebuild
-from vaylix_server.backups.verify import find_damage, successors
+from vaylix_server.backups.continuous.catalog import choose, databases_in, time_text
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import install, rebuild
+from vaylix_server.backups.continuous.verify import find_damage, successors
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     PathOption,
@@ -35,7 +35,7 @@ from vaylix_storage.offline.internal import RestoreTarget
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.backups.restore import Restored
+    from vaylix_server.backups.continuous.restore import Restored
 
 
 _FRESH_SECONDS: Final = 600

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final, get_args
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, Reply, Request, error_reply
 from vaylix_server.access import Permission
+from vaylix_server.backups.dumps.service import Backups
+from vaylix_server.backups.dumps.transfers import PART_BYTES
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.handlers import engine
 from vaylix_server.commands.handlers.listing import bounded_entries
@@ -18,8 +20,6 @@ from vaylix_server.commands.spec import (
     ServerCommand,
     unlogged,
 )
-from vaylix_server.snapshots.backups import Backups
-from vaylix_server.snapshots.transfers import PART_BYTES
 from vaylix_storage import RealVfs
 from vaylix_storage.commands import RestoreCommand
 from vaylix_storage.logical_backup import StoredBackup, list_backups

@@ -7,14 +7,14 @@ from datetime import UTC, datetime, timedelta
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
-from vaylix_server.backups.names import chain_number, database_of, is_cluster
+from vaylix_server.backups.continuous.names import chain_number, database_of, is_cluster
 from vaylix_storage.errors import KeyringError, RestorePointError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from vaylix_server.backups.files import Origin
-    from vaylix_server.backups.names import BackupKey, FileName
+    from vaylix_server.backups.continuous.files import Origin
+    from vaylix_server.backups.continuous.names import BackupKey, FileName
     from vaylix_server.interfaces import StoredFile
 
 

@@ -16,16 +16,16 @@ from dataclasses import dataclass
 from secrets import token_hex
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
-from vaylix_server.backups.files import DamagedFileError, Origin, PieceHead
-from vaylix_server.backups.names import FileName, chain_number
-from vaylix_server.backups.retention import prune, survey
+from vaylix_server.backups.continuous.files import DamagedFileError, Origin, PieceHead
+from vaylix_server.backups.continuous.names import FileName, chain_number
+from vaylix_server.backups.continuous.retention import prune, survey
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from vaylix_server.backups.files import BackupFiles
-    from vaylix_server.backups.retention import Survey
-    from vaylix_server.backups.source import Source
+    from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.retention import Survey
+    from vaylix_server.backups.continuous.source import Source
     from vaylix_server.telemetry.problems import Problems
     from vaylix_storage import Batch
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 import msgspec
 
 from vaylix_node.internal.system.system_time import wall_ms
-from vaylix_server.backups.files import CHUNK_BYTES
+from vaylix_server.backups.continuous.files import CHUNK_BYTES
 from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import BackupHeader
 

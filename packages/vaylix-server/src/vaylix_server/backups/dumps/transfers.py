@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_server.access import Principal
-    from vaylix_server.snapshots.dump_space import DumpSpace
+    from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_storage.logical_backup import DocumentWriter
 
 

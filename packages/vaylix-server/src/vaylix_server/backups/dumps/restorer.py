@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.access import Principal
+    from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_server.limits.memory import MemoryLimit
-    from vaylix_server.snapshots.dump_space import DumpSpace
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.write.write_path import WritePath

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_server.backups.catalog import is_fork, time_text
-from vaylix_server.backups.files import DamagedFileError
-from vaylix_server.backups.names import is_cluster
+from vaylix_server.backups.continuous.catalog import is_fork, time_text
+from vaylix_server.backups.continuous.files import DamagedFileError
+from vaylix_server.backups.continuous.names import is_cluster
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport
 from vaylix_server.state.sections import StateLoader, StateSnapshot
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from vaylix_server.backups.catalog import Database, Route
-    from vaylix_server.backups.files import BackupFiles, PieceHead
-    from vaylix_server.backups.names import FileName
+    from vaylix_server.backups.continuous.catalog import Database, Route
+    from vaylix_server.backups.continuous.files import BackupFiles, PieceHead
+    from vaylix_server.backups.continuous.names import FileName
     from vaylix_storage import KeyProvider
     from vaylix_storage.offline import Progress
     from vaylix_storage.offline.internal import RestoreTarget

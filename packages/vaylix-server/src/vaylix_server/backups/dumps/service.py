@@ -16,7 +16,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
-from vaylix_server.snapshots.transfers import PART_BYTES, Download, Transfers, Upload
+from vaylix_server.backups.dumps.transfers import PART_BYTES, Download, Transfers, Upload
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import BackupError, BackupVerificationError
 from vaylix_storage.internal import with_revision
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
     from pathlib import Path
 
-    from vaylix_server.snapshots.dump_retention import DumpRetention
-    from vaylix_server.snapshots.dump_space import DumpSpace
+    from vaylix_server.backups.dumps.restorer import Restorer
+    from vaylix_server.backups.dumps.retention import DumpRetention
+    from vaylix_server.backups.dumps.space import DumpSpace
+    from vaylix_server.backups.dumps.transfers import Client
     from vaylix_server.snapshots.iteration_lock import IterationLock
-    from vaylix_server.snapshots.restorer import Restorer
-    from vaylix_server.snapshots.transfers import Client
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.problems import Problems

@@ -21,14 +21,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from vaylix_server.backups.files import DamagedFileError
-from vaylix_server.backups.names import database_of
+from vaylix_server.backups.continuous.files import DamagedFileError
+from vaylix_server.backups.continuous.names import database_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from vaylix_server.backups.files import BackupFiles
-    from vaylix_server.backups.names import FileName
+    from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.names import FileName
     from vaylix_server.interfaces import StoredFile
 
 

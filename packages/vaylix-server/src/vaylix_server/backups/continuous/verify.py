@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.backups.catalog import databases_in
-from vaylix_server.backups.files import DamagedFileError
-from vaylix_server.backups.restore import byte_counter, last_heads
+from vaylix_server.backups.continuous.catalog import databases_in
+from vaylix_server.backups.continuous.files import DamagedFileError
+from vaylix_server.backups.continuous.restore import byte_counter, last_heads
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from vaylix_server.backups.catalog import Database
-    from vaylix_server.backups.files import BackupFiles
-    from vaylix_server.backups.restore import Restored
+    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.restore import Restored
     from vaylix_storage.offline import Progress
 
 

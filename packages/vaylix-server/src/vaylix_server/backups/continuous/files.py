@@ -24,7 +24,7 @@ from vaylix_storage.offline.internal import SnapshotReader, SnapshotReceiver, Sn
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 
-    from vaylix_server.backups.names import BackupKey, FileName
+    from vaylix_server.backups.continuous.names import BackupKey, FileName
     from vaylix_server.interfaces import BackupStore, StoredFile
     from vaylix_storage import Vfs
     from vaylix_storage.backend import SnapshotTransfer

@@ -1,0 +1,1 @@
+"""Dumps: BACKUP and RESTORE, their transfer to and from clients, disk space and retention."""
