@@ -20,7 +20,12 @@ import importlib, sys
 
 for old, new in {moved!r}.items():
     parent, _, name = old.rpartition(".")
-    sys.modules[old] = importlib.import_module(new)
+    module = importlib.import_module(new)
+    if new.startswith(old + "."):
+        # The old name is now that of its folder.
+        vars(sys.modules[old]).update(vars(module) | vars(sys.modules[old]))
+        continue
+    sys.modules[old] = module
     setattr(importlib.import_module(parent), name, sys.modules[old])
 
 # Not --deselect, which also takes every test whose name begins with the given one.

@@ -13,8 +13,8 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import Failure, evaluated, serve_resp, serve_valkey, words_of
 from vaylix_resp._commands import COMMANDS, Excerpt
-from vaylix_resp._databases import stored_key, with_stored_keys
-from vaylix_resp._values import Error, Status
+from vaylix_resp._commands.databases import stored_key, with_stored_keys
+from vaylix_resp._wire.values import Error, Status
 
 KEYS = ["a", "b", "c", "ab", "n", "ü", "", "k\r\n"]
 # Keys that need an escape, and keys that look like their stored forms.

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
 from support.resp import NULL_ARRAY, Failure, RespClient, serve_resp
-from vaylix_resp._databases import client_key, database_of, stored_key, with_stored_keys
+from vaylix_resp._commands.databases import client_key, database_of, stored_key, with_stored_keys
+from vaylix_resp._commands.patterns import Pattern
 from vaylix_resp._keyless import _keyspace
-from vaylix_resp._patterns import Pattern
-from vaylix_resp._values import Error
+from vaylix_resp._wire.values import Error
 from vaylix_storage import Keyspace
 
 PASSWORD = "a-long-password-123"

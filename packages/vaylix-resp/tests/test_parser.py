@@ -9,8 +9,8 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import encoded, serve_resp
 from support.resp_comparison import PROTOCOL, Conversation, new_service, split
-from vaylix_resp._codec import MESSAGES_PER_CALL_MAX, STEPS_PER_CALL_MAX
-from vaylix_resp._parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
+from vaylix_resp._connection.codec import MESSAGES_PER_CALL_MAX, STEPS_PER_CALL_MAX
+from vaylix_resp._wire.parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
 from vaylix_server.settings import Settings
 from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest
 
@@ -43,7 +43,7 @@ def test_the_plugin_loads_nothing_until_it_is_asked_to_listen():
     script = (
         "import sys, vaylix_resp; vaylix_resp.vaylix_wire_protocols(); "
         "assert not [name for name in sys.modules if name.startswith('vaylix_resp.')]; "
-        "import vaylix_resp._codec; assert 'lupa' not in sys.modules"
+        "import vaylix_resp._connection.codec; assert 'lupa' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", script], check=True)
 

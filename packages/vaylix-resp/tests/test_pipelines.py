@@ -5,7 +5,8 @@ import json
 import pytest
 
 from support.resp import Failure, encoded, login_with, serve_resp
-from vaylix_resp import _evaluation, _pipeline
+from vaylix_resp._connection import pipeline as _pipeline
+from vaylix_resp._jobs import evaluation as _evaluation
 
 SCRIPT = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]
 

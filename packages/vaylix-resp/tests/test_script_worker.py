@@ -14,14 +14,14 @@ import msgspec
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_resp import _evaluation
 from vaylix_resp._commands import Excerpt
-from vaylix_resp._jobs import ABANDONED
+from vaylix_resp._jobs import evaluation as _evaluation
+from vaylix_resp._jobs.job import ABANDONED
 from vaylix_resp._scripts import cache, runner
 from vaylix_resp._scripts.messages import OUTCOME_BYTES_MAX, TOKENS_MAX, Outcome, Write
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._scripts.runner import Scripts
-from vaylix_resp._values import Error, encode
+from vaylix_resp._wire.values import Error, encode
 
 INCR = "return redis.call('incr', KEYS[1])"
 WRITE = "redis.call('set', KEYS[1], 'changed') "

@@ -9,12 +9,13 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import evaluated, words_of
 from vaylix_protocol import ErrorCode, error_reply
-from vaylix_resp import _evaluation, _service
-from vaylix_resp._batch import Limits
 from vaylix_resp._commands import find_command
-from vaylix_resp._jobs import ABANDONED, Call, Job, Script
-from vaylix_resp._service import JobService
-from vaylix_resp._values import NULL_ARRAY, OK, Error
+from vaylix_resp._jobs import evaluation as _evaluation
+from vaylix_resp._jobs import service as _service
+from vaylix_resp._jobs.batch import Limits
+from vaylix_resp._jobs.job import ABANDONED, Call, Job, Script
+from vaylix_resp._jobs.service import JobService
+from vaylix_resp._wire.values import NULL_ARRAY, OK, Error
 from vaylix_server.limits.budget import Budget
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory

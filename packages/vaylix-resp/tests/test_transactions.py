@@ -7,7 +7,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.resp import NULL_ARRAY, login_with, serve_resp
-from vaylix_resp import _evaluation, _transaction
+from vaylix_resp._connection import transaction as _transaction
+from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_server.connections.codec_client import CodecClient
 

@@ -47,13 +47,13 @@ def vaylix_wire_protocols() -> list[WireProtocol]:
 
 
 def _new_service(context: ServiceContext) -> Service:
-    from vaylix_resp._codec import RespService  # noqa: PLC0415 - see above.
+    from vaylix_resp._connection.codec import RespService  # noqa: PLC0415 - see above.
 
     return RespService(context)
 
 
 def _new_codec(client: Client, service: Service | None) -> Codec:
-    from vaylix_resp._codec import RespCodec, RespService  # noqa: PLC0415 - see above.
+    from vaylix_resp._connection.codec import RespCodec, RespService  # noqa: PLC0415 - see above.
 
     assert isinstance(service, RespService)
     return RespCodec(client, service)

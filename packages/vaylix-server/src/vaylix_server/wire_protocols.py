@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
 __all__ = [
+    "Allowance",
+    "AllowanceError",
     "Answer",
     "BoundedAtomic",
     "BoundedRead",
@@ -267,6 +269,45 @@ class MemoryBudget(Protocol):
 
     def release(self, size_bytes: int) -> None:
         """Return reserved memory, at once or in parts."""
+
+
+class AllowanceError(Exception):
+    """The attempt must start again, since it needs more memory than it has reserved."""
+
+
+class Allowance:
+    """The part of a `MemoryBudget` that one piece of work holds, for values of unknown size.
+
+    The work begins with little, and takes more while that needs no waiting. Otherwise it drops its
+    copies, and `wait` returns all before it waits for the larger amount. So it cannot deadlock.
+    """
+
+    def __init__(self, budget: MemoryBudget) -> None:
+        self._budget = budget
+        self.held_bytes = self._wanted_bytes = 0
+
+    async def wait(self, size_bytes: int) -> None:
+        """Hold at least this much, and what `cover` has lacked. Call it without any copies."""
+        size_bytes = max(size_bytes, self._wanted_bytes)
+        if size_bytes > self.held_bytes:
+            self.release()
+            await self._budget.acquire(size_bytes)
+            self.held_bytes = size_bytes
+
+    def cover(self, size_bytes: int) -> None:
+        """Hold at least this much; raises AllowanceError if that needs waiting."""
+        if size_bytes <= self.held_bytes:
+            return
+        # With a margin, so that the number of attempts grows only with the logarithm of the size.
+        self._wanted_bytes = size_bytes + size_bytes // 2
+        if not self._budget.try_acquire(self._wanted_bytes - self.held_bytes):
+            raise AllowanceError
+        self.held_bytes = self._wanted_bytes
+
+    def release(self) -> None:
+        """Return all."""
+        self._budget.release(self.held_bytes)
+        self.held_bytes = 0
 
 
 class _UnlimitedBudget:

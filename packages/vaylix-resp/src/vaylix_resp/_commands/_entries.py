@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._values import error_of
+from vaylix_resp._wire.values import error_of
 
 
 class Entry:

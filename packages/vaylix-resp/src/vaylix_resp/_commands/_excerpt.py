@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands._entries import Entries, Entry
-from vaylix_resp._values import Error
+from vaylix_resp._wire.values import Error
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from vaylix_resp._commands._table import DataCommand
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 
 class Excerpt:

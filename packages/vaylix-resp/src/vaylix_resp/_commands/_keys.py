@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, parse_integer
 from vaylix_resp._commands._strings import invalid_expire_time
-from vaylix_resp._values import OK, Error, Status
+from vaylix_resp._wire.values import OK, Error, Status
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vaylix_resp._commands._entries import Entries
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _QUOTED_BYTES_MAX: Final = 128
 _SAME_KEY: Final = "ERR source and destination objects are the same"

@@ -11,7 +11,7 @@ from decimal import Decimal
 from fractions import Fraction
 from typing import Final
 
-from vaylix_resp._values import Error
+from vaylix_resp._wire.values import Error
 
 I64_MAX: Final = 2**63 - 1
 I64_MIN: Final = -(2**63)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, add_floats, parse_integer
-from vaylix_resp._values import OK, Error
+from vaylix_resp._wire.values import OK, Error
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from vaylix_resp._commands._entries import Entries
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 # Milliseconds in the unit of an option, and whether it counts from now.
 TIMES: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from vaylix_resp._commands._entries import Entries
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _Needs: TypeAlias = "Callable[[Sequence[bytes]], tuple[vtp.Command, ...]]"
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_resp._commands import parse_database, parse_integer, wrong_arity
 from vaylix_resp._keyless._model import REDIS_VERSION, quoted, unknown_subcommand
-from vaylix_resp._values import OK, Error, Status, error_of
+from vaylix_resp._wire.values import OK, Error, Status, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _DEFAULT_USER: Final = "default"
 _NAME: Final = re.compile(rb"[!-~]*")

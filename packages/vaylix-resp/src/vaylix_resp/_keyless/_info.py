@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 import vaylix_server
 from vaylix_resp._commands import DATABASE_COUNT
 from vaylix_resp._keyless._model import REDIS_VERSION
-from vaylix_resp._values import Text
+from vaylix_resp._wire.values import Text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from vaylix_resp._keyless._model import Connection, Exchange
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _RUN_ID: Final = secrets.token_hex(20)
 _EVERY_SECTION: Final = frozenset((b"all", b"default", b"everything"))

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import parse_integer
-from vaylix_resp._databases import PREFIXES, client_key, database_of
-from vaylix_resp._direct import plain, value_of
+from vaylix_resp._commands.databases import PREFIXES, client_key, database_of
+from vaylix_resp._commands.patterns import Pattern
+from vaylix_resp._commands.sizes import too_large
+from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
+from vaylix_resp._direct.translation import plain, value_of
 from vaylix_resp._keyless._model import quoted
-from vaylix_resp._outstanding import CLEAR_SOLE_DATABASE
-from vaylix_resp._patterns import Pattern
-from vaylix_resp._sizes import too_large
-from vaylix_resp._values import OK, Error, error_of
+from vaylix_resp._wire.values import OK, Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
     from vaylix_resp._keyless._model import Connection, Exchange
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 # Gives the next cursor, keys of the selected database, and how many of others the page had.
 _Paging: TypeAlias = "Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes], int]]"

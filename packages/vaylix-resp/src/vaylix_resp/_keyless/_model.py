@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._values import Encoded, Error, Value, encode
+from vaylix_resp._wire.values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
     from vaylix_server import Settings

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import DATABASE_COUNT, parse_integer
-from vaylix_resp._databases import stored_key
+from vaylix_resp._commands.databases import stored_key
+from vaylix_resp._commands.patterns import Pattern
+from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._keyless._model import pre_encoded, unknown_subcommand
-from vaylix_resp._patterns import Pattern
-from vaylix_resp._sizes import too_large
-from vaylix_resp._values import Error, error_of
+from vaylix_resp._wire.values import Error, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _CONFIG_PATTERN_BYTES_MAX: Final = 1024
 

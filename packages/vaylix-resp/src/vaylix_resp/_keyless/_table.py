@@ -12,13 +12,13 @@ from vaylix_resp._keyless import _info as info
 from vaylix_resp._keyless import _keyspace as keyspace
 from vaylix_resp._keyless import _reports as reports
 from vaylix_resp._keyless._model import KeylessCommand, pre_encoded, quoted, unknown_subcommand
-from vaylix_resp._values import Encoded, Error, Status
+from vaylix_resp._wire.values import Encoded, Error, Status
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from vaylix_resp._keyless._model import Connection
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 _MISSING: Final = {
     "hashes": b"HSET HSETNX HMSET HGET HMGET HGETALL HDEL HEXISTS HINCRBY HINCRBYFLOAT HKEYS HVALS "

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from vaylix_resp._commands import COMMANDS, find_command
 from vaylix_resp._scripts.messages import command_words_max
 from vaylix_resp._scripts.process import InvalidResultError
-from vaylix_resp._values import Error, error_of
+from vaylix_resp._wire.values import Error, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._evaluation import Turn
-    from vaylix_resp._jobs import Script
+    from vaylix_resp._jobs.evaluation import Turn
+    from vaylix_resp._jobs.job import Script
     from vaylix_resp._scripts.messages import Arguments, Outcome, Write
     from vaylix_server.wire_protocols import Client
 

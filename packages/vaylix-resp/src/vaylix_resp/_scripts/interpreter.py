@@ -19,7 +19,7 @@ from vaylix_resp._scripts.messages import (
     TOKENS_MAX,
     Token,
 )
-from vaylix_resp._values import Error, Status, Value
+from vaylix_resp._wire.values import Error, Status, Value
 
 if TYPE_CHECKING:
     from collections.abc import Callable

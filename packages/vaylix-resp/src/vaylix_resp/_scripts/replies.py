@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._scripts.messages import LINE_BYTES_MAX
 from vaylix_resp._scripts.process import InvalidResultError
-from vaylix_resp._values import Encoded, Error, Value
+from vaylix_resp._wire.values import Encoded, Error, Value
 
 if TYPE_CHECKING:
-    from vaylix_resp._evaluation import Turn
+    from vaylix_resp._jobs.evaluation import Turn
     from vaylix_resp._scripts.messages import Token
 
 # How many further elements each unit of a token's number announces.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands import parse_integer
-from vaylix_resp._jobs import Fixed, Script
+from vaylix_resp._commands.sizes import too_large
+from vaylix_resp._jobs.job import Fixed, Script
 from vaylix_resp._scripts.cache import SCRIPTS_MAX, digest_of
 from vaylix_resp._scripts.runner import LOAD
-from vaylix_resp._sizes import too_large
-from vaylix_resp._values import OK, Error, error_of
+from vaylix_resp._wire.values import OK, Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_resp._evaluation import Turn
-from vaylix_resp._jobs import ABANDONED, size_of
+from vaylix_resp._jobs.evaluation import Turn
+from vaylix_resp._jobs.job import ABANDONED, size_of
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
 from vaylix_resp._scripts.effects import Effects
 from vaylix_resp._scripts.messages import Batch, Call, Outcome
 from vaylix_resp._scripts.process import InvalidResultError, WorkerError, WorkerProcess
 from vaylix_resp._scripts.replies import reply_of
-from vaylix_resp._values import Encoded, Error, Value, encode
+from vaylix_resp._wire.values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._jobs import Script
+    from vaylix_resp._jobs.job import Script
     from vaylix_server.wire_protocols import Client
 
 # The name of the step of SCRIPT LOAD, which only compiles.

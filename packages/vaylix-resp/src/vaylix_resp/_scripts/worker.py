@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_resp._commands import Entries, Entry, find_command
-from vaylix_resp._databases import client_key, database_of, with_stored_keys
+from vaylix_resp._commands.databases import client_key, database_of, with_stored_keys
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.confinement import confine
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
@@ -28,7 +28,7 @@ from vaylix_resp._scripts.messages import (
     command_words_max,
     frame,
 )
-from vaylix_resp._values import Error, Status, Value
+from vaylix_resp._wire.values import Error, Status, Value
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -21,22 +21,21 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp import _evaluation
-from vaylix_resp._allowance import Allowance, AllowanceError
 from vaylix_resp._commands import Excerpt
-from vaylix_resp._evaluation import Evaluation, FailedError, Turn, too_much_written
-from vaylix_resp._jobs import ABANDONED, ENTRY_BYTES
-from vaylix_resp._pending import allows_all
-from vaylix_resp._sizes import over_quota
-from vaylix_resp._values import error_of
-from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead
+from vaylix_resp._commands.sizes import over_quota
+from vaylix_resp._jobs import evaluation as _evaluation
+from vaylix_resp._jobs.evaluation import Evaluation, FailedError, Turn, too_much_written
+from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES
+from vaylix_resp._jobs.pending import allows_all
+from vaylix_resp._wire.values import error_of
+from vaylix_server.wire_protocols import Allowance, AllowanceError, BoundedAtomic, BoundedRead
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from vaylix_resp._direct import DirectPart
-    from vaylix_resp._pending import Pending
-    from vaylix_resp._values import Value
+    from vaylix_resp._direct.translation import DirectPart
+    from vaylix_resp._jobs.pending import Pending
+    from vaylix_resp._wire.values import Value
     from vaylix_server.settings import Settings
     from vaylix_server.wire_protocols import MemoryBudget
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
-from vaylix_resp._commands import COMMANDS
-from vaylix_resp._values import Error, error_of
+from vaylix_resp._commands._table import COMMANDS
+from vaylix_resp._wire.values import Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
     from vaylix_server import Settings
 
 # The server does not say which quota it is.

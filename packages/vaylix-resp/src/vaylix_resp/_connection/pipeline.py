@@ -10,18 +10,18 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from vaylix_resp._jobs import Call, Fixed, Job, Script
-from vaylix_resp._sizes import explained
-from vaylix_resp._values import Error, encode
+from vaylix_resp._commands.sizes import explained
+from vaylix_resp._jobs.job import Call, Fixed, Job, Script
+from vaylix_resp._wire.values import Error, encode
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_resp._jobs import Step
+    from vaylix_resp._jobs.job import Step
+    from vaylix_resp._jobs.service import JobService
     from vaylix_resp._keyless import Connection
-    from vaylix_resp._service import JobService
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import CodecEvent
 
 # A pipeline takes no further command once it has one of these amounts. Not Final: tests lower them.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._databases import PREFIXES, escaped, stored_key
+from vaylix_resp._commands.databases import PREFIXES, escaped, stored_key
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._jobs import Call, Fixed, Job, Script
-from vaylix_resp._values import NULL_ARRAY, Error, error_of
+from vaylix_resp._jobs.job import Call, Fixed, Job, Script
+from vaylix_resp._wire.values import NULL_ARRAY, Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
-    from vaylix_resp._jobs import Step
-    from vaylix_resp._values import Value
+    from vaylix_resp._jobs.job import Step
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
 
 _INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")

@@ -6,16 +6,16 @@ import asyncio
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from vaylix_resp._jobs import Call, Script, reply_bytes
-from vaylix_resp._sizes import over_quota
+from vaylix_resp._commands.sizes import over_quota
+from vaylix_resp._jobs.job import Call, Script, reply_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Sequence
 
     from vaylix_protocol import ErrorReply
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._pending import Pending
-    from vaylix_resp._values import Value
+    from vaylix_resp._jobs.pending import Pending
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
 
 # Not Final: tests lower these. A log entry has at most 16 MiB.

@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from vaylix_resp._direct import direct_part
-from vaylix_resp._values import Encoded, Error
+from vaylix_resp._direct.translation import direct_part
+from vaylix_resp._wire.values import Encoded, Error
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     import vaylix_protocol as vtp
     from vaylix_resp._commands import DataCommand, Excerpt
-    from vaylix_resp._direct import DirectPart
-    from vaylix_resp._values import Value
+    from vaylix_resp._direct.translation import DirectPart
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
 
 # The runner's reply for a script that it has skipped.

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_resp._databases import with_stored_keys
-from vaylix_resp._direct import direct, value_of
-from vaylix_resp._parser import Parser
-from vaylix_resp._sizes import explained, payload_bytes
-from vaylix_resp._values import encode
+from vaylix_resp._commands.databases import with_stored_keys
+from vaylix_resp._commands.sizes import explained, payload_bytes
+from vaylix_resp._direct.translation import direct, value_of
+from vaylix_resp._wire.parser import Parser
+from vaylix_resp._wire.values import encode
 from vaylix_server.wire_protocols import NamedRequest
 
 if TYPE_CHECKING:
-    from vaylix_resp._direct import Direct, Shape
+    from vaylix_resp._direct.translation import Direct, Shape
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client
 

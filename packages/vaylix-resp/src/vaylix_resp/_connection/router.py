@@ -7,32 +7,37 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import find_command
-from vaylix_resp._databases import with_stored_keys
-from vaylix_resp._direct import direct
-from vaylix_resp._jobs import Call, Fixed
+from vaylix_resp._commands.databases import with_stored_keys
+from vaylix_resp._commands.sizes import (
+    arguments_max,
+    check_argument_count,
+    payload_bytes,
+    too_large,
+)
+from vaylix_resp._connection.pipeline import Pipeline
+from vaylix_resp._connection.transaction import Transaction
+from vaylix_resp._direct.translation import direct
+from vaylix_resp._jobs.job import Call, Fixed
+from vaylix_resp._jobs.pending import audited
 from vaylix_resp._keyless import (
     find_keyless,
     known_name,
     unknown_command,
 )
-from vaylix_resp._pending import audited
-from vaylix_resp._pipeline import Pipeline
 from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
-from vaylix_resp._sizes import arguments_max, check_argument_count, payload_bytes, too_large
-from vaylix_resp._transaction import Transaction
-from vaylix_resp._values import OK, Error, encode, error_of
+from vaylix_resp._wire.values import OK, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_resp._jobs import Step
+    from vaylix_resp._connection.transaction import Deferred
+    from vaylix_resp._direct.outstanding import Outstanding
+    from vaylix_resp._jobs.job import Step
+    from vaylix_resp._jobs.service import JobService
     from vaylix_resp._keyless import Connection, Exchange, KeylessCommand
-    from vaylix_resp._outstanding import Outstanding
     from vaylix_resp._scripts.runner import Scripts
-    from vaylix_resp._service import JobService
-    from vaylix_resp._transaction import Deferred
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import CodecEvent
 
 Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"

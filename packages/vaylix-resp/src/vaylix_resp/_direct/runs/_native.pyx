@@ -20,7 +20,7 @@ from libc.stdint cimport (
 from libc.string cimport memcpy, strlen
 
 from vaylix_protocol import FRAME_BYTES_MAX
-from vaylix_resp._databases import PREFIXES
+from vaylix_resp._commands.databases import PREFIXES
 from vaylix_server import wire_protocols
 
 include "output.pxi"

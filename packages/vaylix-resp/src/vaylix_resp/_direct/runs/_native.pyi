@@ -1,4 +1,4 @@
-from vaylix_resp._outstanding import Outstanding
+from vaylix_resp._direct.outstanding import Outstanding
 from vaylix_server.wire_protocols import RequestRun
 
 RUN_COMMANDS_MAX: int

@@ -14,8 +14,9 @@ from vaylix_protocol.redis_keys import (
     prefixed,
     stored_key,
 )
-from vaylix_resp._commands import COMMANDS, parse_database
-from vaylix_resp._values import Error
+from vaylix_resp._commands._keys import parse_database
+from vaylix_resp._commands._table import COMMANDS
+from vaylix_resp._wire.values import Error
 
 __all__ = ["PREFIXES", "client_key", "database_of", "escaped", "stored_key", "with_stored_keys"]
 

@@ -13,23 +13,23 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_resp._batch import Limits
+from vaylix_resp._commands.sizes import arguments_max, payload_bytes
+from vaylix_resp._connection.router import Router
+from vaylix_resp._direct.outstanding import Outstanding
+from vaylix_resp._direct.runs import Receiver, new_decoder
+from vaylix_resp._jobs.batch import Limits
+from vaylix_resp._jobs.service import JobService
 from vaylix_resp._keyless import Connection
-from vaylix_resp._outstanding import Outstanding
-from vaylix_resp._parser import MalformedInput, Parser
-from vaylix_resp._router import Router
-from vaylix_resp._runs import Receiver, new_decoder
 from vaylix_resp._scripts.runner import Scripts
-from vaylix_resp._service import JobService
-from vaylix_resp._sizes import arguments_max, payload_bytes
-from vaylix_resp._values import Error, encode, error_of
+from vaylix_resp._wire.parser import MalformedInput, Parser
+from vaylix_resp._wire.values import Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_resp._router import Resume
-    from vaylix_resp._runs._native import Decoder
+    from vaylix_resp._connection.router import Resume
+    from vaylix_resp._direct.runs._native import Decoder
     from vaylix_server.wire_protocols import Client, CodecEvent, ServiceContext
 
 # Commands and runs of one call. The rest waits as input, where backpressure reaches it.

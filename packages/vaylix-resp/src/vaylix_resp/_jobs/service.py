@@ -19,16 +19,16 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import GUARDS_MAX, ErrorCode, error_reply
-from vaylix_resp._batch import carry_out
-from vaylix_resp._jobs import ABANDONED, Fixed, Job
-from vaylix_resp._pending import Pending, allows_all
-from vaylix_resp._values import error_of
+from vaylix_resp._jobs.batch import carry_out
+from vaylix_resp._jobs.job import ABANDONED, Fixed, Job
+from vaylix_resp._jobs.pending import Pending, allows_all
+from vaylix_resp._wire.values import error_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from vaylix_resp._batch import Limits
-    from vaylix_resp._values import Value
+    from vaylix_resp._jobs.batch import Limits
+    from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client, MemoryBudget
 
 # Not Final: tests lower these. How many steps share a batch, which a conflict repeats as a whole.

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._commands import find_command
-from vaylix_resp._jobs import Call, Fixed, Job, size_of
-from vaylix_resp._pending import audited, refusal_of
-from vaylix_resp._sizes import explained, over_quota
-from vaylix_resp._values import OK, QUEUED, Error, error_of
+from vaylix_resp._commands.sizes import explained, over_quota
+from vaylix_resp._jobs.job import Call, Fixed, Job, size_of
+from vaylix_resp._jobs.pending import audited, refusal_of
+from vaylix_resp._wire.values import OK, QUEUED, Error, error_of
 from vaylix_server.wire_protocols import BoundedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_resp._jobs import Step
+    from vaylix_resp._jobs.job import Step
+    from vaylix_resp._jobs.service import JobService
     from vaylix_resp._keyless import Connection
-    from vaylix_resp._service import JobService
-    from vaylix_resp._values import Value
+    from vaylix_resp._wire.values import Value
 
 # Passes a reply to the function that it gets, at once or later.
 Deferred: TypeAlias = "Callable[[Callable[[Value], None]], None]"

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._values import OK, Value, error_of
+from vaylix_resp._wire.values import OK, Value, error_of
 
 # Turns a reply that is no error into Redis's.
 Shape: TypeAlias = Callable[[vtp.Reply], Value]

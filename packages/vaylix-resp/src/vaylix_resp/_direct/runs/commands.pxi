@@ -1,4 +1,4 @@
-# Turns one Redis command into a log command: the one that the server makes of what `_direct.py`
+# Turns one Redis command into a log command: the one that the server makes of what `translation.py`
 # returns for it. Each function returns the `Kind` of the command, or NOT_TAKEN.
 
 # The tags of `vaylix_storage.commands`.

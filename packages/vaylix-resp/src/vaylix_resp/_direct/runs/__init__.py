@@ -1,6 +1,6 @@
 """The native path, which is optional: consecutive frequent commands as one `RequestRun`.
 
-`_parser.py` and `_direct.py` are the reference; they also get all that is not taken here.
+`_wire/parser.py` and `translation.py` are the reference; they also get all that is not taken here.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from vaylix_storage import encoded
 
 if TYPE_CHECKING:
-    from vaylix_resp._outstanding import Outstanding
-    from vaylix_resp._runs._native import Decoder
+    from vaylix_resp._direct.outstanding import Outstanding
+    from vaylix_resp._direct.runs._native import Decoder
     from vaylix_server.wire_protocols import CodecEvent
 
 __all__ = ["Receiver", "new_decoder"]
@@ -38,8 +38,8 @@ _decoder_class: type[Decoder] | None = None
 # Without the native executor, which VAYLIX_PURE turns off, the server takes every run apart.
 if encoded.IS_NATIVE:
     with contextlib.suppress(ImportError):
-        from vaylix_resp._runs._native import Decoder as _decoder_class  # noqa: N813
-        from vaylix_resp._runs._native import Receiver  # type: ignore[assignment]
+        from vaylix_resp._direct.runs._native import Decoder as _decoder_class  # noqa: N813
+        from vaylix_resp._direct.runs._native import Receiver  # type: ignore[assignment]
 
 
 def new_decoder(outstanding: Outstanding, message_bytes_max: int) -> Decoder | None:

@@ -11,7 +11,7 @@ cdef struct Argument:
 
 cdef enum:
     LENGTH_DIGITS_MAX = 8
-    # As in `_direct.py`.
+    # As in `translation.py`.
     TIME_DIGITS_MAX = 15
     DELTA_DIGITS_MAX = 18
 

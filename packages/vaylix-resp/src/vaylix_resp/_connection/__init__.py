@@ -1,0 +1,1 @@
+"""One connection without I/O: its input, its transaction, and the way of each command."""

@@ -1,0 +1,1 @@
+"""Direct commands: each is one command of the server."""

@@ -1,0 +1,1 @@
+"""Evaluated commands: read their keys, evaluate them on that copy, and commit with guards."""
