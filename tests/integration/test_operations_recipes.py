@@ -48,7 +48,7 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).resolve().parents[2]
 TOPICS = {
     "guide": ("running", "production", "cluster", "backup", "security", "monitoring"),
-    "reference": ("settings", "limits", "recovery", "migration"),
+    "reference": ("settings", "backup-behaviour", "recovery", "migration"),
 }
 PAGES = [ROOT / "docs" / shelf / f"{topic}.md" for shelf in TOPICS for topic in TOPICS[shelf]]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"
