@@ -698,5 +698,4 @@ def test_a_recipe_does_what_the_page_says(
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
     # That recipe changes the whole machine, so tests/image runs it in a container.
     elsewhere = "Run as a systemd service"
-    sample_of_output = "Import and export"
-    assert steps_by_section().keys() == {*SCENARIOS, elsewhere, sample_of_output}
+    assert steps_by_section().keys() == {*SCENARIOS, elsewhere}
