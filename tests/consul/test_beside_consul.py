@@ -5,13 +5,17 @@ The texts of errors and the values of indexes may differ. Whether an index chang
 
 import json
 import random
+import re
+import socket
 import time
 from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPResponse
 from urllib.parse import quote, urlencode
 
 import pytest
 
-from support.consul_programs import Http, Programs, until
+from support.consul_programs import WAIT_SECONDS, Http, Programs, until
 from vaylix_server.testing import ServerProcess, free_ports
 
 SEEDS = range(12)
@@ -200,3 +204,57 @@ def test_random_requests_get_the_replies_of_consul_and_leave_its_state(consul, v
     ours.destroy_sessions()
     theirs.destroy_sessions()
     assert ours.state() == theirs.state()
+
+
+def reply_to_bytes(api, line, body=""):
+    """Return status and body for a request that `http.client` would refuse to send."""
+    head = f"{line} HTTP/1.0\r\nX-Consul-Token: {api.token}\r\nContent-Length: {len(body)}"
+    with socket.create_connection(("127.0.0.1", api.port), timeout=WAIT_SECONDS) as connection:
+        connection.sendall(f"{head}\r\n\r\n{body}".encode())
+        with closing(HTTPResponse(connection)) as response:
+            response.begin()
+            return response.status, response.read().strip()
+
+
+@pytest.mark.parametrize(
+    "value", ["YW\nJj\r\n", "YQ=\n=", "\n", [0, 255], [], "YQ", "YW Jj", "-_-_"]
+)
+def test_the_forms_of_a_value_are_those_of_consul(consul, vaylix, value):
+    def outcome(api):
+        api.ask("PUT", "/v1/kv/form", b"old")
+        operation = {"Verb": "set", "Key": "form", "Value": value}
+        return api.ask("PUT", "/v1/txn", [{"KV": operation}]).status, api.entry("form")["Value"]
+
+    assert outcome(vaylix) == outcome(consul)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET /v1/kv/raw/größe→m?raw",
+        "GET /v1/kv/raw/?keys&separator=→",
+        "GET http://db:8500/v1/kv/raw/größe→m?raw",
+        "GET HTTPS://a:b@[::1]/v1/kv/raw/?keys",
+        "PUT /v1/kv/raw/lock?acquire=",
+        "PUT /v1/kv/raw/lock?release",
+    ],
+)
+def test_an_unusual_target_gets_the_reply_of_consul(consul, vaylix, line):
+    for api in (consul, vaylix):
+        assert reply_to_bytes(api, "PUT /v1/kv/raw/größe→m", "v") == (200, b"true")
+    ours, theirs = reply_to_bytes(vaylix, line), reply_to_bytes(consul, line)
+    # Consul indents its JSON in development mode.
+    assert (ours[0], ours[1].split()) == (theirs[0], re.sub(rb"\n *", b"", theirs[1]).split())
+
+
+def test_a_single_server_is_its_only_peer(consul, vaylix):
+    for api in (consul, Http(vaylix.port)):
+        leader = api.ask("GET", "/v1/status/leader").json()
+        assert api.ask("GET", "/v1/status/peers").json() == [leader]
+
+
+def test_the_peers_of_a_cluster_are_its_voters(cluster):
+    for port in cluster.http_ports.values():
+        peers = Http(port).ask("GET", "/v1/status/peers").json()
+        assert len(set(peers)) == len(cluster.http_ports)
+        assert until(lambda: Http(port).ask("GET", "/v1/status/leader").json()) in peers  # noqa: B023

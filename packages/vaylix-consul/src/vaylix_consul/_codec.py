@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_consul._core.access import login_of, refuse_browser, token_of
-from vaylix_consul._core.parser import BODY_BYTES_MAX, Head, RequestParser
+from vaylix_consul._core.parser import Head, RequestParser, body_bytes_max
 from vaylix_consul._core.responses import CONTINUE, HttpError, Response
-from vaylix_consul._routes import LEADER_PATH, route_of
+from vaylix_consul._routes import OPEN_PATHS, route_of
 from vaylix_consul._runner import Runner
 from vaylix_consul._store import Store
 from vaylix_protocol import ConnectionClosed, ErrorCode, ErrorReply
@@ -51,6 +51,7 @@ class HttpCodec:
         self._service = service
         self._submit = partial(service.reads.submit, client)
         self._needs_login = not service.context.settings.disable_auth
+        self._value_bytes_max = service.context.settings.max_value_bytes
         self._parser = RequestParser()
         self._input_bytes_max = vtp.FRAME_BYTES_MAX
         # The token of the last AUTH, and why that has failed.
@@ -115,7 +116,8 @@ class HttpCodec:
                 refuse_browser(head, needs_login=self._needs_login)
             if self._needs_login and (login := self._login(head)):
                 return login
-        body = self._parser.next_body(head, min(BODY_BYTES_MAX, self._input_bytes_max))
+        bytes_max = body_bytes_max(head, self._value_bytes_max)
+        body = self._parser.next_body(head, min(bytes_max, self._input_bytes_max))
         owes_continue, self._owes_continue = self._owes_continue, False
         if body is None:
             return [Answer(CONTINUE)] if owes_continue else []
@@ -126,7 +128,7 @@ class HttpCodec:
     def _login(self, head: Head) -> list[CodecEvent]:
         """Return the events of the login that a request needs, if any."""
         if not (token := token_of(head)):
-            if head.path == LEADER_PATH:
+            if head.path in OPEN_PATHS:
                 return []
             raise HttpError.of(_NO_TOKEN)
         if compare_digest(token, self._token) and self._client.is_authenticated:
@@ -149,7 +151,9 @@ class HttpCodec:
             # The client of a chunked body closes the connection when it has read the answer.
             size = self._input_bytes_max if head.body_bytes is None else head.body_bytes
             # Before a login the input limit is below the size of a valid body.
-            is_valid = size <= BODY_BYTES_MAX and not error.is_over_quota
+            is_valid = (
+                size <= body_bytes_max(head, self._value_bytes_max) and not error.is_over_quota
+            )
             if received_bytes < size and (is_valid or size <= self._input_bytes_max):
                 self._unwanted_bytes = size - received_bytes
                 return [answer]

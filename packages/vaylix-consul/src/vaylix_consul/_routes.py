@@ -15,8 +15,10 @@ if TYPE_CHECKING:
     from vaylix_consul._core.parser import Head
     from vaylix_consul._store import Store
 
-# It needs no token: load balancers and clients probe it.
 LEADER_PATH: Final = b"/v1/status/leader"
+_PEERS_PATH: Final = b"/v1/status/peers"
+# These need no token: load balancers and clients probe them.
+OPEN_PATHS: Final = frozenset((LEADER_PATH, _PEERS_PATH))
 _DATACENTER: Final = "dc1"
 # Parameters that must not be ignored, with the value that changes nothing.
 _SCOPES: Final = {"dc": _DATACENTER, "ns": "default", "partition": "default", "filter": ""}
@@ -41,6 +43,11 @@ async def _leader(store: Store, *_: object) -> Response:
     return json_response(store.context.status.leader_address() or "")
 
 
+async def _peers(store: Store, *_: object) -> Response:
+    await store.admit(vtp.Ping())
+    return json_response(store.context.status.voter_addresses())
+
+
 async def _agent(store: Store, *_: object) -> Response:
     await store.admit(vtp.Ping())
     name = store.context.status.node_name()
@@ -62,6 +69,7 @@ _ROUTES: Final = {
     b"/v1/session/list": {b"GET": Route("SESSION_LIST", _sessions.listing)},
     b"/v1/session/node": {b"GET": Route("SESSION_NODE", _sessions.listing)},
     LEADER_PATH: {b"GET": Route("STATUS_LEADER", _leader)},
+    _PEERS_PATH: {b"GET": Route("STATUS_PEERS", _peers)},
     b"/v1/agent/self": {b"GET": Route("AGENT_SELF", _agent)},
 }
 

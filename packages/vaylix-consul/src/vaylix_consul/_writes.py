@@ -16,7 +16,7 @@ from vaylix_consul._core.operations import (
     operations_of,
     put_of,
 )
-from vaylix_consul._core.responses import HttpError, Response, json_response
+from vaylix_consul._core.responses import HttpError, Response, json_response, too_large
 from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, record_name
 from vaylix_consul._sessions import admit_change, holdings_of
 from vaylix_consul._store import ITEM_BYTES, KEY_WORK_BYTES, ConflictError, Store, View
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 # The stored keys under the prefixes of a transaction, and in one step of a recursive delete.
 TREE_KEYS_MAX: Final = 2000
 _STORING: Final = frozenset((Verb.SET, Verb.CAS))
+_WITH_VALUE: Final = _STORING | {Verb.LOCK, Verb.UNLOCK}
 # These may store nothing, so only their commit can meet the memory limit.
 _OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
 _TRUE: Final = Response(200, b"true")
@@ -76,13 +77,15 @@ async def _write(store: Store, operation: Operation) -> Response:
 
 
 async def _admit(store: Store, operation: Operation, *, reveals_key: bool) -> None:
-    verb, key = operation.verb, operation.key
-    check_key(key, store.context.settings.max_key_bytes, is_prefix=verb in ON_TREES)
+    verb, key, settings = operation.verb, operation.key, store.context.settings
+    check_key(key, settings.max_key_bytes, is_prefix=verb in ON_TREES)
     if verb in ON_TREES:
         await store.admit(vtp.ReadPrefix(key))
         if verb is Verb.DELETE_TREE:
             store.require("write", key)
         return
+    if len(operation.value) > settings.max_value_bytes and verb in _WITH_VALUE:
+        raise too_large(f"Value({len(operation.value)} bytes)", settings.max_value_bytes)
     if verb in _STORING:
         await store.admit(vtp.Set(key, operation.value))
     elif verb in _OTHER_WRITES:

@@ -347,6 +347,14 @@ class ServerStatus:
         """
         return None
 
+    def voter_addresses(self) -> Sequence[str]:
+        """Return HOST:PORT of the VTP2 port of each voter, or of a server without a cluster."""
+        return ()
+
+    def time_ms(self) -> int:
+        """Return the time by which keys expire, as this node knows it, in Unix milliseconds."""
+        return 0
+
     def copy_count(self) -> int:
         """Return how many nodes hold a write, at least, when it is acknowledged."""
         return 1
@@ -366,6 +374,10 @@ class ServerStatus:
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
+        return False
+
+    def permits_user(self, username: str, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
+        """Return what `permits` would for a client of this user; False for an unknown user."""
         return False
 
 

@@ -20,9 +20,12 @@ import msgspec
 import vaylix_protocol as vtp
 from vaylix_consul._core.responses import HttpError
 
+# Re-exported: the rest of the package takes the stored form from this module.
+from vaylix_protocol.consul_keys import LOCK as LOCK  # noqa: PLC0414
+from vaylix_protocol.consul_keys import META as META  # noqa: PLC0414
+from vaylix_protocol.consul_keys import Meta as Meta  # noqa: PLC0414
+
 _MARK: Final = "␛".encode()
-META: Final = _MARK + b"meta"
-LOCK: Final = _MARK + b"lock"
 RESERVED: Final = b"@consul/"
 DELAY_MS_MAX: Final = 60_000
 # The index of a result without keys. Clients take 0 for "do not block".
@@ -31,14 +34,6 @@ EMPTY_INDEX: Final = 1
 _T = TypeVar("_T")
 Items: TypeAlias = Mapping[bytes, vtp.Item]
 DelayMs: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=DELAY_MS_MAX)]
-
-
-class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Flags, lock index, and whether the last write left the key held."""
-
-    flags: int
-    lock_index: int
-    was_held: bool
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):

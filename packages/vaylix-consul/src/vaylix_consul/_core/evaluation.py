@@ -45,6 +45,9 @@ class Failure(msgspec.Struct, frozen=True, gc=False):
     status: int = 0
 
 
+_MISSING_SESSION: Final = Failure("missing session", 500)
+
+
 class Evaluation:
     """The outcome of operations. With `failures`, which are by position, nothing may be written."""
 
@@ -125,7 +128,8 @@ class Evaluation:
         return None
 
     def _lock(self, operation: Operation, entry: Entry) -> Failure | None:
-        session_id = operation.session
+        if not (session_id := operation.session):
+            return _MISSING_SESSION
         if (session := self._sessions.get(session_id)) is None:
             # Patroni makes a new session after this status and these words.
             return Failure(f'invalid session "{session_id[:40]}"', 500)
@@ -150,7 +154,7 @@ class Evaluation:
 
     def _unlock(self, operation: Operation, entry: Entry) -> Failure | None:
         if not operation.session:
-            return Failure("missing session", 500)
+            return _MISSING_SESSION
         if entry.session != operation.session:
             why = "lock isn't held, or is held by another session"
             return Failure(f"failed to unlock key {_quoted(entry)}, {why}")

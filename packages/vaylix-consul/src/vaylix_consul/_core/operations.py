@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -56,7 +56,7 @@ class _Element(msgspec.Struct, frozen=True):
 class _Operands(msgspec.Struct, frozen=True):
     verb: Verb
     key: str = ""
-    value: bytes = b""
+    value: str | list[Annotated[int, msgspec.Meta(ge=0, le=255)]] = ""
     flags: int = 0
     index: int = 0
     session: str = ""
@@ -84,9 +84,18 @@ def _operation_of(element: _Element) -> Operation:
         raise not_offered("namespaces and partitions")
     if not (0 <= given.flags < 2**64 and 0 <= given.index < 2**64):
         raise bad_body("Flags and Index must be from 0 to 2^64 - 1")
-    return Operation(
-        given.verb, given.key.encode(), given.value, given.flags, given.index, given.session
-    )
+    value = _bytes_of(given.value)
+    return Operation(given.verb, given.key.encode(), value, given.flags, given.index, given.session)
+
+
+def _bytes_of(value: str | list[int]) -> bytes:
+    """Decode bytes as Go does: a list of numbers, or base64 in which line breaks are ignored."""
+    if isinstance(value, list):
+        return bytes(value)
+    try:
+        return msgspec.convert(value.replace("\n", "").replace("\r", ""), bytes)
+    except ValueError:
+        raise bad_body("Value must be base64") from None
 
 
 def put_of(key: bytes, query: Mapping[str, str], value: bytes) -> Operation:

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import unquote_plus, unquote_to_bytes
+from urllib.parse import quote_from_bytes, unquote_plus, unquote_to_bytes
 
 import httptools
 import msgspec
 
-from vaylix_consul._core.responses import HttpError
+from vaylix_consul._core.responses import HttpError, too_large
 
 HEAD_BYTES_MAX: Final = 16 * 1024
 # Of headers, and of query parameters.
 FIELDS_MAX: Final = 100
+# As in Consul. See `body_bytes_max` for larger values.
 BODY_BYTES_MAX: Final = 512 * 1024
-# With the sizes, extensions and trailers of the chunks.
-_CHUNKED_BYTES_MAX: Final = 2 * BODY_BYTES_MAX
 _PIECE_BYTES: Final = 8 * 1024
 # Ends a head, and a chunked body.
 _END: Final = b"\r\n\r\n"
@@ -30,6 +29,9 @@ _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 # Most heads differ from the one before only in their target. These need no call of llhttp.
 _METHOD_AND_TARGET: Final = re.compile(rb"(GET|PUT|DELETE) (/[!-~]*)(?= )")
 _REMEMBERED_BYTES_MAX: Final = 1024
+_NOT_ASCII: Final = re.compile(rb"[\x80-\xff]+")
+# The beginning of a target in absolute form, as clients send it to a proxy.
+_SCHEME_AND_HOST: Final = re.compile(rb"https?://(?:[^/?]*@)?([^/?]*)", re.IGNORECASE)
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
@@ -151,7 +153,8 @@ class RequestParser:
         size = end + 4 if end >= 0 else max(0, min(len(self.buffer), _PIECE_BYTES) - 3)
         _feed(parser, self._take(size))
         chunks.fed_bytes += size
-        if len(chunks.body) > bytes_max or chunks.fed_bytes > _CHUNKED_BYTES_MAX:
+        # The latter includes the sizes, extensions and trailers of the chunks.
+        if len(chunks.body) > bytes_max or chunks.fed_bytes > 2 * max(bytes_max, BODY_BYTES_MAX):
             raise _too_large(chunks.fed_bytes, bytes_max)
         if chunks.is_complete:
             self._chunked = None
@@ -166,9 +169,18 @@ class RequestParser:
         return data
 
 
+def body_bytes_max(head: Head, value_bytes_max: int) -> int:
+    """Return the limit for the body of a request. A raised limit of values raises it."""
+    if value_bytes_max <= BODY_BYTES_MAX:
+        return BODY_BYTES_MAX
+    if head.path == b"/v1/txn":
+        # The largest value as base64 with line breaks, and the JSON around it.
+        return value_bytes_max * 3 // 2
+    return value_bytes_max if head.path.startswith(b"/v1/kv/") else BODY_BYTES_MAX
+
+
 def _too_large(size: int, bytes_max: int) -> HttpError:
-    # OpenTofu splits its state after the words "too large".
-    return HttpError(413, f"Request body({size} bytes) too large, max size: {bytes_max} bytes")
+    return too_large(f"Request body({size} bytes)", bytes_max)
 
 
 def _llhttp(callbacks: object, data: bytes) -> httptools.HttpRequestParser:
@@ -191,8 +203,11 @@ def _head_of(data: bytes) -> Head:
     if data.count(b"\n") > FIELDS_MAX + 2:
         raise HttpError(431, f"a request may have at most {FIELDS_MAX} headers")
     parts = _HeadParts()
-    parser = _llhttp(parts, data)
-    headers, version = parts.headers, parser.get_http_version()
+    parser = _llhttp(parts, _with_ascii_target(data))
+    target, headers, version = parts.target, parts.headers, parser.get_http_version()
+    if (url := _SCHEME_AND_HOST.match(target)) is not None:
+        # RFC 9112, 3.2.2: the host of the URL counts instead of the header.
+        target, headers[b"host"] = target[url.end() :], url[1] or headers.get(b"host", b"")
     if version not in {"1.0", "1.1"}:
         raise HttpError(505, "this port speaks HTTP/1.1")
     encoding, length = headers.get(b"transfer-encoding"), headers.get(b"content-length", b"0")
@@ -204,13 +219,21 @@ def _head_of(data: bytes) -> Head:
     keeps_alive = b"close" not in connection if version == "1.1" else b"keep-alive" in connection
     return Head(
         method,
-        *_target_of(parts.target),
+        *_target_of(target),
         headers,
         None if encoding else int(length),
         # The error for HEAD has a body, which a client would take for the next response.
         keeps_alive and method != b"HEAD",
         len(data),
     )
+
+
+def _with_ascii_target(data: bytes) -> bytes:
+    """Escape what curl sends as it was typed, and llhttp would refuse."""
+    if data.isascii():
+        return data
+    line, end, rest = data.partition(b"\n")
+    return _NOT_ASCII.sub(lambda found: quote_from_bytes(found[0]).encode(), line) + end + rest
 
 
 def _target_of(target: bytes) -> tuple[bytes, dict[str, str]]:

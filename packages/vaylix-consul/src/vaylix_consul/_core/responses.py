@@ -89,3 +89,9 @@ def not_offered(what: str) -> HttpError:
     """Return the error for a feature of Consul that this port lacks."""
     served = "this port serves only the keys, sessions and transactions of Consul's API"
     return HttpError(501, f"Vaylix does not offer {what}; {served}")
+
+
+def too_large(what: str, bytes_max: int) -> HttpError:
+    """Return the error for a body or a value. OpenTofu splits its state after "too large"."""
+    remedy = "send less, or raise --consul-max-value-bytes"
+    return HttpError(413, f"{what} too large, max size: {bytes_max} bytes; {remedy}")

@@ -279,6 +279,11 @@ class ClusterReport:
         own = (address for name, address, _ in self._members() if name == self.node_id)
         return next(own, self._settings.own_address)
 
+    @property
+    def voter_addresses(self) -> list[str]:
+        """Where the nodes look for the voters."""
+        return [address for _, address, is_voter in self._members() if is_voter]
+
     def _leader_pairs(self) -> _Pairs:
         name, address = (None, None) if self._leader is None else self._leader
         return [("leader_node_id", name), ("leader_advertise_addr", address)]

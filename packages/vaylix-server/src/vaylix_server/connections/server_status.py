@@ -9,7 +9,7 @@ from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from vaylix_server.commands.services import Services
     from vaylix_server.wire_protocols import Client
@@ -33,12 +33,22 @@ class LiveStatus(ServerStatus):
 
     def leader_address(self) -> str | None:
         """See `ServerStatus`."""
-        settings = self._services.settings
         if self._services.cluster is None:
-            host = f"[{settings.bind}]" if ":" in settings.bind else settings.bind
-            return f"{host}:{settings.port}"
+            return self.voter_addresses()[0]
         address = dict(self._services.diagnostics.report().leadership())["leader_advertise_addr"]
         return str(address) if ":" in str(address) else None
+
+    def voter_addresses(self) -> Sequence[str]:
+        """See `ServerStatus`."""
+        if self._services.cluster is not None:
+            return self._services.diagnostics.report().voter_addresses
+        settings = self._services.settings
+        host = f"[{settings.bind}]" if ":" in settings.bind else settings.bind
+        return [f"{host}:{settings.port}"]
+
+    def time_ms(self) -> int:
+        """See `ServerStatus`."""
+        return self._services.direct_path.read_time_ms()
 
     def copy_count(self) -> int:
         """See `ServerStatus`."""
@@ -57,9 +67,12 @@ class LiveStatus(ServerStatus):
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
+        return self.permits_user(client.username, permission, prefix)
+
+    def permits_user(self, username: str | None, permission: str, prefix: bytes = b"") -> bool:
+        """See `ServerStatus`."""
         if self._services.settings.disable_auth:
             return True
-        username = client.username
         rights = None if username is None else self._services.access.rights(username)
         cover = None if rights is None else rights.cover(Permission(permission))
         return cover is not None and cover.has_prefix(prefix)

@@ -1,0 +1,36 @@
+"""The keys that the HTTP port stores beside a key `K`: `K␛meta` and `K␛lock`.
+
+They are a stored format. The HTTP port shares it with the import and the locks of the client.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+__all__ = ["LOCK", "META", "Meta", "meta_of"]
+
+META: Final = "␛meta".encode()
+"""The suffix of the key that holds a `Meta`."""
+LOCK: Final = "␛lock".encode()
+"""The suffix of the key that exists while a session holds the lock, and during its lock delay."""
+
+
+class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Flags, lock index, and whether the last write left the key held.
+
+    It is stored as a JSON array, in which further elements may follow.
+    """
+
+    flags: int
+    lock_index: int
+    was_held: bool
+
+
+def meta_of(value: bytes | None) -> Meta | None:
+    """Return the content of `K␛meta`, or None if that is absent or damaged."""
+    try:
+        return None if value is None else msgspec.json.decode(value, type=Meta)
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return None
