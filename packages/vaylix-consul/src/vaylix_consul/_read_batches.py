@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 # The values of a small read need no reservation of memory.
 SMALL_BYTES_MAX: Final = 16 * 1024
-_SMALL_KEYS_MAX: Final = 4
+_SMALL_KEYS_MAX: Final = 5
 _READS_MAX: Final = 32
 
 

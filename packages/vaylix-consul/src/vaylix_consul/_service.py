@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
+from vaylix_consul._clock import ClockWatch
 from vaylix_consul._read_batches import ReadBatches
 
 if TYPE_CHECKING:
@@ -57,12 +59,17 @@ class ConsulService:
         self.retry_seconds = retry_seconds
         self.reads = ReadBatches()
         self.turns = Turns()
+        self.clock = ClockWatch(context.status)
+        # Of `Store.attempt_in_queue`; at most one for each request in progress.
+        self.queues: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self.running: set[Runner] = set()
 
     async def start(self) -> None:
-        """Do nothing: sessions expire without a background task."""
+        """Watch the clock. Sessions expire without a background task."""
+        self.clock.start()
 
     async def stop(self) -> None:
         """Cancel the requests whose clients have left."""
+        self.clock.stop()
         for runner in list(self.running):
             runner.cancel()

@@ -3,23 +3,42 @@
 from __future__ import annotations
 
 import uuid
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from msgspec.json import encode
+from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from vaylix_consul._blocking import Reading, blocking_query
 from vaylix_consul._core.entries import EMPTY_INDEX, LOCK, META, decoded, entry_of
 from vaylix_consul._core.responses import HttpError, Response, json_response
-from vaylix_consul._core.sessions import SESSIONS, Holdings, Session, new_session, record_name
-from vaylix_consul._store import KEY_WORK_BYTES, Store
+from vaylix_consul._core.sessions import (
+    SESSIONS,
+    Holdings,
+    Session,
+    new_session,
+    priority_claim,
+    priority_name,
+    record_name,
+)
+from vaylix_consul._store import KEY_WORK_BYTES, ConflictError, Store
 from vaylix_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+_FOREIGN_SESSION: Final = ErrorCode.PERMISSION_DENIED.reply(
+    "the session is used by another user, and one of you could no longer renew it for lack of "
+    "write on its keys; create a session of your own"
+)
 
 
 async def create(store: Store, _name: bytes, _query: dict[str, str], body: bytes) -> Response:
     """Make a session."""
     await admit_change(store)
     await store.turns.take(4 * len(body))
-    session = new_session(body, store.context.status.node_name())
+    session = new_session(body, store.context.status.node_name(), store.username)
     session_id = str(uuid.uuid4())
     name = record_name(session_id)
     commands: list[vtp.AtomicPart] = [vtp.Set(name, encode(session))]
@@ -64,6 +83,26 @@ async def admit_change(store: Store) -> None:
     store.require("write", SESSIONS)
 
 
+async def admit_acquires(
+    store: Store, item: vtp.Item, session: Session, keys: Sequence[bytes]
+) -> None:
+    """Raise if a user other than the creator would add keys that make renewals fail.
+
+    A renewal and a destroy write to each held key, with the rights of the user who sends them.
+    """
+    if session.creator == store.username:
+        return
+    status = store.context.status
+    if store.has_user(session.creator) and not all(
+        status.permits_user(session.creator, "write", key) for key in keys
+    ):
+        raise HttpError.of(_FOREIGN_SESSION)
+    # The creator may be unknown, or may have handed the session to the user who renews it.
+    foreign = [key for key in session.keys if not store.permits("write", key.encode())]
+    if foreign and (await holdings_of(store, item, replace(session, keys=tuple(foreign)))).held:
+        raise HttpError.of(_FOREIGN_SESSION)
+
+
 async def holdings_of(store: Store, item: vtp.Item, session: Session) -> Holdings:
     """Read which keys a session still holds."""
     keys = tuple(key.encode() for key in session.keys)
@@ -84,29 +123,47 @@ def _id_of(name: bytes) -> str:
     return name[:40].decode(errors="replace")
 
 
-async def _find(store: Store, session_id: str) -> Holdings | None:
-    (item,) = (await store.read((record_name(session_id),))).items.values()
+async def _find(store: Store, session_id: str) -> tuple[Holdings | None, vtp.Item]:
+    """Read a session and its priority mark."""
+    view = await store.read((record_name(session_id), priority_name(session_id)))
+    item, mark = view.items.values()
     session = decoded(item, Session)
-    return None if session is None else await holdings_of(store, item, session)
+    return None if session is None else await holdings_of(store, item, session), mark
+
+
+async def _commit_before_acquires(store: Store, atomic: vtp.Atomic, mark: vtp.Item) -> None:
+    """Commit. After a conflict, make the acquires of the session wait for the next attempt."""
+    if mark.value is not None:
+        await store.commit(vtp.Atomic(atomic.guards, (*atomic.commands, vtp.Del((mark.key,)))))
+        return
+    try:
+        await store.commit(atomic)
+    except ConflictError:
+        # The next attempt works without the mark, which the memory limit refuses.
+        with suppress(HttpError):
+            await store.commit(priority_claim(mark.key))
+        raise
 
 
 async def _renew(store: Store, session_id: str) -> Response:
-    if (found := await _find(store, session_id)) is None:
+    found, mark = await _find(store, session_id)
+    if found is None:
         raise HttpError(404, f"Session id '{session_id}' not found")
     if found.session.lifetime_ms:
-        await store.commit(found.renewal())
+        await _commit_before_acquires(store, found.renewal(), mark)
     return json_response([found.session.shown(found.item)])
 
 
 async def _destroy(store: Store, session_id: str) -> None:
-    if (found := await _find(store, session_id)) is None:
+    found, mark = await _find(store, session_id)
+    if found is None:
         return
     try:
-        await store.commit(found.destruction(may_store=True))
+        await _commit_before_acquires(store, found.destruction(may_store=True), mark)
     except HttpError as error:
         if not error.is_over_quota:
             raise
-        await store.commit(found.destruction(may_store=False))
+        await _commit_before_acquires(store, found.destruction(may_store=False), mark)
 
 
 async def _read_one(store: Store, name: bytes, _query: dict[str, str]) -> Reading:

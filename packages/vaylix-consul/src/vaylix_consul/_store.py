@@ -69,6 +69,7 @@ class Store:
         self._service = service
         self.context = service.context
         self.turns = service.turns
+        self.clock = service.clock
         # False once the client has sent more, or the connection is closing.
         self.may_wait = may_wait
         self._deadline = monotonic() + service.retry_seconds
@@ -81,9 +82,22 @@ class Store:
                 raise _denied(f"{command.spec.permission} on each key that it names")
             await self._delay_retry(refusal)
 
+    @property
+    def username(self) -> str:
+        """Who has sent the request; empty without authentication."""
+        return self._client.username or ""
+
+    def has_user(self, username: str) -> bool:
+        """Return whether a user exists."""
+        return self._client.has_user(username)
+
+    def permits(self, permission: str, prefix: bytes) -> bool:
+        """Return whether the user has a permission on all keys under a prefix."""
+        return self.context.status.permits(self._client, permission, prefix)
+
     def require(self, permission: str, prefix: bytes) -> None:
         """Raise unless the user has a permission on all keys under a prefix."""
-        if not self.context.status.permits(self._client, permission, prefix):
+        if not self.permits(permission, prefix):
             raise _denied(f"{permission} on {prefix.decode()}*")
 
     async def attempt(self, work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
@@ -107,6 +121,17 @@ class Store:
                     raise HttpError(
                         413, f"a request may read {limit} MiB; ask for fewer keys"
                     ) from None
+
+    async def attempt_in_queue(
+        self, name: bytes, work: Callable[..., Awaitable[_T]], *arguments: object
+    ) -> _T:
+        """Do what `attempt` does, behind the other requests of this node that give this name."""
+        # The request at the head of the queue may be waiting for memory.
+        self.release()
+        async with self._service.queues.setdefault(name, asyncio.Lock()):
+            if monotonic() >= self._deadline:
+                raise HttpError.of(_CONTENDED)
+            return await self.attempt(work, *arguments)
 
     def charge(self, size_bytes: int) -> None:
         """Count memory against the allowance."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -17,12 +18,12 @@ from vaylix_consul._core.operations import (
     put_of,
 )
 from vaylix_consul._core.responses import HttpError, Response, json_response, too_large
-from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, record_name
-from vaylix_consul._sessions import admit_change, holdings_of
+from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, priority_name, record_name
+from vaylix_consul._sessions import admit_acquires, admit_change, holdings_of
 from vaylix_consul._store import ITEM_BYTES, KEY_WORK_BYTES, ConflictError, Store, View
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Sequence
 
 # The stored keys under the prefixes of a transaction, and in one step of a recursive delete.
 TREE_KEYS_MAX: Final = 2000
@@ -30,6 +31,8 @@ _STORING: Final = frozenset((Verb.SET, Verb.CAS))
 _WITH_VALUE: Final = _STORING | {Verb.LOCK, Verb.UNLOCK}
 # These may store nothing, so only their commit can meet the memory limit.
 _OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
+# How often an acquire looks whether a renewal still has priority.
+_PRIORITY_POLL_SECONDS: Final = 0.01
 _TRUE: Final = Response(200, b"true")
 _FALSE: Final = Response(200, b"false")
 
@@ -59,7 +62,7 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
     for operation in operations:
         # The index in the result of a `set` shows whether the key had that value.
         await _admit(store, operation, reveals_key=operation.verb is not Verb.DELETE)
-    evaluation, revision = await store.attempt(_transact, operations)
+    evaluation, revision = await _carry_out(store, operations)
     if evaluation.failures:
         errors = [{"OpIndex": at, "What": each.text} for at, each in evaluation.failures.items()]
         return json_response({"Results": None, "Errors": errors}, 409)
@@ -68,7 +71,7 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
 
 async def _write(store: Store, operation: Operation) -> Response:
     await _admit(store, operation, reveals_key=operation.verb not in UNCONDITIONAL)
-    evaluation, _ = await store.attempt(_transact, (operation,))
+    evaluation, _ = await _carry_out(store, (operation,))
     if (failure := evaluation.failures.get(0)) is None:
         return _TRUE
     if failure.status:
@@ -98,17 +101,50 @@ async def _admit(store: Store, operation: Operation, *, reveals_key: bool) -> No
         store.require("write", key)
 
 
-async def _transact(store: Store, operations: Sequence[Operation]) -> tuple[Evaluation, int]:
-    session_ids = {each.session for each in operations if each.verb is Verb.LOCK}
+def _carry_out(store: Store, operations: Sequence[Operation]) -> Awaitable[tuple[Evaluation, int]]:
+    if session_ids := {each.session for each in operations if each.verb is Verb.LOCK}:
+        return _acquire(store, operations, session_ids)
+    return store.attempt(_transact, operations, session_ids)
+
+
+async def _acquire(
+    store: Store, operations: Sequence[Operation], session_ids: set[str]
+) -> tuple[Evaluation, int]:
+    """Acquires of one session conflict with each other, so they repeat one at a time.
+
+    Otherwise each would reserve the record, and a renewal would wait behind all of them.
+    """
+    if (outcome := await store.attempt(_transact_once, operations, session_ids)) is not None:
+        return outcome
+    queue = record_name(min(session_ids))
+    return await store.attempt_in_queue(queue, _transact, operations, session_ids)
+
+
+async def _transact_once(
+    store: Store, operations: Sequence[Operation], session_ids: set[str]
+) -> tuple[Evaluation, int] | None:
+    try:
+        return await _transact(store, operations, session_ids)
+    except ConflictError:
+        return None
+
+
+async def _transact(
+    store: Store, operations: Sequence[Operation], session_ids: set[str]
+) -> tuple[Evaluation, int]:
     view = await _read(store, operations, session_ids)
     sessions: dict[str, Session] = {}
     for session_id in session_ids:
+        if view.items[priority_name(session_id)].value is not None:
+            await asyncio.sleep(_PRIORITY_POLL_SECONDS)
+            raise ConflictError
         item = view.items[record_name(session_id)]
         if (session := decoded(item, Session)) is not None:
             if len(session.keys) + len(operations) > HELD_KEYS_MAX:
                 session = (await holdings_of(store, item, session)).pruned()
             sessions[session_id] = session
-    evaluation = Evaluation(operations, view.items, sessions, view.now_ms)
+    step = store.clock.latest_step(view.now_ms) if sessions else None
+    evaluation = Evaluation(operations, view.items, sessions, view.now_ms, step)
     if len(operations) > 1:
         # Many operations can return the same value.
         size = sum(
@@ -118,6 +154,8 @@ async def _transact(store: Store, operations: Sequence[Operation]) -> tuple[Eval
         await store.turns.take(size)
     if (atomic := evaluation.atomic()) is None:
         return evaluation, 0
+    for session_id, keys in evaluation.acquired.items():
+        await admit_acquires(store, view.items[record_name(session_id)], sessions[session_id], keys)
     try:
         return evaluation, await store.commit(atomic)
     except HttpError as error:
@@ -128,7 +166,9 @@ async def _transact(store: Store, operations: Sequence[Operation]) -> tuple[Eval
 
 async def _read(store: Store, operations: Sequence[Operation], session_ids: set[str]) -> View:
     """Read all that the operations name, as of one moment."""
-    names = dict.fromkeys(map(record_name, session_ids))
+    names: dict[bytes, None] = {}
+    for session_id in session_ids:
+        names[record_name(session_id)] = names[priority_name(session_id)] = None
     trees: list[tuple[bytes, View]] = []
     for operation in operations:
         if operation.verb not in ON_TREES:
@@ -150,7 +190,7 @@ async def _read(store: Store, operations: Sequence[Operation], session_ids: set[
             raise ConflictError
         # The first read of a key wins: if it was for a delete, no later operation sees the value.
         view = View(tree.items | view.items, view.now_ms)
-    if len(view.items) > 4:
+    if len(view.items) > 5:
         await store.turns.take(KEY_WORK_BYTES * len(view.items))
     return view
 

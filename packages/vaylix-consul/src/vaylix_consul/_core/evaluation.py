@@ -17,13 +17,13 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 import vaylix_protocol as vtp
+from vaylix_consul._core.delays import ClockStep, is_delayed_by_step, meta_for
 from vaylix_consul._core.entries import (
     LOCK,
     META,
     Entry,
     Items,
     Lock,
-    Meta,
     entry_of,
     is_visible,
     stored,
@@ -57,22 +57,27 @@ class Evaluation:
         items: Items,
         sessions: Mapping[str, Session],
         now_ms: int,
+        clock_step: ClockStep | None = None,
     ) -> None:
         self._operations = operations
         self._items = items
         self._sessions = dict(sessions)
         self._now_ms = now_ms
+        self._clock_step = clock_step
         self._entries: dict[bytes, Entry] = {}
-        # Ordered sets: the keys that the outcome depends on, changed keys, and changed sessions.
+        # Ordered sets: the keys that the outcome depends on, and changed keys.
         self._guarded: dict[bytes, None] = {}
         self._changed: dict[bytes, None] = {}
-        self._acquirers: dict[str, None] = {}
+        # The keys that each session has gained.
+        self.acquired: dict[str, list[bytes]] = {}
         self.results: list[Entry] = []
         # Like Consul, report lock delays without any other failure.
         self.failures = {
-            position: Failure(f"failed to lock key {_quoted(entry)} due to lock delay")
+            position: Failure(
+                f"failed to lock key {_quoted(self._entry(each.key))} due to lock delay"
+            )
             for position, each in enumerate(operations)
-            if each.verb is Verb.LOCK and (entry := self._entry(each.key)).is_delayed
+            if each.verb is Verb.LOCK and self._is_delayed(each)
         }
         for position, operation in enumerate(() if self.failures else operations):
             if operation.verb in ON_TREES:
@@ -95,7 +100,7 @@ class Evaluation:
         commands = [part for key in self._changed for part in self._writes(self._entries[key])]
         if self.failures or not commands:
             return None
-        for session_id in self._acquirers:
+        for session_id in self.acquired:
             record = encode(self._sessions[session_id])
             commands.append(vtp.Set(record_name(session_id), record, keep_ttl=True))
         return vtp.Atomic(self._guards(), tuple(commands))
@@ -119,6 +124,14 @@ class Evaluation:
     def _exists(self, name: bytes) -> bool:
         return name in self._items and self._items[name].value is not None
 
+    def _is_delayed(self, operation: Operation) -> bool:
+        entry, session = self._entry(operation.key), self._sessions.get(operation.session)
+        if entry.is_delayed or session is None or self._clock_step is None:
+            return entry.is_delayed
+        return is_delayed_by_step(
+            entry, self._items, session.delay_ms, self._clock_step, self._now_ms
+        )
+
     def _set(self, operation: Operation, entry: Entry) -> Failure | None:
         if operation.verb is Verb.CAS and entry.index != operation.index:
             return Failure(f"failed to set key {_quoted(entry)}, index is stale")
@@ -133,7 +146,10 @@ class Evaluation:
         if (session := self._sessions.get(session_id)) is None:
             # Patroni makes a new session after this status and these words.
             return Failure(f'invalid session "{session_id[:40]}"', 500)
-        if entry.session not in {"", session_id}:
+        # A lock of the Python client or of a Redis client is a key with an expiry. This port
+        # lets only held keys expire.
+        is_foreign_lock = not entry.session and entry.expires_at_ms
+        if is_foreign_lock or entry.session not in {"", session_id}:
             return Failure(f"failed to lock key {_quoted(entry)}, lock is already held")
         end_ms = self._items[record_name(session_id)].expires_at_ms
         if not entry.session:
@@ -141,7 +157,7 @@ class Evaluation:
             if len(keys) > HELD_KEYS_MAX:
                 return Failure(f"a session may hold {HELD_KEYS_MAX} keys; use another one", 413)
             self._sessions[session_id] = replace(session, keys=keys)
-            self._acquirers[session_id] = None
+            self.acquired.setdefault(session_id, []).append(entry.key)
             entry = replace(
                 entry,
                 lock_index=entry.lock_index + 1,
@@ -206,7 +222,7 @@ class Evaluation:
         else:
             commands += stored(key, entry.value, entry.expires_at_ms)
         if entry.flags or entry.lock_index or entry.session:
-            meta = Meta(entry.flags, entry.lock_index, bool(entry.session))
+            meta = meta_for(entry, self._now_ms)
             commands += stored(key + META, encode(meta), entry.expires_at_ms)
         else:
             obsolete.append(key + META)
@@ -226,7 +242,7 @@ class Evaluation:
             # The old value does not matter, so plain writers of one key never conflict.
             names = [first.key + META]
         else:
-            names = [*self._guarded, *map(record_name, self._acquirers)]
+            names = [*self._guarded, *map(record_name, self.acquired)]
         for key in self._guarded:
             if self._entries[key].session or self._exists(key + LOCK):
                 names.append(key + LOCK)

@@ -2,6 +2,10 @@
 
 The record names each key that the session holds, and maybe some that it has released. Every acquire
 rewrites it. So a guard on its revision ensures that a renewal misses no key.
+
+A steady stream of acquires would make that guard fail each time. So a renewal or a destroy that has
+conflicted stores a priority mark, and acquires of the session wait until that is gone. The mark
+only decides the order: all guards are checked with or without it.
 """
 
 from __future__ import annotations
@@ -30,6 +34,8 @@ from vaylix_consul._core.responses import HttpError, not_offered
 SESSIONS: Final = RESERVED + b"sessions/"
 # A renewal needs a guard for each, and an ATOMIC has at most 256.
 HELD_KEYS_MAX: Final = 250
+# How long acquires wait if the node of a renewal fails after it has stored the mark.
+_PRIORITY_MS: Final = 2000
 _TTL_MS_MIN: Final = 10_000
 _TTL_MS_MAX: Final = 24 * 3_600_000
 # Consul ends a session after twice its TTL. Patroni and others halve their TTL for that reason.
@@ -39,7 +45,10 @@ _Name = Annotated[str, msgspec.Meta(max_length=2048)]
 
 
 class Session(msgspec.Struct, frozen=True):
-    """What `@consul/sessions/ID` holds. A lifetime of 0 has no end."""
+    """What `@consul/sessions/ID` holds. A lifetime of 0 has no end.
+
+    `creator` is a user name. Version 0.1 omits it, also when it rewrites a record.
+    """
 
     name: str
     node: str
@@ -48,6 +57,7 @@ class Session(msgspec.Struct, frozen=True):
     deletes_keys: bool
     delay_ms: DelayMs
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=HELD_KEYS_MAX)] = ()
+    creator: str = ""
 
     def shown(self, item: vtp.Item) -> dict[str, object]:
         """Return the JSON object of the session that is stored in `item`."""
@@ -81,7 +91,17 @@ def record_name(session_id: str) -> bytes:
     return SESSIONS + (session_id.encode() if _ID.fullmatch(session_id) else b"invalid")
 
 
-def new_session(body: bytes, node: str) -> Session:
+def priority_name(session_id: str) -> bytes:
+    """Return the stored key of the priority mark of a session."""
+    return record_name(session_id) + "␛priority".encode()
+
+
+def priority_claim(name: bytes) -> vtp.Atomic:
+    """Return the write that stores a priority mark."""
+    return vtp.Atomic((), (vtp.Set(name, b""), vtp.ExpireMs(name, _PRIORITY_MS)))
+
+
+def new_session(body: bytes, node: str, creator: str = "") -> Session:
     """Return the session that a request asks for."""
     content = json_of(body) if body.strip() else None
     wanted = _Wanted() if content is None else record_of(content, _Wanted)
@@ -103,6 +123,7 @@ def new_session(body: bytes, node: str) -> Session:
         lifetime_ms=_TTL_FACTOR * ttl_ms,
         deletes_keys=wanted.behavior == "delete",
         delay_ms=_delay_ms(wanted.lockdelay),
+        creator=creator,
     )
 
 
