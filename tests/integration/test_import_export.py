@@ -180,15 +180,16 @@ def test_a_dump_of_etcd_is_imported_and_its_leases_and_binary_keys_are_reported(
     assert "--keys-only" in shell("import", "--prefix=x", DUMPS / "etcd-keys-only.json").out
 
 
-def test_a_dump_of_consul_is_imported_and_its_flags_and_folders_are_reported(shell, client):
+def test_a_dump_of_consul_is_imported_with_its_flags_and_folders(shell, client):
     ended = shell("import", "--prefix", "c/", DUMPS / "consul.json")
     assert contents(client) == {
         "c/bin/value": b"\xff\0\1",
         "c/config/": b"",
         "c/config/db": b"postgres://db/app",
         "c/config/größe": "zwölf".encode(),
+        "c/config/größe␛meta": b"[42,0,false]",
     }
-    assert "flags are not kept: 1" in ended.out
+    assert "got their flags: 1" in ended.out
     assert "folders, stored as keys with an empty value: 1" in ended.out
 
 

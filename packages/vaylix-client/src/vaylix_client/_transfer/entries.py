@@ -35,6 +35,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     line: int = 0
     unread_bytes: int = 0
     """The size of a value that was not fetched, since no request holds it. `value` is empty."""
+    flags: int = 0
+    """Those of Consul, which the HTTP port shows."""
 
     @property
     def value_bytes(self) -> int:

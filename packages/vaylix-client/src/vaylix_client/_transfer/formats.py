@@ -157,11 +157,11 @@ def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
 def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
     pairs = _decode(text, list[msgspec.Raw], _EXPECTED[_ConsulPair])
     for line, pair in _decode_each(text, pairs, _ConsulPair):
-        if pair.flags:
-            source.remarks["keys whose flags are not kept"] += 1
+        if not 0 <= pair.flags < 2**64:
+            raise FormatError(line, "`flags` must be from 0 to 2^64 - 1")
         if pair.key.endswith("/") and not pair.value:
             source.remarks["folders, stored as keys with an empty value"] += 1
-        yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line)
+        yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line, flags=pair.flags)
 
 
 def _decode(text: str, kind: type[T], expected: str) -> T:

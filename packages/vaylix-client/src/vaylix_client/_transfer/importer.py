@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._transfer.consul_flags import store_flags
 from vaylix_client._transfer.entries import SIZES, largest_of, shown_key
 from vaylix_client.errors import ConflictError, QuotaExceededError
 from vaylix_protocol import ErrorCode
@@ -74,7 +75,11 @@ class Importer:
         """
         all_fit = bool(self._source.largest) and not self._oversized(self._source.largest)
         for window in _windows(self._source.entries):
-            self._store(window if all_fit else self._fitting(window))
+            entries = window if all_fit else self._fitting(window)
+            self._store(entries)
+            if not self._is_dry and (flagged := [each for each in entries if each.flags]):
+                overwrites = self._on_conflict == "replace"
+                store_flags(self._server, flagged, self._source.remarks, overwrites=overwrites)
             advance(len(window))
         if self._largest_oversized and not self._skips_oversized:
             raise self._size_error(self._oversized(self._largest_oversized))

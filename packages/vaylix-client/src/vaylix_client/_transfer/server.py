@@ -26,7 +26,7 @@ from vaylix_client.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from vaylix_client._transfer.entries import Entry
     from vaylix_client.blocking import Client
@@ -42,6 +42,8 @@ _REQUEST_BYTES: Final = 256 * 1024
 _REQUEST_OVERHEAD_BYTES: Final = 64
 _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
+# So many changes fit the default limits. A refused batch is split.
+_CHANGES_MAX: Final = 64
 
 
 class Server:
@@ -49,7 +51,7 @@ class Server:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._has_atomic = "atomic" in client.health().get("extensions", "").lower().split(",")
+        self.has_atomic = "atomic" in client.health().get("extensions", "").lower().split(",")
         info: dict[str, str] = {}
         with suppress(PermissionDeniedError):
             info = client.info()
@@ -76,7 +78,7 @@ class Server:
 
     def read(self, keys: Sequence[bytes]) -> Iterator[vtp.Item]:
         """Yield the item of each key, in order."""
-        if not self._has_atomic:
+        if not self.has_atomic:
             yield from self._read_singly(keys)
             return
         size = self._batch_keys
@@ -97,7 +99,7 @@ class Server:
         """
 
         def command_of(batch: Sequence[Entry]) -> vtp.Command:
-            if not self._has_atomic:
+            if not self.has_atomic:
                 return self._set(batch[0], overwrites=overwrites)
             guards = () if overwrites else [vtp.RevisionGuard(each.key, 0) for each in batch]
             expiries = [
@@ -114,6 +116,21 @@ class Server:
                 yield batch, reply.succeeded
             else:
                 yield batch, reply != vtp.Bool(value=False)
+
+    def commit(self, changes: Mapping[Entry, vtp.Atomic]) -> Iterator[Entry]:
+        """Send the small, guarded changes of entries in batches; yield those that were not made."""
+
+        def command_of(batch: Sequence[Entry]) -> vtp.Command:
+            guards = [guard for each in batch for guard in changes[each].guards]
+            commands = [command for each in batch for command in changes[each].commands]
+            return vtp.Atomic(tuple(guards), tuple(commands))
+
+        entries, size = list(changes), _CHANGES_MAX
+        batches = [entries[start : start + size] for start in range(0, len(entries), size)]
+        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
+            assert isinstance(reply, vtp.AtomicResult)
+            if not reply.succeeded:
+                yield from batch
 
     def refusal_of(self, entry: Entry) -> str | None:
         """Return why the server would refuse an entry for its size, and the remedy; or None."""
@@ -133,7 +150,7 @@ class Server:
             for name, (what, size) in sizes.items()
             if size > self._limits.get(name, size)
         ]
-        if self._limits or not self._has_atomic:
+        if self._limits or not self.has_atomic:
             return "; ".join(excesses) or None
         try:
             # A guard is subject to the limits of a write, and changes nothing.
@@ -145,7 +162,7 @@ class Server:
         return None
 
     def _batches(self, entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
-        keys_max = self._batch_keys if self._has_atomic else 1
+        keys_max = self._batch_keys if self.has_atomic else 1
         # An ATOMIC has one MSET, and a command for each expiry.
         expiries_max = self._limits.get("transaction_queue_len", 128) - 1
         bytes_max = min(_REQUEST_BYTES, self._limits.get("request_payload_bytes", _REQUEST_BYTES))
