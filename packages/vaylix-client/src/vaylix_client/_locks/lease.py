@@ -30,6 +30,7 @@ from vaylix_protocol import (
     TimeUnit,
     ValueGuard,
 )
+from vaylix_protocol.consul_keys import LOCK, META
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -89,9 +90,16 @@ class Lease:
         """The key, as messages show it."""
         return self.key.decode(errors="backslashreplace")
 
-    def acquisition(self) -> Call[AtomicResult]:
-        """Return the call that takes the lock if it is free."""
-        return atomic_call([RevisionGuard(self.key, 0)], [self._write(self.stored.value)])
+    def acquisition(self, leftover_revision: int = 0) -> Call[AtomicResult]:
+        """Return the call that takes the lock if it is free.
+
+        A `leftover_revision` is that of a key which a lock of the HTTP port has left behind.
+        """
+        guard, write = RevisionGuard(self.key, leftover_revision), self._write(self.stored.value)
+        if not leftover_revision:
+            return atomic_call([guard], [write])
+        guards = [guard, RevisionGuard(self.key + LOCK, 0)]
+        return atomic_call(guards, [write, Del((self.key + META,))])
 
     def renewal(self) -> Call[AtomicResult]:
         """Return the call that starts the time to live again."""

@@ -7,6 +7,8 @@
 3. Until the server has answered or may have acted, errors are those of any call. From then on an
    acquire outlasts a failover or a restart, but not its wait and the time of one request.
 4. A release that fails is no error: the lock expires.
+5. A lock of the HTTP port keeps its key after the release. So that key is free if only the HTTP
+   port has written it, as a lock, and no session or lock delay holds it.
 
 A lease counts in `boot_time` of the runtime, a deadline in its `now`.
 """
@@ -16,6 +18,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._call import call_of, items
 from vaylix_client._connection.client_state import CLOSED
 from vaylix_client._connection.steps import Pause, Poll, is_transient, send
 from vaylix_client._item import Item
@@ -27,7 +30,8 @@ from vaylix_client.errors import (
     OutcomeUnknownError,
     PermissionDeniedError,
 )
-from vaylix_protocol import WAIT_MS_MAX, ErrorCode, Selector, Tag
+from vaylix_protocol import WAIT_MS_MAX, ErrorCode, Read, Selector, Tag
+from vaylix_protocol.consul_keys import LOCK, META, meta_of
 
 if TYPE_CHECKING:
     from vaylix_client._call import Outcome
@@ -169,6 +173,9 @@ class Acquisition:
         self._is_nested = encloses_caller is not None and encloses_caller()
         self._unknown_since: float | None = None
         self._failures = 0
+        # Whether the key was found to be held over HTTP, and its revision once it was free.
+        self._is_http_lock = False
+        self._leftover_revision = 0
 
     @property
     def may_be_nested(self) -> bool:
@@ -186,7 +193,7 @@ class Acquisition:
         """End when the lease is held. Raise `LockTimeoutError`, `NotALockError`, a call's error."""
         lease, queue = self._lease, self._queue
         if queue.tag is not None and not self._is_nested:
-            yield from self._wait_for_change(queue.tag)
+            yield from self._wait_for_change(Selector(lease.key, queue.tag))
             yield from self._yield_to_other_processes()
         while True:
             is_renewal = lease.token != 0
@@ -212,7 +219,7 @@ class Acquisition:
         while True:
             self._check_wanted()
             lease.may_be_stored, sent_at = True, self._runtime.boot_time()
-            call = lease.renewal() if lease.token else lease.acquisition()
+            call = lease.renewal() if lease.token else lease.acquisition(self._leftover_revision)
             try:
                 return (yield from send(call, self._last_reply_at)), sent_at
             except ClientError as error:
@@ -222,7 +229,7 @@ class Acquisition:
                 yield self._pause_after(error)
 
     def _on_failed_guard(self, item: Item) -> Steps[None]:
-        lease = self._lease
+        lease, self._leftover_revision = self._lease, 0
         if lease.owns(item.value):
             lease.on_acquired(item.revision)
             return
@@ -233,8 +240,8 @@ class Acquisition:
             self._check_deadline(_TOO_SLOW)
             return
         if item.lock_value is None:
-            code = ErrorCode.NOT_A_LOCK
-            raise NotALockError.of(code, code.message(name=lease.name))
+            yield from self._on_other_value()
+            return
         is_own = self._own is not None and self._own.owns(item.value)
         if is_own and self._is_nested:
             raise nested_error(lease)
@@ -243,11 +250,36 @@ class Acquisition:
         queue.tag = item.tag
         if queue.holder is None or not queue.holder.owns(item.value):
             queue.local_since = None
-        yield from self._wait_for_change(item.tag)
+        yield from self._wait_for_change(Selector(lease.key, item.tag))
 
-    def _wait_for_change(self, tag: Tag) -> Steps[None]:
+    def _on_other_value(self) -> Steps[None]:
+        """End when it is worth asking again. Raise unless the key is a lock of the HTTP port."""
+        key, code = self._lease.key, ErrorCode.NOT_A_LOCK
+        not_a_lock = NotALockError.of(code, code.message(name=self._lease.name))
+        read = call_of(Read((key, key + META, key + LOCK)), items)
+        try:
+            item, meta_item, holder = yield from send(read, self._last_reply_at)
+        except ClientError as error:
+            if not is_transient(error):
+                # Such as a grant for the key alone, or a name without room for a suffix.
+                raise not_a_lock from error
+            yield self._pause_after(error)
+            return
+        if item.value is None or item.lock_value is not None:
+            return
+        meta = meta_of(meta_item.value)
+        if holder.value is not None:
+            self._is_http_lock, self._queue.local_since = True, None
+            self._check_deadline("a session of the HTTP port holds it, or its lock delay")
+            yield from self._wait_for_change(Selector(key + LOCK, holder.tag))
+        elif meta is not None and meta.lock_index and meta_item.revision >= item.revision:
+            self._leftover_revision = item.revision
+        else:
+            raise not_a_lock
+
+    def _wait_for_change(self, selector: Selector) -> Steps[None]:
         """End when the lock may be free, or at the deadline."""
-        runtime, selector = self._runtime, Selector(self._lease.key, tag)
+        runtime = self._runtime
         while (seconds := self._deadline - runtime.now()) > 0:
             self._check_wanted()
             try:
@@ -283,7 +315,7 @@ class Acquisition:
         """Return the pause before the next attempt; raise `error` if there is none."""
         if isinstance(error, PermissionDeniedError):
             error.hint = f"a lock needs the rights to read and write its key '{self._lease.name}'"
-        is_answered = self._queue.tag is not None or self._lease.token != 0
+        is_answered = self._queue.tag is not None or self._lease.token != 0 or self._is_http_lock
         deadline = self._deadline if is_answered else -inf
         if self._unknown_since is not None:
             # Also beyond the caller's wait: the lock may be ours, until it expires.

@@ -1,0 +1,102 @@
+"""The locks and the import of the Python client, on keys that the HTTP port uses."""
+
+import asyncio
+import json
+import sys
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+
+import pytest
+
+from support.http_port import ADMIN, LISTEN, PASSWORD, HttpClient, waiting
+from vaylix_client import aio
+from vaylix_client.errors import LockTimeoutError, NotALockError
+from vaylix_server import Settings, compose
+
+LOCK_FLAGS = 0x2DDCCBC058A50C18
+
+
+@asynccontextmanager
+async def running(directory):
+    """Yield a server, a client of its HTTP port, and a Python client."""
+    async with compose(Settings(listen=LISTEN, port=0, data_dir=directory / "data")) as server:
+        host, port = server.listener_of("consul").address.split(":")
+        http = HttpClient(*await asyncio.open_connection(host, port))
+        with closing(http.writer):
+            async with await aio.connect(f"vaylix://{ADMIN}@{server.address}") as client:
+                yield server, http, client
+
+
+@pytest.mark.parametrize("end", ["kv/job?release=", "session/destroy/"])
+async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, end):
+    async with running(tmp_path) as (server, http, client):
+        first, second = [await http.session(LockDelay="50ms") for _ in range(2)]
+        assert await http.put(f"kv/job?acquire={first}&flags=7")
+        with pytest.raises(LockTimeoutError, match="HTTP port"):
+            async with client.lock("job", wait=0):
+                pass
+
+        async def work():
+            async with client.lock("job", wait=50):
+                return await http.put(f"kv/job?acquire={second}")
+
+        worker = asyncio.create_task(work())
+        await waiting(server, 1)
+        assert await http.put(end + first)
+        assert await worker is False
+        assert (await client.read_prefix_page("job")).items == []
+        assert await http.put(f"kv/job?acquire={second}")
+
+
+async def test_a_lock_replaces_no_value_that_was_written_after_a_release(tmp_path):
+    async with running(tmp_path) as (server, http, client):
+        session = await http.session()
+        for key in "abc":
+            for verb in ("acquire", "release"):
+                assert await http.put(f"kv/{key}?{verb}={session}", b"data")
+        await http.put("kv/a?flags=1", b"data")
+        await client.set("b", "data")
+        await client.create_user("ann", PASSWORD)
+        await client.create_role("app")
+        await client.grant_role("app", "ann")
+        for permission in ("read", "write"):
+            await client.grant_permission(permission, "app", pattern="c")
+        async with await aio.connect(f"vaylix://ann:{PASSWORD}@{server.address}") as ann:
+            for key, user in (("a", client), ("b", client), ("c", ann)):
+                with pytest.raises(NotALockError):
+                    async with user.lock(key):
+                        pass
+                assert (await client.read(key)).value == b"data"
+
+
+async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
+    async with running(tmp_path) as (server, http, _):
+
+        async def imported(*options):
+            program = Path(sys.executable).with_name("vaylix-client")
+            process = await asyncio.create_subprocess_exec(
+                *(program, "--url", f"vaylix://{ADMIN}@{server.address}", "import", *options, dump),
+                stdout=asyncio.subprocess.PIPE,
+            )
+            output, _ = await process.communicate()
+            assert process.returncode == 0
+            entries = (await http.ask("GET kv/?recurse")).json
+            return {each["Key"]: each["Flags"] for each in entries}, output.decode()
+
+        wanted = {f"new/{n}": 2**64 - 1 - n for n in range(150)}
+        wanted |= {"held": LOCK_FLAGS, "other flags": 1, "other value": 2, "plain": 0}
+        dump = tmp_path / "consul.json"
+        dump.write_text(
+            json.dumps([{"key": k, "flags": f, "value": "dg=="} for k, f in wanted.items()])
+        )
+        session = await http.session(TTL="1h")
+        await http.put(f"kv/held?acquire={session}", b"v")
+        await http.put("kv/other%20flags?flags=9", b"v")
+        await http.put("kv/other%20value", b"w")
+        flags, output = await imported("--on-conflict=skip")
+        assert flags == wanted | {"other flags": 9, "other value": 0}
+        assert "Imported 151 keys" in output
+        assert "got their flags: 151" in output
+        assert "with other flags (--on-conflict replace changes them): 1" in output
+        assert (await imported("--on-conflict=replace"))[0] == wanted
+        assert (await http.entry("held"))["Session"] == session
