@@ -140,6 +140,11 @@ def wait_for_view(client: SocketClient, expected: dict[str, str]) -> None:
     wait_until(lambda: pairs <= set(client.ask(vtp.ShowCluster()).pairs))
 
 
+def check_forwarded_results(client: SocketClient) -> None:
+    replies = client.ask_all([vtp.Incr(b"n"), vtp.Incr(b"n"), vtp.GetDel(b"n")])
+    assert replies == [vtp.Integer(1), vtp.Integer(2), vtp.Value(b"2")]
+
+
 def shorten_log(client: SocketClient) -> None:
     """Return when the leader has lost its first entries, so that a new node needs a snapshot."""
 
@@ -153,7 +158,9 @@ def shorten_log(client: SocketClient) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Path) -> None:
-    old, new, _ = old_and_new(release, tmp_path, *SHORT_LOG)
+    serving = () if commit == WITHOUT_REVISIONS else ("--follower-mode=serve",)
+    old, _, ports = old_and_new(release, tmp_path, *SHORT_LOG, *serving)
+    new = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports)
     writer = Writer(old)
 
     def add_replica(cluster: ClusterProcesses, name: str, upstream: str) -> None:
@@ -194,6 +201,7 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
                 assert f"the leader is {leader} at" in forwarded.message
             else:
                 assert forwarded == vtp.Ok()
+                check_forwarded_results(client)
             newest = writer.acknowledged[-1]
             assert client.ask(vtp.Get(newest)) == vtp.Value(newest)
             view = {"seen_by": leader, "failure_tolerance": "1", "warning": "none"}
@@ -207,6 +215,9 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
                 assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
                 assert client.ask(vtp.Add(b"count", 1)).code == "SRV-016"
             shorten_log(client)
+        if serving:
+            with old.admin(second) as client:
+                check_forwarded_results(client)
         add_replica(old, "old-replica", first)
         writer.wait_for_more_writes()
         upgrade(leader)

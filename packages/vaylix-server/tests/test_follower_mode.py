@@ -18,7 +18,7 @@ from vaylix_node.internal.members.handshake import PeerHandshake
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import codec, forwarder
-from vaylix_server.cluster.messages import ForwardReply
+from vaylix_server.cluster.messages import Forward, ForwardReply
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
 from vaylix_server.testing import WireClient
 from vaylix_storage.encoded import IS_NATIVE
@@ -172,6 +172,55 @@ async def test_forwarded_writes_stay_encoded_and_get_the_replies_of_the_leader(
         assert [await follower.client.ask_all(each) for each in pipelines] == expected
         assert bool(decoded) != IS_NATIVE
         assert await follower.ask(Get(b"k3")) == Value(b"2")
+
+
+def change_messages(monkeypatch, node, kind, change) -> None:
+    cluster = node.server.services.cluster
+    handle = cluster.on_message
+
+    def changed(sender, message) -> None:
+        handle(sender, change(message) if isinstance(message, kind) else message)
+
+    monkeypatch.setattr(cluster, "on_message", changed)
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_results_stay_native_for_a_follower_that_announces_it(
+    tmp_path, monkeypatch, is_announced
+) -> None:
+    parts = []
+
+    def collect(reply):
+        parts.extend(reply.results)
+        return reply
+
+    def as_released(batch):
+        *released, _ = msgspec.msgpack.decode(msgspec.msgpack.encode(batch))
+        return msgspec.convert(released, Forward)
+
+    async with serving(tmp_path, 2) as cluster:
+        leader, follower = await cluster.roles()
+        change_messages(monkeypatch, follower, ForwardReply, collect)
+        if not is_announced:
+            change_messages(monkeypatch, leader, Forward, as_released)
+        send_at_once(follower.client, [Incr(b"k"), Incr(b"k"), vtp.GetDel(b"k")])
+        replies = [await follower.client.receive() for _ in range(3)]
+        assert replies == [Integer(1), Integer(2), Value(b"2")]
+        # The follower holds a transaction as objects if its commands arrive one by one.
+        for command in (vtp.Multi(), Incr(b"k")):
+            await follower.ask(command)
+        assert await follower.ask(vtp.Exec()) == vtp.ExecResults((Integer(1),))
+        assert {part.native is not None for part in parts} == {is_announced and IS_NATIVE}
+
+        guarded = vtp.Atomic((vtp.RevisionGuard(b"k", 0),), (Incr(b"k"),))
+        assert not (await follower.ask(guarded)).succeeded
+        assert metrics(follower).atomic_conflicts == 1
+
+        # More than one reply of the leader takes.
+        keys, large = [b"large%d" % number for number in range(6)], bytes(200_000)
+        await leader.client.ask_all([Set(key, large) for key in keys])
+        send_at_once(follower.client, [vtp.GetDel(key) for key in keys])
+        assert [await follower.client.receive() for _ in keys] == [Value(large)] * 6
 
 
 async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(tmp_path) -> None:

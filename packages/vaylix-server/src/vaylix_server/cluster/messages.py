@@ -37,6 +37,7 @@ class Forward(Control, frozen=True, tag=32, kw_only=True):
 
     `source` identifies the sender's process, and `serial` counts its streams. `first` is the number
     of the first run in its stream. The sender has checked them against its `quotas`.
+    A sender without the native module, or up to 0.13, does not accept native results.
     """
 
     term: int
@@ -45,15 +46,20 @@ class Forward(Control, frozen=True, tag=32, kw_only=True):
     first: int
     quotas: Quotas
     runs: list[bytes]
+    accepts_native_results: bool = False
 
 
 class RunResults(msgspec.Struct, frozen=True, array_like=True):
-    """The results of a run from `offset` on, or its error. With neither, all results are OK."""
+    """The results of a run from `offset` on, or its error. With neither, all results are OK.
+
+    `native` stands for `encoded`: all results of the run in the form of `vaylix_storage.encoded`.
+    """
 
     number: int
     offset: int = 0
     encoded: list[bytes] | None = None
     error: bytes | None = None
+    native: bytes | None = None
 
 
 class ForwardReply(Control, frozen=True, tag=33, kw_only=True):

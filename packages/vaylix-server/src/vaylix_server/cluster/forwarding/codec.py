@@ -1,7 +1,8 @@
 """The form of the runs that a follower forwards, and of the results that the leader returns. Pure.
 
-Commands are encoded as in the log, so writes of the native path stay bytes all the way. Results
-have no encoding of their own, so it derives from the `Outcome` union, in MessagePack:
+Commands are encoded as in the log, so writes of the native path stay bytes all the way. So do their
+results, as `RunResults.native`. The encoding of other results derives from the `Outcome` union, in
+MessagePack:
 
     None, bool, int, str, bytes     itself
     tuple, list                     [0, items...], [1, items...]

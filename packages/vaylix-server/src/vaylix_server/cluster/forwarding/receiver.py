@@ -47,9 +47,6 @@ PENDING_RUNS_MAX = 65_536
 SOURCES_MAX = 1024
 # A reply is cut after the result that exceeds this.
 _REPLY_BYTES: Final = 1024 * 1024
-# The results of a single SET, the most frequent run, as bytes and decoded.
-_ONE_OK: Final = b"\0"
-_ALL_OK: Final[Sequence[Outcome]] = (Answer.OK,)
 
 
 class _Accepted:
@@ -62,7 +59,8 @@ class _Accepted:
         self.size_bytes = size_bytes
         # Commands that were not submitted, by their position in the run.
         self.refusals: dict[int, ErrorReply] = {}
-        self.outcome: Sequence[Outcome] | ErrorReply | None = None
+        # Bytes are the results of the native path.
+        self.outcome: bytes | Sequence[Outcome] | ErrorReply | None = None
         self.answered_at = 0.0
         self.sent_count = 0
 
@@ -75,6 +73,7 @@ class _Stream:
         self.source = first.source
         self.serial = first.serial
         self.id = stream_id(first.source, first.serial)
+        self._accepts_native_results = first.accepts_native_results
         self.next_number = 0
         self.is_closed = False
         self.unanswered: deque[_Accepted] = deque()
@@ -84,11 +83,14 @@ class _Stream:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Take the results of the commands that were submitted."""
         accepted = self.submitted.pop(run)
-        if run.encoded_results == _ONE_OK:
-            results = _ALL_OK
-        elif run.encoded_results:
-            results = decode_results(run.encoded_results)
-        elif accepted.refusals:
+        native, span = run.encoded_results, run.span
+        if span is not None and native:
+            # Only objects can be cut into several replies, and let the follower count conflicts.
+            is_plain = len(native) <= _REPLY_BYTES and not span.conflict_count
+            stays_native = is_plain and self._accepts_native_results
+            accepted.outcome = native if stays_native else decode_results(native)
+            return
+        if accepted.refusals:
             results = list(results)
             for position, refusal in accepted.refusals.items():
                 results.insert(position, refusal)
@@ -265,18 +267,18 @@ class Receiver:
             outcome, number = accepted.outcome, accepted.number
             if outcome is None or free_bytes <= 0:
                 break
-            if isinstance(outcome, ErrorReply):
+            if isinstance(outcome, bytes):
+                parts.append(RunResults(number, 0, None, None, outcome))
+                free_bytes -= len(outcome)
+            elif isinstance(outcome, ErrorReply):
                 parts.append(RunResults(number, error=encode_result(outcome)))
-            elif outcome is _ALL_OK or outcome.count(Answer.OK) == len(outcome):
+            elif outcome.count(Answer.OK) == len(outcome):
                 parts.append(RunResults(number))
             else:
-                encoded: list[bytes] = []
-                end = accepted.sent_count
-                while end < len(outcome) and free_bytes > 0:
-                    encoded.append(_encode(outcome[end]))
-                    free_bytes -= len(encoded[-1])
-                    end += 1
+                encoded = _encode_from(outcome, accepted.sent_count, free_bytes)
                 parts.append(RunResults(number, accepted.sent_count, encoded))
+                free_bytes -= sum(map(len, encoded))
+                end = accepted.sent_count + len(encoded)
                 if end < len(outcome):
                     sent_count = end
                     break
@@ -301,6 +303,15 @@ class Receiver:
     def _release(self, accepted: _Accepted) -> None:
         self._pending_bytes -= accepted.size_bytes
         self._pending_count -= 1
+
+
+def _encode_from(results: Sequence[Outcome], first: int, free_bytes: int) -> list[bytes]:
+    """Encode results from `first` on, up to the one that exceeds `free_bytes`."""
+    encoded: list[bytes] = []
+    while first + len(encoded) < len(results) and free_bytes > 0:
+        encoded.append(_encode(results[first + len(encoded)]))
+        free_bytes -= len(encoded[-1])
+    return encoded
 
 
 def _encode(result: Outcome) -> bytes:

@@ -27,6 +27,7 @@ from vaylix_server.state.outcomes import TOO_LARGE
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_storage import Answer
+from vaylix_storage.encoded import IS_NATIVE, decode_results
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -271,24 +272,31 @@ class ForwardSender:
             first=first,
             quotas=self._quotas,
             runs=runs,
+            accepts_native_results=IS_NATIVE,
         )
         return self._send(stream.leader, batch)
 
     def _collect(self, stream: Stream, pending: Pending, part: RunResults, index: int) -> None:
         """Take a part of the results of a run. If one is missing, the run stays unanswered."""
-        count, results = pending.run.count or 1, pending.results
+        run, native = pending.run, part.native
+        if native is not None and run.span is not None:
+            # As if the run had been executed here: the native codec makes the replies.
+            run.encoded_results = native
+            self._remove(stream, pending)
+            pending.queue.finish(pending, (), index)
+            return
+        count, results = run.count or 1, pending.results
         try:
             error = None if part.error is None else decode_result(part.error)
-            if part.encoded is not None and part.offset == len(results):
+            if native is not None:
+                results += decode_results(native)
+            elif part.encoded is None:
+                results = [_OK] * count
+            elif part.offset == len(results):
                 results += [decode_result(data) for data in part.encoded]
         except ValueError as unknown:
             self._give_up(stream, pending, f"the leader has returned {unknown}")
             return
-        if error is None and part.encoded is None:
-            results = [_OK] * count
-            if pending.run.span is not None:
-                # The native codec makes the replies; for it a zero byte is OK.
-                pending.run.encoded_results = bytes(count)
         if error is not None and isinstance(error, ErrorReply):
             if error.code in _IN_DOUBT and error != ORIGIN_CLOSED:
                 self._doubt(stream, pending, error)
