@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 HERE = Path(__file__).resolve().parent
+OWN_PROGRAMS = Path(sys.executable).parent
 KEYS = 10_000
 
 
@@ -35,8 +36,10 @@ class Figures(NamedTuple):
     misses: int = 0
     requests: int = 0
     first_error: str = ""
-    # Of the server for one request, if the target names its process.
+    # Of the server and its children for one request, if the target names its process.
     cpu_us: float = 0
+    # For each request of a program, how often it got its usual reply.
+    usual_replies: tuple[int, ...] = ()
 
 
 class Target(NamedTuple):
@@ -122,13 +125,16 @@ def put_load(
     rate: int = 0,
     value_bytes: int = 64,
     lifetime_seconds: int = 3600,
+    program_file: Path | None = None,
 ) -> Figures:
     """Run a workload in the shape (connections, depth), at `rate` if given."""
     connections, depth = shape
     whom = [target.protocol, target.host, target.port, target.user, target.password]
     what = [connections, depth, seconds, workload, value_bytes, keys, rate, lifetime_seconds]
     command = [str(binary), *whom, *map(str, what)]
-    variables = os.environ | ({"SERVER_PID": str(target.pid)} if target.pid else {})
+    variables = os.environ | {"PROGRAMS": str(program_file or "")}
+    if target.pid:
+        variables["SERVER_PIDS"] = " ".join([str(target.pid), *_children_of(target.pid)])
     finished = subprocess.run(command, env=variables, check=True, stdout=subprocess.PIPE, text=True)
     measured = json.loads(finished.stdout)
     return Figures(
@@ -141,7 +147,35 @@ def put_load(
         measured["operations"],
         measured["first_error"],
         1e6 * measured["server_cpu_seconds"] / max(1, measured["operations"]),
+        tuple(measured["usual_replies"]),
     )
+
+
+def _children_of(pid: int) -> list[str]:
+    try:
+        return Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
+    except FileNotFoundError:
+        # Not every kernel has the file.
+        return []
+
+
+def add_installations(parser: argparse.ArgumentParser) -> None:
+    """Add the options that name the environments to be measured."""
+    parser.add_argument(
+        "--programs",
+        type=Path,
+        default=OWN_PROGRAMS,
+        metavar="BIN",
+        help="the bin directory of the environment whose Vaylix is measured",
+    )
+    parser.add_argument(
+        "--baseline", type=Path, metavar="BIN", help="that of another Vaylix, measured in turn"
+    )
+
+
+def wrapper_of(programs: Path) -> tuple[str, ...]:
+    """Return a wrapper that replaces the interpreter, which is the first word of a command."""
+    return "sh", "-c", 'shift; exec "$0" "$@"', str(programs / "python")
 
 
 def read_options(
@@ -193,10 +227,12 @@ def _row(shape: tuple[int, int], workload: str, ours: list[Figures], theirs: lis
     )
 
 
-def start_server(directory: Path, *flags: str) -> tuple[subprocess.Popen[str], Target]:
+def start_server(
+    directory: Path, *flags: str, programs: Path = OWN_PROGRAMS
+) -> tuple[subprocess.Popen[str], Target]:
     """Start a server with its default durability and wait until it listens."""
     port = free_port()
-    command = [sys.executable, "-m", "vaylix_server", "--port", str(port)]
+    command = [str(programs / "python"), "-m", "vaylix_server", "--port", str(port)]
     process = subprocess.Popen(
         [*command, "--data-dir", str(directory / "data"), *flags], stdout=subprocess.PIPE, text=True
     )

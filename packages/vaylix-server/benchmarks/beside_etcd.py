@@ -11,14 +11,17 @@ import argparse
 import shutil
 import statistics
 import sys
-from pathlib import Path
-from typing import NamedTuple
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, NamedTuple
 
 from _etcd import start_etcd
-from _load import KEYS, Group, put_load, workplace
+from _load import KEYS, Group, add_installations, put_load, workplace, wrapper_of
 
 from vaylix_protocol import Get, Set, Value
 from vaylix_server.testing import ClusterProcesses
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 ROWS = (
     *("set-1", "set-64", "set-1000", "set-64-spread"),
@@ -48,18 +51,25 @@ def measure(binary: Path, group: Group, row: str, seconds: float) -> Run:
     return Run(run.rate, run.p99_us / 1000, leader, followers, run.errors + run.misses)
 
 
-def format_row(row: str, pairs: list[tuple[Run, Run]]) -> str:
-    """Return the medians of the rounds; the ratio is the median of each round's own."""
-    ours, theirs = (
-        Run(*map(statistics.median, zip(*runs, strict=True))) for runs in zip(*pairs, strict=True)
+def format_row(row: str, rounds: list[list[Run]]) -> str:
+    """Return the medians of the rounds; a ratio is the median of each round's own.
+
+    A round has the runs of Vaylix, of etcd, and perhaps of the baseline.
+    """
+    ours, theirs, *baselines = (
+        Run(*map(statistics.median, zip(*runs, strict=True))) for runs in zip(*rounds, strict=True)
     )
-    ratios = [vaylix.rate / etcd.rate for vaylix, etcd in pairs]
-    return (
+    ratios = [runs[0].rate / runs[1].rate for runs in rounds]
+    line = (
         f"| {row} | {ours.rate:.0f} | {theirs.rate:.0f} | {statistics.median(ratios):.2f} "
         f"| {min(ratios):.2f} to {max(ratios):.2f} | {ours.p99_ms:.2f} | {theirs.p99_ms:.2f} "
         f"| {ours.leader_cpu_us:.0f} | {ours.followers_cpu_us:.0f} "
-        f"| {sum(run.errors for pair in pairs for run in pair)} |"
+        f"| {sum(run.errors for runs in rounds for run in runs)} |"
     )
+    for baseline in baselines:
+        ratio = statistics.median(runs[0].rate / runs[2].rate for runs in rounds)
+        line += f" {ratio:.2f} | {baseline.leader_cpu_us:.0f} | {baseline.followers_cpu_us:.0f} |"
+    return line
 
 
 def check_reads(cluster: ClusterProcesses, leader: str) -> None:
@@ -75,17 +85,20 @@ def check_reads(cluster: ClusterProcesses, leader: str) -> None:
                     sys.exit(f"reads of {name} are not linearizable: {reply} instead of {value!r}")
 
 
+def start_vaylix(stack: ExitStack, directory: Path, programs: Path) -> Group:
+    cluster = stack.enter_context(ClusterProcesses(directory, *FLAGS, wrapper=wrapper_of(programs)))
+    leader = cluster.wait_for_leader()
+    check_reads(cluster, leader)
+    nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
+    return Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+
+
 def read_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5, help="of each run")
-    parser.add_argument(
-        "--programs",
-        type=Path,
-        default=Path(sys.executable).parent,
-        help="the bin directory of the environment whose Vaylix is measured",
-    )
+    add_installations(parser)
     return parser.parse_args()
 
 
@@ -94,32 +107,25 @@ def main() -> None:
     if shutil.which("etcd") is None:
         print("skipped, since etcd is not installed: apt-get install -y etcd-server")
         return
-    # The wrapper replaces the interpreter, which is the first word of the command.
-    wrapper = ("sh", "-c", 'shift; exec "$0" "$@"', str(options.programs / "python"))
-    with (
-        workplace() as (directory, binary),
-        start_etcd(directory, 3) as etcd,
-        ClusterProcesses(directory, *FLAGS, wrapper=wrapper) as cluster,
-    ):
-        leader = cluster.wait_for_leader()
-        check_reads(cluster, leader)
-        nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
-        vaylix = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
-        for group in (vaylix, etcd):
+    with workplace() as (directory, binary), ExitStack() as stack:
+        groups = [
+            start_vaylix(stack, directory / "vaylix", options.programs),
+            stack.enter_context(start_etcd(directory, 3)),
+        ]
+        titles = ["load", "Vaylix/s", "etcd/s", "ratio", "range", "p99 ms", "etcd p99 ms"]
+        titles += ["leader CPU µs", "followers CPU µs", "errors"]
+        if options.baseline:
+            groups.append(start_vaylix(stack, directory / "baseline", options.baseline))
+            titles += ["of baseline", "its leader CPU µs", "its followers CPU µs"]
+        for group in groups:
             put_load(binary, group.target(), (64, 1), "fill", keys=KEYS, seconds=0)
-        print(
-            "| load | Vaylix/s | etcd/s | ratio | range | p99 ms | etcd p99 ms "
-            "| leader CPU µs | followers CPU µs | errors |\n" + "| --- " * 10 + "|"
-        )
+        print(f"| {' | '.join(titles)} |\n{'| --- ' * len(titles)}|")
         for row in options.rows:
-            pairs = [
-                (
-                    measure(binary, vaylix, row, options.seconds),
-                    measure(binary, etcd, row, options.seconds),
-                )
+            rounds = [
+                [measure(binary, group, row, options.seconds) for group in groups]
                 for _ in range(options.rounds)
             ]
-            print(format_row(row, pairs), flush=True)
+            print(format_row(row, rounds), flush=True)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 
 Everything is at its default: writes synced, encryption, authentication and metrics on. Rounds are
 interleaved and their medians compared; on a shared machine only the ratio means something. 50x16 is
-50 connections with 16 steps in flight on each. kvload_requests.h defines the workloads.
+50 connections with 16 steps in flight on each. kvload_requests.h and _redis_programs.py define
+the workloads. With `--resp`, the last rows compare a follower of three nodes with their leader.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import NamedTuple
 
 from _load import (
     Target,
+    add_installations,
     find_redis,
     free_port,
     put_load,
@@ -23,9 +25,15 @@ from _load import (
     start_redis,
     start_server,
     workplace,
+    wrapper_of,
 )
+from _redis_programs import PROGRAMS, SCRIPTS, run_program
+
+from vaylix_server.testing import ClusterProcesses
 
 MILLION = 1_000_000
+# For each shape, the ratios of a row by the titles of their columns.
+Ratios = list[dict[str, float]]
 
 
 class Row(NamedTuple):
@@ -39,11 +47,7 @@ class Row(NamedTuple):
 
     @property
     def is_in_mean(self) -> bool:
-        return self.value_bytes == 64 and self.protocol == "vtp2" and not self.is_evaluated
-
-    @property
-    def is_evaluated(self) -> bool:
-        return self.workload in ("script", "append")
+        return self.value_bytes == 64 and self.protocol == "vtp2" and self.workload not in SCRIPTS
 
 
 ROWS = (
@@ -76,8 +80,15 @@ ROWS = (
 RESP_ROWS = (
     *(row for row in ROWS if row.name in ("GET", "SET", "SET EX", "INCR")),
     *(row for row in ROWS if row.workload in ("mget", "mset")),
-    Row("script on one key", "script", keys=1),
+    Row("MULTI, INCR, EXPIRE, EXEC", "transaction"),
     Row("APPEND", "append"),
+    Row("INCR + EXPIRE NX", "window"),
+    *(Row(f"{name}: script on many keys", name) for name in SCRIPTS),
+    *(Row(f"{name}: script on one key", name, keys=1) for name in SCRIPTS),
+)
+FOLLOWER_ROWS = (
+    Row("INCR through a follower", "counter"),
+    Row("MULTI through a follower", "transaction"),
 )
 
 
@@ -96,26 +107,52 @@ def read_options() -> argparse.Namespace:
     parser.add_argument("--redis", metavar="PATH", help="instead of valkey-server, redis-server")
     parser.add_argument("--resp", action="store_true", help="use the Redis protocol of Vaylix")
     parser.add_argument("--cpu", action="store_true", help="add the CPU time for a request")
+    add_installations(parser)
     options = parser.parse_args()
     options.shape = options.shape or ["50x1", "50x16"]
     options.redis = options.redis or find_redis()
     return options
 
 
-def start_both(stack: ExitStack, directory: Path, options: argparse.Namespace) -> list[Target]:
+def start_vaylix(stack: ExitStack, directory: Path, programs: Path, *, resp: bool) -> Target:
     port = free_port()
-    flags = ("--listen", f"resp=127.0.0.1:{port}") if options.resp else ()
-    ours = stack.enter_context(running(start_server(directory / "vaylix", *flags)))
-    if options.resp:
-        ours = ours._replace(protocol="resp", port=str(port))
-    theirs = stack.enter_context(running(start_redis(directory / "redis", options.redis)))
-    return [ours, theirs]
+    flags = ("--listen", f"resp=127.0.0.1:{port}") if resp else ()
+    target = stack.enter_context(running(start_server(directory, *flags, programs=programs)))
+    return target._replace(protocol="resp", port=str(port)) if resp else target
+
+
+def start_servers(stack: ExitStack, directory: Path, options: argparse.Namespace) -> list[Target]:
+    """Return Vaylix, its rival, and the baseline if there is one."""
+    servers = [
+        start_vaylix(stack, directory / "vaylix", options.programs, resp=options.resp),
+        stack.enter_context(running(start_redis(directory / "redis", options.redis))),
+    ]
+    if options.baseline:
+        servers.append(start_vaylix(stack, directory / "old", options.baseline, resp=options.resp))
+    return servers
+
+
+def start_cluster(stack: ExitStack, directory: Path, programs: Path) -> list[Target]:
+    """Return the Redis ports of a follower and of the leader."""
+    listen = "--listen=resp=127.0.0.1:0"
+    cluster = stack.enter_context(ClusterProcesses(directory, listen, wrapper=wrapper_of(programs)))
+    leader = cluster.wait_for_leader()
+    follower = next(name for name in cluster.nodes if name != leader)
+    cluster.wait_until_current(follower)
+    nodes = [cluster.nodes[follower], cluster.nodes[leader]]
+    return [
+        Target("resp", *map(str, node.address_of("resp")), "vaylix", cluster.password, node.pid)
+        for node in nodes
+    ]
 
 
 def run_once(binary: Path, target: Target, row: Row, shape: str, seconds: float) -> Result:
     if target.protocol == "vtp2":
         target = target._replace(protocol=row.protocol)
     connections, depth = map(int, shape.split("x"))
+    if row.workload in PROGRAMS:
+        run = run_program(binary, target, (connections, depth), row.workload, row.keys, seconds)
+        return Result(run.rate, run.cpu_us)
     run = put_load(
         binary,
         target,
@@ -144,58 +181,104 @@ def measure(
     ]
 
 
-def relative_to_incr(binary: Path, ours: Target, row: Row, options: argparse.Namespace) -> float:
-    """Return the rate of pipelines of 100 on one connection, relative to those of INCR."""
-    rows = (row, row._replace(workload="incr"))
-    own, incr = [measure(binary, [ours], each, "1x100", options)[0].rate for each in rows]
-    return own / incr
+class Table:
+    """Prints the rates of a server and its rival, and those of a baseline, for each shape."""
+
+    def __init__(self, ours: str, rival: str, options: argparse.Namespace) -> None:
+        self._columns = [f"{ours}/s", f"{rival}/s", "ratio"]
+        self._columns += ["baseline ratio", "of baseline"] * bool(options.baseline)
+        if options.cpu:
+            self._columns += ["µs", f"{rival} µs", *["baseline µs"] * bool(options.baseline)]
+        self._names = ours, rival
+        titles = [f"{shape} {column}" for shape in options.shape for column in self._columns]
+        _print_row("workload", *titles)
+        _print_row("---", *["---:"] * len(titles))
+
+    def add(self, name: str, shapes: list[list[Result]]) -> Ratios:
+        """Print the results of each shape: ours, the rival's, the baseline's, and its rival's."""
+        ratios, cells = [], []
+        for results in shapes:
+            ours, theirs, *others = results
+            found = {"ratio": ours.rate / theirs.rate}
+            used = {"µs": ours.cpu_us, f"{self._names[1]} µs": theirs.cpu_us}
+            if others:
+                baseline, its_rival, *_ = *others, theirs
+                found["baseline ratio"] = baseline.rate / its_rival.rate
+                found["of baseline"] = ours.rate / baseline.rate
+                used["baseline µs"] = baseline.cpu_us
+            texts = {column: f"{figure:.2f}" for column, figure in (found | used).items()}
+            for each, result in zip(self._names, results, strict=False):
+                texts[f"{each}/s"] = f"{result.rate:,.0f}".replace(",", " ")
+            cells += [texts[column] for column in self._columns]
+            ratios.append(found)
+        _print_row(name, *cells)
+        return ratios
+
+    def add_mean(self, name: str, rows: list[Ratios]) -> list[Ratios]:
+        """Print the geometric mean of rows, and return it as a row; nothing without rows."""
+        means = [
+            {column: statistics.geometric_mean(row[column] for row in found) for column in found[0]}
+            for found in zip(*rows, strict=True)
+        ]
+        if not means:
+            return []
+        cells = [f"**{m[each]:.2f}**" if each in m else "" for m in means for each in self._columns]
+        _print_row(name, *cells)
+        return [means]
 
 
-def print_row(*cells: str) -> None:
+def _print_row(*cells: str) -> None:
     print("| " + " | ".join(cells) + " |", flush=True)
+
+
+def compare_servers(rows: list[Row], options: argparse.Namespace) -> None:
+    table = Table("Vaylix", Path(options.redis).name.removesuffix("-server").title(), options)
+    ratios: dict[Row, Ratios] = {}
+    # A million keys get new servers, for which no snapshot is due because of the rows before.
+    for is_large in sorted({row.keys == MILLION for row in rows}):
+        with workplace() as (directory, binary), ExitStack() as stack:
+            servers, filled = start_servers(stack, directory, options), ""
+            for row in (row for row in rows if (row.keys == MILLION) == is_large):
+                if row.workload not in PROGRAMS and (not is_large or filled != row.fill):
+                    filling = row._replace(workload=row.fill, protocol="vtp2")
+                    for server in servers:
+                        run_once(binary, server, filling, "50x64" if is_large else "8x4", 0)
+                filled = row.fill
+                shapes = [measure(binary, servers, row, shape, options) for shape in options.shape]
+                ratios[row] = table.add(row.name, shapes)
+    scripts = [row for row in rows if row.workload in SCRIPTS]
+    counted = table.add_mean("scripts, geometric mean", [ratios[row] for row in scripts])
+    table.add_mean("of these, on many keys", [ratios[row] for row in scripts if row.keys > 1])
+    table.add_mean("of these, on one key", [ratios[row] for row in scripts if row.keys == 1])
+    # All scripts together count as one row, or they would be half of the mean.
+    counted += [ratios[row] for row in rows if row.is_in_mean]
+    table.add_mean("geometric mean, 64 bytes uncompressed", counted)
+
+
+def compare_nodes(rows: list[Row], options: argparse.Namespace) -> None:
+    table = Table("follower", "leader", options)
+    with workplace() as (directory, binary), ExitStack() as stack:
+        nodes = start_cluster(stack, directory / "vaylix", options.programs)
+        if options.baseline:
+            nodes += start_cluster(stack, directory / "old", options.baseline)
+        for row in rows:
+            table.add(
+                row.name, [measure(binary, nodes, row, each, options) for each in options.shape]
+            )
 
 
 def main() -> None:
     options = read_options()
     words = [word.lower() for word in options.only or [""]]
-    offered = RESP_ROWS if options.resp else ROWS
+    offered = RESP_ROWS + FOLLOWER_ROWS if options.resp else ROWS
     rows = [row for row in offered if any(word in row.name.lower() for word in words)]
     if not rows:
         sys.exit("no such row; there are: " + "; ".join(row.name for row in offered))
-    rival = Path(options.redis).name.removesuffix("-server").title()
-    columns = ["Vaylix/s", f"{rival}/s", "ratio"] + ["µs", f"{rival} µs"] * options.cpu
-    titles = [f"{shape} {column}" for shape in options.shape for column in columns]
-    print_row("workload", *titles)
-    print_row("---", *["---:"] * len(titles))
-    ratios: dict[str, list[float]] = {shape: [] for shape in options.shape}
-    # A million keys get new servers, for which no snapshot is due because of the rows before.
-    for is_large in sorted({row.keys == MILLION for row in rows}):
-        with workplace() as (directory, binary), ExitStack() as stack:
-            servers, filled = start_both(stack, directory, options), ""
-            for row in (row for row in rows if (row.keys == MILLION) == is_large):
-                if not is_large or filled != row.fill:
-                    filling = row._replace(workload=row.fill, protocol="vtp2")
-                    for server in servers:
-                        run_once(binary, server, filling, "50x64" if is_large else "8x4", 0)
-                filled, cells = row.fill, []
-                for shape in options.shape:
-                    ours, theirs = measure(binary, servers, row, shape, options)
-                    ratio = ours.rate / theirs.rate
-                    cells += [f"{each.rate:,.0f}".replace(",", " ") for each in (ours, theirs)]
-                    cells.append(f"{ratio:.2f}")
-                    cells += [f"{each.cpu_us:.2f}" for each in (ours, theirs)] * options.cpu
-                    ratios[shape] += [ratio] * row.is_in_mean
-                print_row(row.name, *cells)
-                if row.workload == "append":
-                    share = relative_to_incr(binary, servers[0], row, options)
-                    print_row("100 APPEND in a pipeline, relative to 100 INCR", f"{share:.2f}")
-    if all(ratios.values()):
-        means = [
-            f"**{statistics.geometric_mean(found):.2f}**" if column == "ratio" else ""
-            for found in ratios.values()
-            for column in columns
-        ]
-        print_row("geometric mean, 64 bytes uncompressed", *means)
+    if alone := [row for row in rows if row not in FOLLOWER_ROWS]:
+        compare_servers(alone, options)
+    if in_cluster := [row for row in rows if row in FOLLOWER_ROWS]:
+        print()
+        compare_nodes(in_cluster, options)
 
 
 if __name__ == "__main__":

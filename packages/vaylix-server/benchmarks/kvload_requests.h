@@ -7,9 +7,9 @@ size_t ZSTD_compress(void *to, size_t capacity, const void *from, size_t size, i
 unsigned ZSTD_isError(size_t code);
 
 enum { HEADER = 14, KEY_BYTES = 14, BATCH_KEYS = 10, VALUE_MAX = 1 << 16, REQUEST_MAX = (BATCH_KEYS + 1) * VALUE_MAX };
-enum { STEP_REQUESTS_MAX = 5, CACHED_KEYS = 1000, SHA_BYTES = 40 };
+enum { STEP_REQUESTS_MAX = 5, CACHED_KEYS = 1000 };
 
-typedef enum { NONE, PING, GET, SET, SET_EX, SET_NX_PX, UNLOCK, DEL, EXISTS, INCR, EXPIRE, MGET, MSET, MULTI, EXEC, SCRIPT, APPEND, COMMANDS } command_t;
+typedef enum { NONE, PING, GET, SET, SET_EX, SET_NX_PX, UNLOCK, DEL, EXISTS, INCR, EXPIRE, MGET, MSET, MULTI, EXEC, COMMANDS } command_t;
 
 static const struct {
     const char *name;
@@ -32,8 +32,6 @@ static const struct {
     [MSET] = {"MSET", 0x0B, "bench:", BATCH_KEYS, 1, 1},
     [MULTI] = {"MULTI", 0x1C},
     [EXEC] = {"EXEC", 0x1D},
-    [SCRIPT] = {"EVALSHA", 0, "limit:", 1},
-    [APPEND] = {"APPEND", 0, "trail:", 1, 0, 0, {"x"}},
 };
 
 // Each step is one of the choices, by their shares in percent.
@@ -56,22 +54,17 @@ static const workload_t WORKLOADS[] = {
     {"multi", {{100, {MULTI, SET, INCR, EXPIRE, EXEC}}}},
     {"mixed", {{70, {GET}}, {30, {SET}}}},
     {"everyday", {{70, {GET}}, {15, {SET_EX}}, {5, {INCR}}, {5, {DEL}}, {5, {MGET}}}},
-    {"script", {{100, {SCRIPT}}}},              // these two are for RESP only
-    {"append", {{100, {APPEND}}}},
+    {"programs", {{100, {NONE}}}},              // see kvload_programs.h
     {"fill", {{100, {SET}}}},                   // these two write each key once, and stop
     {"fillex", {{100, {SET_EX}}}},
     {"login", {{100, {NONE}}}},                 // connects, logs in and closes, one after the other
     {NULL},
 };
 
-static const char RATE_LIMITER[] =
-    "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 3600) end return n";
-
 static int resp, value_bytes;
 static size_t compress_from = SIZE_MAX;
 static uint64_t keys, lifetime_seconds = 3600, rng = 88172645463325252ULL;
 static uint8_t value[VALUE_MAX + 128];
-static char script_sha[SHA_BYTES + 1];
 
 static void fail(const char *why) { fprintf(stderr, "kvload: %s\n", why); exit(1); }
 static uint64_t random64(void) { rng ^= rng << 13; rng ^= rng >> 7; return rng ^= rng << 17; }
@@ -145,11 +138,10 @@ static uint8_t *resp_bulk(uint8_t *b, const void *data, size_t n) { return mempc
 static uint8_t *resp_word(uint8_t *b, const char *word) { return resp_bulk(b, word, strlen(word)); }
 
 static size_t resp_request(uint8_t *out, command_t command, uint64_t key) {
-    int options = 0, has_lifetime = command == SET_EX || command == EXPIRE, is_script = command == SCRIPT;
+    int options = 0, has_lifetime = command == SET_EX || command == EXPIRE;
     while (options < 3 && COMMAND[command].options[options]) options++;
-    int words = 1 + 2 * is_script + COMMAND[command].keys * (1 + COMMAND[command].has_values) + options + has_lifetime;
+    int words = 1 + COMMAND[command].keys * (1 + COMMAND[command].has_values) + options + has_lifetime;
     uint8_t *b = resp_word(resp_line(out, '*', words), COMMAND[command].name);
-    if (is_script) b = resp_word(resp_word(b, script_sha), "1");
     for (int i = 0; i < COMMAND[command].keys; i++) {
         b = resp_bulk(b, key_name(command, key, i), KEY_BYTES);
         if (COMMAND[command].has_values) b = resp_bulk(b, value, value_bytes);
