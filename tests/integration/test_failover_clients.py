@@ -165,6 +165,8 @@ def make_users() -> list[User]:
         users += [User(make(), FOLLOWER, habit) for habit in (STEADY, STEADY, IDLE, NEW)]
         users += [User(make(), FOLLOWER, NEW, forms=("transaction",)), User(make(), FAILING)]
     users.append(User(RedisClient(), FOLLOWER, NEW, forms=("atomic",)))
+    for forms in (RedisClient.transactions, RedisClient.scripts):
+        users += [User(RedisClient(), place, forms=forms) for place in (FOLLOWER, FAILING)]
     return users
 
 

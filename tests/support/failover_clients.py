@@ -33,6 +33,17 @@ _RAISED = (errors.ClientError, OSError)
 _BROKEN = (OSError, asyncio.IncompleteReadError)
 _UNKNOWN_CODES = {code.code for code in ErrorCode if code.outcome_unknown}
 
+# Redis commands on a second key, with their replies. The transaction goes on after the failure.
+_ASIDE = {
+    "SET {} x": "OK",
+    "INCR {}": resp.Failure("ERR value is not an integer or out of range"),
+    "APPEND {} y": 2,
+    "SETRANGE {} 2 z": 3,
+    "EXPIRE {} 3600 NX": 1,
+    "EXPIRE {} 7200 LT": 0,
+    "GETDEL {}": b"xyz",
+}
+
 
 class Call(NamedTuple):
     """GET, INCR, SET, or a listing of one key. `number` is what SET writes, or what the key has."""
@@ -246,10 +257,40 @@ class _PlainClient:
         return Failure("outcome unknown" if is_unknown else "refused", text, not is_unknown)
 
 
+def _block_of(form: str, commands: list[list]) -> list[list]:
+    """Return a transaction or a script that runs commands on one key."""
+    key = commands[0][1]
+    calls = ", ".join(f"redis.call('{verb}', KEYS[1])" for verb, _ in commands)
+    script = ["EVAL", f"return {{{calls}}}", 1, key]
+    if form in {"atomic", "script"}:
+        return [script]
+    if form == "queued script":
+        commands = [script]
+    elif form == "failing transaction":
+        commands = [*(each.format(f"{key}/text") for each in _ASIDE), *commands]
+    watch = [["WATCH", key]] * (form == "watched transaction")
+    return [*watch, ["MULTI"], *commands, ["EXEC"]]
+
+
+def _results_of(form: str, reply) -> list:
+    """Return the results of the commands that `_block_of` was given."""
+    if not isinstance(reply, list):
+        raise WrongResultError(f"the only writer of a key gets {reply}")
+    if form == "failing transaction":
+        aside, reply = reply[: len(_ASIDE)], reply[len(_ASIDE) :]
+        if aside != list(_ASIDE.values()):
+            raise WrongResultError(f"{list(_ASIDE)} give {aside}")
+    if form == "queued script":
+        return _results_of("script", reply[0])
+    return reply
+
+
 class RedisClient(_PlainClient):
     name = "Redis"
     protocol = "resp"
-    forms = ("single", "pipeline", "transaction", "atomic")
+    transactions = ("transaction", "transactions", "failing transaction", "watched transaction")
+    scripts = ("atomic", "scripts", "queued script")
+    forms = ("single", "pipeline", *transactions, *scripts)
 
     async def _begin(self, reader, writer) -> None:
         self._wire = resp.RespClient(reader, writer)
@@ -257,15 +298,24 @@ class RedisClient(_PlainClient):
 
     async def _run(self, form: str, calls: list[Call]) -> list[int | Failure]:
         commands = [[each.verb, *each.arguments] for each in calls]
-        if form == "transaction":
-            replies = (await self._wire.ask_all("MULTI", *commands, "EXEC"))[-1]
-        elif form == "atomic":
-            script = ", ".join(f"redis.call('{each.verb}', KEYS[1])" for each in calls)
-            replies = await self._wire.ask(["EVAL", f"return {{{script}}}", 1, calls[0].key])
+        if form in {"transactions", "scripts"}:
+            blocks = [_block_of(form[:-1], [each]) for each in commands]
+        elif form in {"single", "pipeline"}:
+            blocks = [[each] for each in commands]
         else:
-            replies = await self._wire.ask_all(*commands)
-        if isinstance(replies, resp.Failure):
-            replies = [replies] * len(calls)
+            blocks = [_block_of(form, commands)]
+        self._wire.send(*(command for block in blocks for command in block))
+        replies = []
+        for block in blocks:
+            received = [await self._wire.receive() for _ in block]
+            # The first error is the cause of an EXECABORT.
+            reply = next(
+                (each for each in received if isinstance(each, resp.Failure)), received[-1]
+            )
+            if form in {"single", "pipeline"} or isinstance(reply, resp.Failure):
+                replies += [reply] * (len(calls) // len(blocks))
+            else:
+                replies += _results_of(form, reply)
         return [
             self._failure_of(reply.text) if isinstance(reply, resp.Failure) else each.outcome(reply)
             for each, reply in zip(calls, replies, strict=True)

@@ -40,6 +40,12 @@ REQUESTS = (
     Request("listing", "listing", ("read_prefix_page counter", "incr counter"), weight=2),
     Request("transaction", "transaction", _COUNT),
     Request("atomic", "atomic", _COUNT),
+    Request("failing transaction", "failing transaction", _COUNT),
+    Request("watched transaction", "watched transaction", _COUNT, weight=2),
+    Request("script in a transaction", "queued script", _COUNT, weight=2),
+    # Each call is a transaction or a script of its own.
+    Request("pipeline of transactions", "transactions", ("incr counter", *_COUNT)),
+    Request("pipeline of scripts", "scripts", ("incr counter", *_COUNT)),
 )
 # A write that was given up shows if it overwrites the next one.
 OVERWRITES = (
