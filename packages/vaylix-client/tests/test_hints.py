@@ -1,12 +1,17 @@
-"""Failures to connect name their likely cause."""
+"""Errors name their likely cause, and a remedy."""
 
+import socket
 import ssl
 
 import pytest
 import trustme
+from click.testing import CliRunner
 
 from vaylix_client import ClientError, blocking, connect
+from vaylix_client.errors import server_error
+from vaylix_client.shell import main
 from vaylix_client.testing import ToyServer, toy_server_thread
+from vaylix_protocol import Entries, ErrorCode, Get, Health, error_reply
 
 
 async def failures(url, **options):
@@ -33,3 +38,79 @@ async def test_a_client_without_tls_is_told_that_the_server_expects_it():
     with toy_server_thread(ToyServer(tls=context)) as server:
         for error in await failures(server.url):
             assert "expects TLS: use --ssl" in str(error)
+
+
+@pytest.fixture
+def down():
+    """An address that refuses connections."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("is_down_first", [True, False])
+@pytest.mark.parametrize(
+    ("fault", "told"),
+    [
+        ("authority", "is not trusted; name its CA with --tls-ca-cert"),
+        ("name", "is for another host; connect by a name"),
+        ("no client certificate", "--tls-client-cert"),
+        ("no TLS", "expects TLS: use --ssl"),
+        ("password", "Authentication Failed"),
+    ],
+)
+async def test_a_node_that_is_down_does_not_hide_why_the_living_one_refuses(
+    tmp_path, down, fault, told, is_down_first
+):
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("other" if fault == "name" else "127.0.0.1").configure_cert(context)
+    (trustme.CA() if fault == "authority" else authority).cert_pem.write_to_path(tmp_path / "ca")
+    if fault == "no client certificate":
+        context.verify_mode = ssl.CERT_REQUIRED
+    with toy_server_thread(ToyServer(tls=context, password="Meadow-42!")) as server:
+        hosts = sorted(
+            [down, f"127.0.0.1:{server.port}"], key=lambda h: (h == down) != is_down_first
+        )
+        query = "" if fault == "no TLS" else f"?ssl=true&ca_cert={tmp_path / 'ca'}"
+        url = f"vaylix://vaylix:wrong@{','.join(hosts)}{query}"
+        shell = CliRunner().invoke(main, ["--url", url, "get", "k"])
+        errors = await failures(url, connect_timeout_seconds=0.3)
+    for text in (shell.stderr, *map(str, errors)):
+        assert told in text
+    # The other node may come back.
+    assert [error.retryable for error in errors] == [fault != "password"] * 2
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_follower_and_a_node_that_is_down_are_both_reported(down, order):
+    with toy_server_thread() as server:
+        server.replies[Health] = Entries(((b"role", b"follower"), (b"ready", b"false")))
+        url = "vaylix://" + ",".join([down, f"127.0.0.1:{server.port}"][::order])
+        for error in await failures(url, connect_timeout_seconds=0.3):
+            assert "leads the cluster" in error.message
+            assert f"cannot connect to {down}" in str(error)
+
+
+def test_every_message_of_a_server_that_is_always_the_same_gets_a_remedy():
+    # These are reserved, end the start of a server, or are sent with their rule.
+    others = {"SRV-006", "SRV-009", "ENG-001", "SRV-010", "SRV-032"}
+    for code in ErrorCode:
+        if code.code[:3] in ("SRV", "ENG") and "{" not in code.template and code.code not in others:
+            reply = error_reply(code)
+            error = server_error(reply)
+            assert error.message.startswith(reply.message)
+            assert len(str(error).partition("; ")[2].split()) >= 4, code
+
+
+def test_a_message_with_a_remedy_of_its_own_gets_no_second_one():
+    for message in ("permission denied; ask for less", "the request needs read on a"):
+        assert str(server_error(ErrorCode.PERMISSION_DENIED.reply(message))).endswith(message)
+
+
+def test_a_single_command_names_the_remedy_and_a_pipe_prints_only_the_reply():
+    with toy_server_thread() as server:
+        server.replies[Get] = error_reply(ErrorCode.PERMISSION_DENIED)
+        single = CliRunner().invoke(main, ["--url", server.url, "get", "k"])
+        piped = CliRunner().invoke(main, ["--url", server.url], input="get k\n")
+    assert "permission denied; SHOW GRANTS lists" in single.stderr
+    assert ("permission denied\n" in piped.stdout, piped.stderr) == (True, "")

@@ -16,6 +16,7 @@ from __future__ import annotations
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
+from vaylix_client.hints import remedy_for
 from vaylix_protocol import ErrorCode, LocalProtocolError
 from vaylix_protocol.error_text import describe_error
 
@@ -71,7 +72,10 @@ class ClientError(Exception):
     """Anything that went wrong in this package. Never raised itself, only its subclasses."""
 
     hint: str = ""
-    """The likely cause, if the client knows more than `message` says. `str()` ends with it."""
+    """The likely cause, if the client knows more than `message` says. `str()` ends with it.
+
+    Without one, `str()` ends with the usual remedy for the code, unless `message` names a remedy.
+    """
 
     def __init__(self, code: str, name: str, message: str, *, retryable: bool = False) -> None:
         super().__init__(f"[{code}] {name}: {message}")
@@ -89,7 +93,8 @@ class ClientError(Exception):
         # Spelled out because TimeoutError, a base of some classes below, formats errors in its own
         # way.
         text = describe_error(self.code, self.name, self.message)
-        return f"{text}; {self.hint}" if self.hint else text
+        hint = self.hint or remedy_for(self.code, self.message)
+        return f"{text}; {hint}" if hint else text
 
     def __reduce__(
         self,

@@ -9,6 +9,8 @@ No attempt gets all of the time, so a node that hangs cannot keep a client from 
 - A balancer may also turn a connection away, since its node is dead. So a few more dials follow at
   once, which hardly delays the error for a server that is down.
 - Once a cluster has stated its election timeouts, they limit the wait for each hello, too.
+
+With several hosts, a search that fails reports the node that tells most, whatever their order.
 """
 
 from __future__ import annotations
@@ -83,6 +85,9 @@ class Search:
         self._is_refused_for_load = False
         self._attempt_at = self._turned_away_seconds = 0.0
         self._timeout_count = self._turned_away_count = 0
+        # The node of the attempt that is under way, and why the latest one at each has failed.
+        self._address = ""
+        self._failures: dict[str, ClientError] = {}
         # What the caller raises when no step is left.
         self.failure: ClientError = route.no_leader()
 
@@ -134,14 +139,22 @@ class Search:
             raise error
         elif error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
             self.failure, self._is_refused_for_load = error, True
-        elif self._is_time_enough and not self._is_refused_for_load:
-            self.failure = error
+        elif self._is_time_enough:
+            self._note(error)
+        self._address = ""
 
     def on_success(self) -> None:
         """Record that the latest attempt has given the connection."""
         self._route.logins.on_success(self._login)
         self._route.leaderless_since = None
         self._route.findings.dial_seconds = self._now() - self._attempt_at
+
+    def _note(self, error: ClientError) -> None:
+        """Record how the node of this attempt has failed, and choose the error of the search."""
+        self._failures.pop(self._address, None)
+        self._failures[self._address] = error
+        if not self._is_refused_for_load:
+            self.failure = _most_telling([*self._failures.values()])
 
     def _dials_again_after(self, error: ClientError) -> bool:
         if not is_turned_away(error) or self._route.only.socket_path is not None:
@@ -154,6 +167,7 @@ class Search:
         return is_in_time and self._turned_away_count < TURNED_AWAY_MAX
 
     def _attempt(self, node: Settings, share: float, number: int) -> Attempt:
+        self._address = node.address
         return Attempt(node, node, _limit(share, self._seconds), number)
 
     def _hello_seconds(self, seconds_max: float) -> float:
@@ -195,12 +209,39 @@ class Search:
                 # It was just found alive, and is slow since all clients come at once.
                 is_busy = number == 0 and node.address == successor
                 hello_seconds = seconds if is_busy else self._hello_seconds(seconds)
+                self._address = node.address
                 yield Attempt(node, limited, hello_seconds, number)
+                if self._address:
+                    # The attempt has not failed, and the search goes on: the node does not lead.
+                    self._note(route.no_leader())
             now, number = self._now(), number + 1
             # Kept in the route, so that the next search does not begin with short pauses again.
             since = route.leaderless_since = route.leaderless_since or now
             pause = election_pause_seconds(now - since, self._random())
             yield Pause(max(0.0, min(pause, self._node_seconds() / 2, self._deadline - now)))
+
+
+def _most_telling(failures: list[ClientError]) -> ClientError:
+    """Return the failure that says most, and of equals the latest.
+
+    A node that runs and refuses this client says more than one that does not lead, and both more
+    than one that is silent or down.
+    """
+
+    def rank(error: ClientError) -> int:
+        if error.code == ErrorCode.CLIENT_IO_FAILED.code:
+            return 0
+        if is_dial_timeout(error) or (is_turned_away(error) and not error.hint):
+            return 1
+        return 2 if error.code == ErrorCode.NOT_LEADER.code else 3
+
+    chosen, least = max(reversed(failures), key=rank), min(failures, key=rank)
+    # Another node may come back.
+    chosen.retryable = any(each.retryable for each in failures)
+    if chosen.code == ErrorCode.NOT_LEADER.code and rank(least) < rank(chosen):
+        # That node may be the leader.
+        chosen.hint = str(least)
+    return chosen
 
 
 def _limit(share: float, seconds_max: float) -> float:

@@ -110,7 +110,7 @@ class ShellConnection:
         return not self._link.is_usable
 
     def open(self) -> None:
-        """Connect to the first server that accepts. Raise the error of the last one."""
+        """Connect to the first server that accepts. Raise the error that tells most."""
         is_first, self._is_left = self._link is None, False
         self._link, self._node = self._dial_any()
         self._screen.log("client.startup", "connection established")

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, InvalidCallError, LockLostError, server_error
+from vaylix_client.hints import remedy_for
 from vaylix_client.shell._confirmation import (
     destroys_all_keys,
     maintenance_hint,
@@ -350,7 +351,7 @@ class _Shell:
         )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
         is_no_follower = isinstance(reply, ErrorReply) and reply.message == _NO_FOLLOWER
-        hint = "connect to the follower alone, by its own address" if is_no_follower else ""
+        hint = remedy_for(ErrorCode.PROMOTION_DENIED.code, _NO_FOLLOWER) if is_no_follower else ""
         self._refuse(self._located(line, text), exit_code, reply, hint)
 
     def _report_stopped_writes(self, command: Command) -> None:

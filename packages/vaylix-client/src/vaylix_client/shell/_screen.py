@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from vaylix_client.hints import remedy_for
 from vaylix_client.shell._reports import format_report
 from vaylix_client.shell._streams import StreamError, unwritable_output, whole_output
 from vaylix_protocol import Entries, ErrorReply, Value
@@ -130,6 +131,9 @@ class Screen:
         self, text: str, reply: Reply | None = None, hint: str = "", *, is_answer: bool = True
     ) -> None:
         """Write why a line has no result, or what else went wrong; `reply` says it for JSONL."""
+        # Scripts for 0.9 may expect an empty standard error.
+        if (self.is_strict or self._out.isatty()) and isinstance(reply, ErrorReply):
+            hint = hint or ("" if "; " in text else remedy_for(reply.code, reply.message))
         if self.is_strict and hint:
             # The reason for an exit code is one line.
             text, hint = f"{text}; {hint}", ""
