@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,6 +15,8 @@ from vaylix_node import (
     DirectoryError,
     NodeStoppedError,
     NotAppliedError,
+    OutcomeUnknownError,
+    ReadTimeoutError,
     Role,
     recover,
 )
@@ -165,3 +168,38 @@ def test_the_exit_of_a_program_closes_its_blocking_node(options, tmp_path) -> No
     ended = subprocess.run([sys.executable, "-c", text], capture_output=True, check=False)
     assert (ended.returncode, b"Traceback" in ended.stderr) == (0, False), ended.stderr
     assert recover(tmp_path / "a", secret=SECRET, dry_run=True).unconfirmed_entries == 0
+
+
+async def test_blocking_calls_keep_their_timeouts_during_a_slow_restore(tmp_path) -> None:
+    has_begun, may_end, reads = threading.Event(), threading.Event(), []
+
+    class Slow(Journal):
+        def restore(self, chunks):
+            has_begun.set()
+            assert may_end.wait(60)
+            super().restore(chunks)
+
+    def call(node) -> None:
+        assert has_begun.wait(60)
+        for stale in (False, True):
+            with pytest.raises(ReadTimeoutError, match="busy, probably in `restore`"):
+                node.read(lambda: reads.append(1), stale=stale, timeout_seconds=0.01)
+        with pytest.raises(OutcomeUnknownError, match="busy"):
+            node.propose(b"", timeout_seconds=0.01)
+        may_end.set()
+        assert [word for word in node.read(lambda: list(slow.words)) if word] == [b"kept"]
+        assert not reads
+
+    async with Cluster(tmp_path, 1) as cluster:
+        first = await cluster.start()
+        await first.propose(b"kept")
+        await cluster.compact(first)
+        address, slow = f"127.0.0.1:{free_ports(1)[0]}", Slow()
+        with BlockingNode(
+            slow, directory=tmp_path / "n2", node_id="n2", secret=SECRET, listen=address
+        ) as node:
+            try:
+                await first.add_member("n2", address)
+                await asyncio.to_thread(call, node)
+            finally:
+                may_end.set()

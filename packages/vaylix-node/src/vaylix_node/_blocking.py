@@ -6,10 +6,16 @@ import asyncio
 import atexit
 import os
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TYPE_CHECKING, Generic, ParamSpec, Self, TypeVar
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from math import inf
+from typing import TYPE_CHECKING, Final, Generic, ParamSpec, Self, TypeVar
 
-from vaylix_node._errors import NodeStoppedError, NotAppliedError
+from vaylix_node._errors import (
+    NodeStoppedError,
+    NotAppliedError,
+    OutcomeUnknownError,
+    ReadTimeoutError,
+)
 from vaylix_node._forks import refuse_in_child
 from vaylix_node._node import Node
 from vaylix_node._status import Role, Status
@@ -23,6 +29,12 @@ if TYPE_CHECKING:
 _Result = TypeVar("_Result")
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
+
+# The timeouts of a `Node` are timers on its loop, which the state machine can block. So the calling
+# thread gives up this much later. A change waits longer, since the loop may know its outcome.
+_READ_GRACE_SECONDS: Final = 0.25
+_CHANGE_GRACE_SECONDS: Final = 1.0
+_BUSY: Final = "the node's thread is busy, probably in `restore`, `apply` or `snapshot`"
 
 
 class BlockingNode(Generic[_Result]):
@@ -115,13 +127,13 @@ class BlockingNode(Generic[_Result]):
     @property
     def members(self) -> dict[str, str]:
         """See `Node.members`. Raises `NodeStoppedError` before `start` and after `close`."""
-        return self.read(lambda: self._node.members, stale=True)
+        return self.read(lambda: self._node.members, stale=True, timeout_seconds=inf)
 
     @property
     def status(self) -> Status:
         """See `Node.status`."""
         try:
-            return self.read(lambda: self._node.status, stale=True)
+            return self.read(lambda: self._node.status, stale=True, timeout_seconds=inf)
         except NodeStoppedError:
             return Status(role=Role.STOPPED)
 
@@ -139,7 +151,9 @@ class BlockingNode(Generic[_Result]):
 
     def propose(self, command: bytes, *, timeout_seconds: float = 30.0) -> _Result:
         """See `Node.propose`. `apply` must return no part of the state that changes later."""
-        return self._call(lambda: self._node.propose(command, timeout_seconds=timeout_seconds))
+        return self._change(
+            lambda: self._node.propose(command, timeout_seconds=timeout_seconds), timeout_seconds
+        )
 
     def read(
         self, function: Callable[[], _T], *, stale: bool = False, timeout_seconds: float = 30.0
@@ -147,15 +161,23 @@ class BlockingNode(Generic[_Result]):
         """Return `function()`, which runs in the node's thread while no command is applied.
 
         The read is linearizable, and raises as `Node.read_barrier`. With `stale` it needs no
-        majority. The function must be quick, and return a copy of any mutable state.
+        majority. The function must be quick, and return a copy of any mutable state. It is not
+        called after a `ReadTimeoutError`, which a state machine that blocks the thread causes, too.
         """
+        outcome: Future[_T] = Future()
 
-        async def read() -> Future[_T]:
+        async def read() -> None:
             if not stale:
                 await self._node.read_barrier(timeout_seconds=timeout_seconds)
-            return _call_now(function)
+            if outcome.set_running_or_notify_cancel():
+                _complete(outcome, function)
 
-        return self._call(read).result()
+        try:
+            self._call(read, timeout_seconds + _READ_GRACE_SECONDS)
+        except _BusyError:
+            if outcome.cancel():
+                raise ReadTimeoutError(f"the read has timed out: {_BUSY}") from None
+        return outcome.result()
 
     def add_member(
         self,
@@ -166,25 +188,34 @@ class BlockingNode(Generic[_Result]):
         timeout_seconds: float = 30.0,
     ) -> None:
         """See `Node.add_member`."""
-        self._call(
+        self._change(
             lambda: self._node.add_member(
                 node_id, address, wait_for_vote=wait_for_vote, timeout_seconds=timeout_seconds
-            )
+            ),
+            timeout_seconds,
         )
 
     def remove_member(self, node_id: str, *, timeout_seconds: float = 30.0) -> None:
         """See `Node.remove_member`."""
-        self._call(lambda: self._node.remove_member(node_id, timeout_seconds=timeout_seconds))
+        self._change(
+            lambda: self._node.remove_member(node_id, timeout_seconds=timeout_seconds),
+            timeout_seconds,
+        )
 
     def transfer_leadership(
         self, node_id: str | None = None, *, timeout_seconds: float = 30.0
     ) -> None:
         """See `Node.transfer_leadership`."""
-        self._call(lambda: self._node.transfer_leadership(node_id, timeout_seconds=timeout_seconds))
+        self._change(
+            lambda: self._node.transfer_leadership(node_id, timeout_seconds=timeout_seconds),
+            timeout_seconds,
+        )
 
     def take_snapshot(self, *, timeout_seconds: float = 30.0) -> None:
         """See `Node.take_snapshot`."""
-        self._call(lambda: self._node.take_snapshot(timeout_seconds=timeout_seconds))
+        self._change(
+            lambda: self._node.take_snapshot(timeout_seconds=timeout_seconds), timeout_seconds
+        )
 
     def wait_stopped(self) -> None:
         """See `Node.wait_stopped`."""
@@ -203,7 +234,15 @@ class BlockingNode(Generic[_Result]):
                 "the node would wait for itself; call it outside of the state machine and `read`"
             )
 
-    def _call(self, begin: Callable[[], Awaitable[_T]]) -> _T:
+    def _change(self, begin: Callable[[], Awaitable[_T]], timeout_seconds: float) -> _T:
+        try:
+            return self._call(begin, timeout_seconds + _CHANGE_GRACE_SECONDS)
+        except _BusyError:
+            raise OutcomeUnknownError(f"the call has timed out: {_BUSY}") from None
+
+    def _call(self, begin: Callable[[], Awaitable[_T]], seconds: float = inf) -> _T:
+        """Run a call on the node's loop; raises `_BusyError` if it takes longer than `seconds`."""
+
         async def run() -> _T:
             return await begin()
 
@@ -213,6 +252,9 @@ class BlockingNode(Generic[_Result]):
                 raise NodeStoppedError("this node does not run; use it between `start` and `close`")
             future = asyncio.run_coroutine_threadsafe(run(), self._task.get_loop())
         try:
+            # The node itself refuses a timeout that is negative or no number.
+            if 0 < seconds < threading.TIMEOUT_MAX and not wait([future], seconds).done:
+                raise _BusyError
             return future.result()
         finally:
             # After a `KeyboardInterrupt`, this withdraws a proposal that was not sent yet.
@@ -233,6 +275,10 @@ class BlockingNode(Generic[_Result]):
         finally:
             if not started.done():
                 started.set_exception(NodeStoppedError("this node was closed"))
+
+
+class _BusyError(Exception):
+    """The loop has not ended a call in time."""
 
 
 def _run_loop(task: asyncio.Task[None]) -> None:
@@ -257,12 +303,11 @@ class _Executor(ThreadPoolExecutor):
             # Without a free thread the pool raises, too, but has queued the work.
             if "shutdown" not in str(error):
                 raise
-            return _call_now(lambda: fn(*args, **kwargs))
+            return _complete(Future(), lambda: fn(*args, **kwargs))
 
 
-def _call_now(function: Callable[[], _T]) -> Future[_T]:
-    """Return the outcome; a task could pass on neither `StopIteration` nor `SystemExit`."""
-    outcome: Future[_T] = Future()
+def _complete(outcome: Future[_T], function: Callable[[], _T]) -> Future[_T]:
+    """Set and return the outcome; a task could pass on neither `StopIteration` nor `SystemExit`."""
     try:
         outcome.set_result(function())
     except BaseException as error:  # noqa: BLE001 - it belongs to the caller.
