@@ -18,6 +18,8 @@ import uvloop
 
 from vaylix_protocol import (
     Auth,
+    Backup,
+    BackupTo,
     Command,
     CreateUser,
     Entries,
@@ -27,6 +29,7 @@ from vaylix_protocol import (
     Info,
     Ok,
     Ping,
+    ReadPrefix,
     Reply,
     Set,
     Value,
@@ -126,6 +129,9 @@ async def test_with_a_key_elsewhere_it_reports_health_only_unless_it_was_asked_f
     async with serve(settings) as output:
         replies = codes(await ask(data / "server.sock", *commands))
         assert replies == ["OK", "OK", *["SRV-017"] * 4]
+        backups = (Backup(), BackupTo("a.json"), ReadPrefix(b""))
+        for refusal in await ask(data / "server.sock", *commands[2:], *backups):
+            assert "start the server with --local-socket" in refusal.message
     assert "with --local-socket data/server.sock it gives all rights" in output.getvalue()
     async with serve(replace(settings, local_socket="mine.sock")):
         assert codes(await ask(Path("mine.sock"), *commands)) == ["OK"] * 6

@@ -39,7 +39,11 @@ class Promotion:
     def promote(self, answer: Callable[[Reply], None]) -> None:
         """Make this node the leader: by a transfer, or without a leader by an election."""
         status = self._driver.status.raft
-        if status is None or status.role is Role.LEADER or self._promotion is not None:
+        if self._promotion is not None:
+            detail = "another promotion of this node is under way; SHOW CLUSTER shows its outcome"
+            answer(error_reply(ErrorCode.PROMOTION_DENIED, detail=detail))
+            return
+        if status is None or status.role is Role.LEADER:
             answer(error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted"))
             return
         own = status.configuration.find(self._driver.status.node_id)
@@ -68,7 +72,7 @@ class Promotion:
         try:
             self._driver.campaign()
         except RefusedError as error:
-            end(error_reply(ErrorCode.PROMOTION_DENIED, detail=str(error)))
+            end(error_reply(ErrorCode.PROMOTION_DENIED, detail=f"{error}; try again later"))
 
     def on_elected(self) -> None:
         """Answer the pending command."""

@@ -6,7 +6,7 @@ import time
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import Permission, Rights
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import verify_password
@@ -203,6 +203,16 @@ class Caller:
         self.rights = rights
         self.is_local = True
         self._choose_path()
+
+    def denial(self) -> ErrorReply:
+        """Return the reply to a request for which this client lacks the permission."""
+        denied = ErrorCode.PERMISSION_DENIED
+        if self.may_log_in:
+            return error_reply(denied)
+        return denied.reply(
+            f"{denied.message()}: this socket only reports health, since the storage key is not in "
+            "the data directory; use the port, or start the server with --local-socket and its path"
+        )
 
     def log_in(self, username: str) -> None:
         """Take the identity of this user."""

@@ -174,7 +174,7 @@ class Dispatcher:
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(granted, rights):
-            return _refuse_rights(command)
+            return _refuse_rights(caller, command)
         refusal = services.direct_path.data_refusal
         return refusal if refusal is not None and is_write(command) else None
 
@@ -254,7 +254,7 @@ class Dispatcher:
             and not isinstance(command, vtp.Wait)
             and not rights.permits_globally(Permission(permission))
         ):
-            return error_reply(ErrorCode.PERMISSION_DENIED)
+            return self._caller.denial()
         return None
 
     def _is_active(self, version: int) -> bool:
@@ -294,10 +294,10 @@ def _writes_of(command: Command) -> Command:
     return Atomic((), tuple([part for part in command.commands if is_write(part)]), command.once)
 
 
-def _refuse_rights(command: object) -> ErrorReply:
-    if isinstance(command, ReadPrefix):
+def _refuse_rights(caller: Caller, command: object) -> ErrorReply:
+    if isinstance(command, ReadPrefix) and caller.may_log_in:
         return prefixes.beyond_grant(command.prefix)
-    return error_reply(ErrorCode.PERMISSION_DENIED)
+    return caller.denial()
 
 
 def _is_about_nodes(command: vtp.Command) -> bool:

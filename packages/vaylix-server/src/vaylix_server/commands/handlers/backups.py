@@ -89,7 +89,7 @@ def _refuse_upload(caller: Caller, command: vtp.DumpUpload) -> vtp.ErrorReply | 
     assert rights is not None
     may_verify = not command.for_restore and rights.permits_globally(Permission.BACKUP)
     if not (may_verify or rights.permits_globally(Permission.RESTORE)):
-        return error_reply(ErrorCode.PERMISSION_DENIED)
+        return caller.denial()
     if not command.for_restore:
         return None
     if services.maintenance.is_on:

@@ -34,9 +34,7 @@ def _auth(caller: Caller, request: Request) -> Action:
     services, command = caller.services, request.command
     assert isinstance(command, vtp.Auth)
     if not caller.may_log_in:
-        denied = ErrorCode.PERMISSION_DENIED
-        why = "this socket only reports health; use the port, or name it with --local-socket"
-        return ErrorReply(denied.code, denied.title, f"{denied.message()}: {why}")
+        return caller.denial()
     if services.settings.disable_auth:
         caller.log_in(_ANONYMOUS)
         services.metrics.auth_successes += 1

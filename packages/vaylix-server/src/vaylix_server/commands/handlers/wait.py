@@ -66,7 +66,7 @@ def _refuse_rights(
         elif caller.rights is not admitted_rights and (
             readable is None or not readable.has_all((selector.name,))
         ):
-            return error_reply(ErrorCode.PERMISSION_DENIED)
+            return caller.denial()
     return None
 
 
