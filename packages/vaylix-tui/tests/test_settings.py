@@ -167,3 +167,9 @@ async def test_the_tls_flags_of_the_shell_reach_a_server_with_mutual_tls(tmp_pat
             assert not server.received
             async with open_console(settings_of(monkeypatch, *arguments), size=(200, 24)) as driver:
                 await driver.see(shown)
+
+
+@pytest.mark.parametrize("url", ["vaylix://ada@db1:9173,db2:9173", "db1:9173"])
+def test_the_flag_for_a_url_means_the_same_as_the_argument(monkeypatch, url):
+    assert settings_of(monkeypatch, "--url", url) == settings_of(monkeypatch, url)
+    assert settings_of(monkeypatch, "--url", url).addresses[0] == "db1:9173"

@@ -53,6 +53,7 @@ def _address_overrides(
     epilog=_EPILOG,
 )
 @click.argument("servers", metavar="[CONTEXT | HOST:PORT... | URL...]", nargs=-1)
+@click.option("--url", "urls", metavar="URL", multiple=True, help="The same as a URL argument.")
 @click.option("--host", help=f"The host of a server.  [default: {DEFAULT_HOST}]")
 @click.option(
     "--port",
@@ -79,6 +80,7 @@ def _address_overrides(
 def main(  # noqa: PLR0913 - one for each flag
     *,
     servers: tuple[str, ...],
+    urls: tuple[str, ...],
     host: str | None,
     port: int | None,
     data_dir: str | None,
@@ -105,7 +107,7 @@ def main(  # noqa: PLR0913 - one for each flag
     }
     try:
         settings = resolve(
-            servers,
+            (*servers, *(url if "://" in url else f"vaylix://{url}" for url in urls)),
             os.environ,
             read_contexts,
             host=host,

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, OutcomeUnknownError
+from vaylix_client.hints import remedy_for
 from vaylix_protocol.grammar import (
     OutputMode,
     command_phrase,
@@ -108,7 +109,8 @@ class Operations:
                 if not reads_only(command):
                     console.ask_anew()
                 return reply
-            failure = f"{reply.code}, {reply.message}"
+            remedy = remedy_for(reply.code, reply.message)
+            failure = f"{reply.code}, {reply.message}{remedy and '; '}{remedy}"
         console.report(f"{title}: {failure}")
         raise InputError(failure)
 
