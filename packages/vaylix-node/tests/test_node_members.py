@@ -131,8 +131,22 @@ async def test_a_wiped_node_is_refused_until_it_is_removed_and_added(tmp_path, c
         await until(lambda: any(f"{name}: " in m and "another data" in m for m in caplog.messages))
         with pytest.raises(NotAppliedError, match="must be removed from the cluster and added"):
             await wiped.propose(b"refused", timeout_seconds=0.01)
+        with pytest.raises(NotAppliedError, match=rf"remove_member\('{name}'\), then add_member"):
+            await wiped.propose(b"refused", timeout_seconds=0.01)
         await leader.remove_member(name)
         await leader.add_member(name, cluster.network.addresses[name])
+        assert await cluster.words() == [b"kept"]
+
+
+async def test_a_new_node_whose_peers_form_a_cluster_names_add_member(tmp_path) -> None:
+    async with Cluster(tmp_path, 1) as cluster:
+        first = await cluster.start()
+        await first.propose(b"kept")
+        await cluster.network.add("n2")
+        late = await cluster.start("n2", peers=dict(cluster.network.addresses))
+        with pytest.raises(NotAppliedError, match="form a cluster already, call `add_member`"):
+            await late.propose(b"refused", timeout_seconds=0.01)
+        await first.add_member("n2", cluster.network.addresses["n2"])
         assert await cluster.words() == [b"kept"]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 from importlib.metadata import version
 
@@ -45,6 +46,34 @@ async def test_leader_and_follower_tell_a_dead_voter_from_a_living_one(tmp_path)
             assert fields[f"member.{dead.name}.last_contact_ms"].isdecimal()
         await dead.start()
         await view(other, {dead: "ok"}, failure_tolerance="1", warning="none")
+
+
+async def test_an_emptied_member_is_told_from_a_dead_one_until_it_has_joined_again(
+    tmp_path,
+) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, other, wiped = await cluster.roles()
+        name, address = wiped.name, f"127.0.0.1:{wiped.settings.port}"
+        await wiped.stop()
+        shutil.rmtree(wiped.settings.data_dir)
+        await wiped.start()
+        for node in (leader, other):
+            fields = await view(node, {wiped: "emptied"}, failure_tolerance="0")
+            assert fields[f"member.{name}.reachable"] == "false"
+            assert f"CLUSTER REMOVE {name}, then CLUSTER JOIN {name} {address}" in fields["warning"]
+        await wiped.wait_for_line("is known with another data directory")
+        health = await wiped.health()
+        assert health["reason"] == "awaiting_leader"
+        assert f"CLUSTER REMOVE {name}" in health["emptied"]
+        await wiped.stop()
+        await view(leader, {wiped: "unreachable"}, warning=LAST_SPARE)
+        await wiped.start()
+        await view(leader, {wiped: "emptied"})
+        assert await leader.ask(vtp.ClusterRemove(name)) == vtp.Ok()
+        assert await leader.ask(vtp.ClusterJoin(name, address)) == vtp.Ok()
+        await view(other, {wiped: "ok"}, warning="none")
+        await wiped.wait_for(status="ready")
+        assert "emptied" not in await wiped.health()
 
 
 async def test_a_dead_member_stays_unreachable_under_a_new_leader_and_without_one(tmp_path) -> None:

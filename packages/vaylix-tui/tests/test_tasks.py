@@ -452,6 +452,16 @@ async def test_a_new_member_that_the_leader_reaches_is_shown_as_catching_up():
         await driver.see("node-3 does not follow the leader yet")
 
 
+async def test_an_emptied_member_is_shown_with_its_remedy():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        toys.say("node-3", leader=None, said={"ready": "false", "reason": "awaiting_leader"})
+        shown = replication("node-1", addresses=toys.addresses) | {"member.node-3.state": "emptied"}
+        toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(shown)
+        await driver.see("node-3 has lost its data directory")
+        assert "emptied" in driver.screen
+        assert "Remove it (d)" in driver.screen
+
+
 async def test_an_unnamed_cluster_is_called_by_its_own_name():
     async with ToyCluster() as toys, console_on(toys, name="db1:9173", is_named=False) as driver:
         await driver.press("colon", *"clear", "enter")

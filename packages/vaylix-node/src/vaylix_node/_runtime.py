@@ -194,8 +194,13 @@ class Runtime(Application):
             what = f"the leader {self.driver.status.leader_id} is slow, or cannot reach a majority"
         elif not isinstance(own, NewNode):
             what = "there is no leader; a majority of the members must run and reach each other"
+        elif (lost := self.member.emptied.explanation) is not None:
+            what = f"this node is new, but {lost}"
         elif own.initial_members:
-            what = "this node is new, and waits for all of its peers, with the same secret"
+            what = (
+                "this node is new, and waits for all of its peers, with the same secret; if they "
+                "form a cluster already, call `add_member` on one of them"
+            )
         else:
             what = "this node waits for `add_member`"
         warnings = self._events.warnings

@@ -26,6 +26,7 @@ from vaylix_node.internal.members.state import ClusterState, NewNode
 from vaylix_node.internal.monitors.commits import CommitWatch
 from vaylix_node.internal.monitors.disks import DiskWatch
 from vaylix_node.internal.monitors.election_log import ElectionLog
+from vaylix_node.internal.monitors.emptied import EmptiedWatch
 from vaylix_node.internal.network.peers import Peers
 from vaylix_node.internal.network.wire import (
     AddLearner,
@@ -134,6 +135,7 @@ class Member(Observer):
             inform=events.inform,
             on_done=self._on_bootstrapped,
         )
+        self.emptied = EmptiedWatch(store.node_id, options.terms)
         self.identity = IdentityGuard(
             store=store,
             file=FenceFile(store.directory, RealVfs()),
@@ -181,6 +183,7 @@ class Member(Observer):
     def maintain(self) -> None:
         """Do the periodic work; to be called about once a second."""
         self.identity.tick()
+        self.emptied.tick()
         self._leadership.tick()
         if self.identity.may_move:
             self._addresses.tick()
@@ -218,6 +221,11 @@ class Member(Observer):
     def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
         """Do the same for the notice of a peer that has dialed from this address."""
         self.identity.on_caller_notice(notice, own_hello, peer, address)
+
+    def on_caller_refusal(self, reason: str) -> None:
+        """Note why a peer refuses this node, unless it is a member or fenced already."""
+        if self._store.state is None and self.identity.fence is None:
+            self.emptied.on_refusal(reason)
 
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""
@@ -306,6 +314,7 @@ class Member(Observer):
     def _on_bootstrapped(self, state: ClusterState) -> None:
         if (lifted := self.identity.lift_fence()) is not None:
             self._application.on_unfenced(lifted)
+        self.emptied.end()
         self._leadership.on_bootstrapped()
         self._start_raft(state)
 
@@ -314,6 +323,7 @@ class Member(Observer):
         self.membership.update_links()
 
     def _on_fenced(self, fence: Fence) -> None:
+        self.emptied.end()
         self._application.on_fenced(fence)
         self._leave()
 

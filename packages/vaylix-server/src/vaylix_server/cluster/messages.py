@@ -90,6 +90,8 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     backup_lag_seconds: int | None = None
     # The most that its disk could take: the free space, and that of its log.
     disk_bytes: int | None = None
+    # It answers with another directory. This is no `state`, which older releases take as reachable.
+    is_emptied: bool = False
 
     @property
     def is_reachable(self) -> bool | None:

@@ -213,6 +213,7 @@ class ClusterNode(Application):
             catch_up=self._catch_up,
             voters=self._voters,
             view=self._views.current,
+            emptied=lambda: self._member.emptied.explanation,
             silent_members=self._views.silent,
             secret=self._secret,
             peers=peers,

@@ -169,6 +169,11 @@ class ClusterReport:
             ("silent_nodes", ",".join(self._node.silent_members())),
         ]
 
+    def emptied(self) -> _Pairs:
+        """Return the field of HEALTH for an emptied member; programs compare its `reason`."""
+        text = None if self._node is None else self._node.emptied()
+        return [] if text is None else [("emptied", text)]
+
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""
         return [
@@ -324,7 +329,7 @@ class ClusterReport:
         for name, member in view.members.items():
             pairs += [
                 (f"member.{name}.reachable", member.is_reachable),
-                (f"member.{name}.state", member.state),
+                (f"member.{name}.state", "emptied" if member.is_emptied else member.state),
                 (f"member.{name}.lag_entries", member.lag_entries),
                 (f"member.{name}.last_contact_ms", member.contact_ms),
                 (f"member.{name}.version", member.version),
@@ -334,7 +339,14 @@ class ClusterReport:
             pairs += [(f"member.{name}.backup_lag_seconds", lag) for name, lag in lags.items()]
         # Not "none", which would read as no lag, or no tolerance.
         pairs = [(key, "unknown" if value is None else value) for key, value in pairs]
-        return [*pairs, ("warning", view.warning)]
+        warnings = [view.warning] if view.warning else []
+        warnings += [
+            f"{name} has lost its data directory: run CLUSTER REMOVE {name}, then "
+            f"CLUSTER JOIN {name} {address}"
+            for name, address, _ in self._members()
+            if name in view.members and view.members[name].is_emptied
+        ]
+        return [*pairs, ("warning", "; ".join(warnings) or None)]
 
     def _followers(self) -> list[tuple[str, int, int]]:
         """Return name, last acknowledged entry, and idle milliseconds of each follower."""

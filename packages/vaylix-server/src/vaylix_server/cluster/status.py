@@ -65,5 +65,7 @@ class ClusterStatus:
     voters: _Voters
     view: Callable[[], ClusterView | None]
     silent_members: Callable[[], list[str]]
+    # Cause and remedy, if the members know this node with another directory.
+    emptied: Callable[[], str | None]
     secret: _Secret
     peers: _Peers

@@ -108,7 +108,7 @@ class Diagnostics:
             pairs.append(("maintenance_scope", scope))
         if self._settings.data_engine is not None:
             pairs.append(("data_engine", self._settings.data_engine))
-        pairs += report.liveness()
+        pairs += report.liveness() + report.emptied()
         if (lag := self.backup_lag_seconds()) is not None:
             pairs.append(("backup_lag_seconds", lag))
         return _entries(pairs)

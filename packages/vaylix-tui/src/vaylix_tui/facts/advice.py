@@ -51,6 +51,8 @@ def _of_node(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     _, words = cluster.state(node)
     if not node.answers:
         return _unreachable(cluster, node)
+    if cluster.is_emptied(node):
+        return [f"{node.name} has lost its data directory. Remove it (d), and join it again (a)."]
     if node.problem is not None:
         lines = [each.strip() for each in node.problem.split(";")]
         if node.has_failed:
@@ -64,6 +66,8 @@ def _unreachable(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     lines = [f"{node.name} does not answer{since}: {node.failure or 'timed out'}."]
     if node in cluster.hidden:
         return [*lines, "The leader can reach it, so check the network path from this machine."]
+    if (node.failure or "").startswith("bad certificate"):
+        return [*lines, "Name its CA with --tls-ca-cert, and use a name that the certificate has."]
     if node.failure == "connection refused":
         lines.append("The host is up, but nothing listens on the port: restart the server.")
     else:

@@ -294,6 +294,8 @@ class ClusterFacts:
         ):
             # It was lost before the console started.
             return Grade.BAD, f"no reply {duration(int(silent_seconds))}"
+        if self.is_emptied(node):
+            return Grade.BAD, "emptied"
         received = None if self.leader is None else self._received_percent(self.leader, node)
         if received is not None:
             return Grade.WARNING, f"snapshot {received} %"
@@ -305,8 +307,14 @@ class ClusterFacts:
             return Grade.WARNING, reported
         return grade, label
 
+    def is_emptied(self, node: NodeFacts) -> bool:
+        """Whether the leader says that a node answers without its data directory."""
+        return self.reported(node, "state") == "emptied"
+
     def is_joining(self, node: NodeFacts) -> bool:
         """Whether a node catches up: it says so, or awaits a leader that replicates to it."""
+        if self.is_emptied(node):
+            return False
         if node.answers and node.reason == "catching_up":
             return True
         if self.leader is None or not node.answers or node.reason != "awaiting_leader":

@@ -205,6 +205,17 @@ def _lost(cluster: ClusterFacts) -> Verdict | None:
     return Verdict(grade, f"{_names(cluster.lost)} {verb} not answer", consequence)
 
 
+def _emptied(cluster: ClusterFacts) -> Verdict | None:
+    node = next(filter(cluster.is_emptied, cluster.nodes), None)
+    if node is None:
+        return None
+    return Verdict(
+        Grade.BAD if cluster.awaits_voter else Grade.WARNING,
+        f"{node.name} has lost its data directory",
+        f"{_writes(cluster)} Remove it (d), and join it again (a).",
+    )
+
+
 def _cut_off(cluster: ClusterFacts) -> Verdict | None:
     if not cluster.unreachable:
         return None
@@ -344,6 +355,7 @@ _RULES: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
     _disk,
     _leader_unreachable,
     _lost,
+    _emptied,
     _problem,
     _cut_off,
     _maintenance,

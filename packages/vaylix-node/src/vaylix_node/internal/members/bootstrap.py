@@ -161,7 +161,10 @@ class Bootstrap:
             self._timer = asyncio.get_running_loop().call_later(seconds, self._create_alone, own)
         else:
             names = ", ".join(own.initial_names)
-            self._inform(f"bootstrap: waiting for all initial members of the cluster: {names}")
+            self._inform(
+                f"bootstrap: waiting for all initial members of the cluster: {names}; if they form "
+                f"one already, add this node with {self._terms.join}"
+            )
             if own.is_coordinator:
                 others = own.initial_names[1:]
                 self._peers.set_members({name: own.initial_members[name] for name in others})

@@ -17,7 +17,13 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from vaylix_node.internal.members.state import ClusterState
-from vaylix_node.internal.network.wire import NONCE_BYTES, SECRET_ID_BYTES, Hello, StreamError
+from vaylix_node.internal.network.wire import (
+    NONCE_BYTES,
+    SECRET_ID_BYTES,
+    Hello,
+    StreamError,
+    other_directory_reason,
+)
 
 if TYPE_CHECKING:
     from vaylix_node.internal.members.credentials import Credentials
@@ -188,10 +194,7 @@ def _authorize_as_member(state: ClusterState, hello: Hello, dialed: str | None) 
     if member is None:
         raise StreamError(f"{hello.node_id} is not a member of the cluster {state.cluster_name!r}")
     if member.directory_id != hello.directory_id:
-        raise StreamError(
-            f"{hello.node_id} is known with another data directory; a node that has lost its own "
-            f"must be removed from the cluster and added again"
-        )
+        raise StreamError(other_directory_reason(hello.node_id))
     if hello.cluster_id:
         return Key.SECRET
     if dialed is None or hello.node_id not in state.awaited:

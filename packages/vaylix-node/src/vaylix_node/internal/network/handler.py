@@ -36,6 +36,9 @@ class PeerHandler(Protocol):
     def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
         """Do the same for the notice of a peer that has dialed from this address."""
 
+    def on_caller_refusal(self, reason: str) -> None:
+        """Note why a peer that has dialed refuses this node; the peer may be unauthenticated."""
+
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""
 

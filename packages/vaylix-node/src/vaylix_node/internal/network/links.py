@@ -57,7 +57,7 @@ class Link:
     ) -> None:
         self._peers = peers
         self._is_quiet = is_quiet
-        self._name = name
+        self.name = name
         self.address = address
         # Where the node has authenticated, while that connection lasts.
         self.connected_address: str | None = None
@@ -115,7 +115,7 @@ class Link:
     async def _maintain(self) -> None:
         backoff = BACKOFF_SECONDS_MIN
         while True:
-            addresses = dict.fromkeys((self.address, *self._peers.fallbacks(self._name)))
+            addresses = dict.fromkeys((self.address, *self._peers.fallbacks(self.name)))
             self._reasons = {at: why for at, why in self._reasons.items() if at in addresses}
             for address in addresses:
                 try:
@@ -131,7 +131,7 @@ class Link:
     async def _use(self, address: str) -> None:
         """Connect, and return when the authenticated connection has ended."""
         peers = self._peers
-        self._sender = sender = PeerWriter(peers, self._name)
+        self._sender = sender = PeerWriter(peers, self.name)
         try:
             await sender.connect(address)
             self.connected_address = address
@@ -151,10 +151,10 @@ class Link:
         if reason and reason != self._reasons.get(address):
             self._reasons[address] = reason
             if not self._is_quiet:
-                self._peers.warn(f"no link to {self._name} at {address}: {reason}; trying again")
+                self._peers.warn(f"no link to {self.name} at {address}: {reason}; trying again")
         if isinstance(error, ConnectionRefusedError):
             # Not in this task, which an error of the callback would end.
-            asyncio.get_running_loop().call_soon(self._peers.on_refused, self._name)
+            asyncio.get_running_loop().call_soon(self._peers.on_refused, self.name)
 
 
 def describe_failure(error: Exception) -> str:

@@ -28,6 +28,7 @@ from vaylix_node.internal.network.wire import (
     NoticeError,
     RefusedError,
     StreamError,
+    other_directory_reason,
 )
 from vaylix_replication import Message, encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
@@ -67,6 +68,8 @@ class Contact:
         self.hello: Hello | None = link.peer or link.last_hello
         # Since its last bytes; None if it has sent none to this process.
         self.idle_ms = idle_ms
+        # Whether a node of its name answers, but with another directory.
+        self.is_emptied = link.last_reason == other_directory_reason(link.name)
 
 
 class Peers:
@@ -426,6 +429,7 @@ class _Receiver:
         name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
         if isinstance(error, RefusedError):
             self._peers.log_refusal(f"{name} has refused this node: {error.reason}")
+            self._handler.on_caller_refusal(error.reason)
         else:
             self._peers.log_refusal(f"refused {name}: {error}")
 

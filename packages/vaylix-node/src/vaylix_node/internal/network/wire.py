@@ -26,6 +26,14 @@ _Address = Annotated[str, msgspec.Meta(max_length=1024)]
 _Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 
 
+def other_directory_reason(node_id: str) -> str:
+    """Return why a member is refused that has lost its directory. All releases use these words."""
+    return (
+        f"{node_id} is known with another data directory; a node that has lost its own must be "
+        "removed from the cluster and added again"
+    )
+
+
 class StreamError(Exception):
     """The stream cannot continue. `refusal_frame` is what to send before it is closed.
 

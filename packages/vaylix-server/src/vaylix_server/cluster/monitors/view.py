@@ -171,7 +171,9 @@ class ViewExchange:
                 # A follower of such a release sends nothing to other followers.
                 state = "unknown"
         version = None if hello is None else hello.program
-        member = MemberView(state=state, contact_ms=idle_ms, version=version)
+        member = MemberView(
+            state=state, contact_ms=idle_ms, version=version, is_emptied=contact.is_emptied
+        )
         own, reported_at = self._reports.get(name, (member, 0.0))
         if self._ms_since(reported_at) > self._timeout_ms:
             return member
