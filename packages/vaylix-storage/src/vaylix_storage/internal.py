@@ -2,6 +2,7 @@
 
 from vaylix_storage._text import as_utf8
 from vaylix_storage.keyspace._scan import restricted_page
+from vaylix_storage.keyspace._table import revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
 from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 
@@ -10,5 +11,6 @@ __all__ = [
     "as_utf8",
     "restricted_page",
     "revision_advance",
+    "revision_before",
     "with_revision",
 ]

@@ -20,8 +20,10 @@ from vaylix_storage.keyspace._table import (
     FUTURE_REVISION,
     MALFORMED,
     MISPLACED_KEY,
+    REMOVAL_BYTES,
     REVISIONS_PER_MS,
     SHARD_COUNT,
+    revision_before,
     revision_time_ms,
     shard_of,
 )
@@ -63,6 +65,8 @@ class DictTable:
         self.has_revisions = False
         self.revision_lead_ms = 0
         self.changed: list[bytes] | None = None
+        self.removed: dict[bytes, int] | None = None
+        self.removed_room_bytes = 0
         self.expired_count = 0
         self.hit_count = self.miss_count = 0
         self.generation = 0
@@ -176,9 +180,16 @@ class DictTable:
 
     def drop(self, key: bytes) -> None:
         if key in self:
+            self._note_removed(key, self.revision)
             self._exchange(key, None)
             if self.changed is not None:
                 self.changed.append(key)
+
+    def _note_removed(self, key: bytes, revision: int) -> None:
+        if self.removed is not None and self.removed_room_bytes >= 0:
+            self.removed_room_bytes -= REMOVAL_BYTES + len(key)
+            if self.removed_room_bytes >= 0:
+                self.removed[key] = revision
 
     def _exchange(self, key: bytes, entry: Entry | None) -> None:
         """Store or remove an entry, and let journal, iterator and orders know."""
@@ -264,6 +275,9 @@ class DictTable:
         for expiry in compress(contents.expiries, contents.entry_counts):
             while freed < entries_max and (due := expiry.due(now_ms, entries_max - freed)):
                 for key in due:
+                    if self.removed is not None:
+                        end_ms = contents.shards[shard_of(key)][key].expires_at_ms
+                        self._note_removed(key, revision_before(end_ms, self.revision_lead_ms))
                     self._exchange(key, None)
                 freed += len(due)
                 self.expired_count += len(due)

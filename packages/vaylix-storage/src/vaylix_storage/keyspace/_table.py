@@ -28,6 +28,8 @@ REVISIONS_PER_MS: Final = 1024
 # below `REVISION_MAX`.
 _TIME_MS_MAX: Final = (2**53 - 2**50) // REVISIONS_PER_MS
 REVISION_TIME_MS_MAX: Final = (2**53 - 2**49) // REVISIONS_PER_MS
+# About what a key in `Table.removed` takes beside its name.
+REMOVAL_BYTES: Final = 128
 
 BUSY: Final = "another iteration over this keyspace has not ended yet"
 # What `Table.adopt` can find.
@@ -46,6 +48,11 @@ def revision_time_ms(now_ms: int, lead_ms: int) -> int:
     return min(min(now_ms, _TIME_MS_MAX) + lead_ms, REVISION_TIME_MS_MAX)
 
 
+def revision_before(time_ms: int, lead_ms: int) -> int:
+    """Return the revision of an expiry at this time: the highest below those of later writes."""
+    return revision_time_ms(time_ms, lead_ms) * REVISIONS_PER_MS - 1
+
+
 class Table(Protocol):
     """Key to entry, dead entries included until they are reclaimed. At time 0 none is dead."""
 
@@ -57,6 +64,11 @@ class Table(Protocol):
     revision_lead_ms: int
     # While its owner sets a list, and empties it: the keys that commands stored or dropped.
     changed: list[bytes] | None
+    # While its owner sets a dict: the keys that left the table, with the revision of the command or
+    # `revision_before` their expiry. A rollback leaves them there. Each takes of the room, which is
+    # negative once one is missing.
+    removed: dict[bytes, int] | None
+    removed_room_bytes: int
     # The keys that GET, MGET, GETEX and GETDEL found and did not find, if a client got the result.
     hit_count: int
     miss_count: int

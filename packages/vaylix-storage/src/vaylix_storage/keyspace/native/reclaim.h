@@ -99,6 +99,7 @@ static size_t vx_reclaim(vx_table *table, uint64_t now_ms, size_t budget) {
             if (!entry) break;
             vx_key key;
             vx_key_init(&key, entry->data, entry->key_bytes);
+            vx_note_removed(table, &key, vx_least_revision(table, entry->expires_at_ms) - 1);
             vx_remove(table, &key, vx_shard_find(&table->contents->shards[key.shard], &key));
             table->expired_count++;
         }

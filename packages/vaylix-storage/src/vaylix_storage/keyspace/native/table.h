@@ -16,6 +16,8 @@
 #define VX_KEPT_RECORDS_MAX 1024
 
 #define VX_DATABASE_COUNT 16
+/* See `REMOVAL_BYTES` in `_table.py`. */
+#define VX_REMOVAL_BYTES 128
 
 /* The entries of one database; see `_databases.py`. */
 typedef struct {
@@ -79,6 +81,9 @@ typedef struct {
 
     /* Lists that `NativeTable` owns. `changed`, if not NULL, gets the keys that commands change. */
     PyObject *changed;
+    /* A dict, or NULL; see `Table.removed`. */
+    PyObject *removed;
+    int64_t removed_room_bytes;
     /* Gets the keys that come or go, if an order of keys may have to follow: the index, or that of
      * a crowded shard. These are Python objects, and no Python code is to run inside a change. */
     PyObject *moved;
@@ -141,10 +146,14 @@ static inline uint64_t vx_live_count(const vx_table *table, uint64_t now_ms) {
     return table->contents->entry_count - vx_due_count(table, now_ms);
 }
 
+static inline uint64_t vx_least_revision(const vx_table *table, uint64_t now_ms) {
+    uint64_t ms = (now_ms < VX_FLOOR_MS_MAX ? now_ms : VX_FLOOR_MS_MAX) + table->revision_lead_ms;
+    return (ms < VX_LED_MS_MAX ? ms : VX_LED_MS_MAX) * VX_REVISIONS_PER_MS;
+}
+
 static inline uint64_t vx_next_revision(vx_table *table, uint64_t now_ms) {
     if (table->has_revisions) {
-        uint64_t ms = (now_ms < VX_FLOOR_MS_MAX ? now_ms : VX_FLOOR_MS_MAX) + table->revision_lead_ms;
-        uint64_t least = (ms < VX_LED_MS_MAX ? ms : VX_LED_MS_MAX) * VX_REVISIONS_PER_MS;
+        uint64_t least = vx_least_revision(table, now_ms);
         table->revision = least > table->revision ? least : table->revision + 1;
     }
     return table->revision;
@@ -168,6 +177,20 @@ static int vx_append_key(PyObject *list, const vx_key *key) {
 static inline void vx_note_changed(vx_table *table, const vx_key *key) {
     /* A new generation says that any key may have changed. */
     if (table->changed && !vx_append_key(table->changed, key)) table->generation++;
+}
+
+static void vx_note_removed(vx_table *table, const vx_key *key, uint64_t revision) {
+    if (!table->removed || table->removed_room_bytes < 0) return;
+    table->removed_room_bytes -= VX_REMOVAL_BYTES + (int64_t)key->size;
+    if (table->removed_room_bytes < 0) return;
+    PyObject *type, *error, *traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+    PyObject *name = PyBytes_FromStringAndSize(key->bytes, key->size);
+    PyObject *number = name ? PyLong_FromUnsignedLongLong(revision) : NULL;
+    if (!number || PyDict_SetItem(table->removed, name, number) < 0) table->removed_room_bytes = -1;
+    Py_XDECREF(name);
+    Py_XDECREF(number);
+    PyErr_Restore(type, error, traceback);
 }
 
 static inline void vx_note_moved(vx_table *table, const vx_key *key) {
@@ -327,6 +350,7 @@ static inline int vx_drop(vx_table *table, const vx_key *key) {
     if (!slot) return 0;
     if (vx_reserve_record(table) < 0) return -1;
     vx_note_changed(table, key);
+    vx_note_removed(table, key, table->revision);
     vx_remove(table, key, slot);
     return 0;
 }

@@ -61,6 +61,8 @@ cdef extern from "table.h":
         uint64_t miss_count
         uint64_t generation
         PyObject *changed
+        PyObject *removed
+        long long removed_room_bytes
         PyObject *moved
         bint is_moved_incomplete
         bint has_index

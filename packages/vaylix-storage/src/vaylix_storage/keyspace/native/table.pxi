@@ -99,6 +99,7 @@ cdef class NativeTable:
 
     cdef vx_table c
     cdef list _changed
+    cdef dict _removed
     cdef list _moved
     # Up to date only after `_follow`.
     cdef object _orders
@@ -195,6 +196,23 @@ cdef class NativeTable:
     def changed(self, list keys):
         self.c.changed = NULL if keys is None else <PyObject *>keys
         self._changed = keys
+
+    @property
+    def removed(self):
+        return self._removed
+
+    @removed.setter
+    def removed(self, dict revisions):
+        self.c.removed = NULL if revisions is None else <PyObject *>revisions
+        self._removed = revisions
+
+    @property
+    def removed_room_bytes(self):
+        return self.c.removed_room_bytes
+
+    @removed_room_bytes.setter
+    def removed_room_bytes(self, long long size_bytes):
+        self.c.removed_room_bytes = size_bytes
 
     # Reading
 
