@@ -16,6 +16,7 @@ from vaylix_protocol import (
     Atomic,
     ConnectionBroken,
     ConnectionClosed,
+    ItemPage,
     Read,
     ReadPrefix,
     Request,
@@ -37,9 +38,12 @@ __all__ = [
     "Client",
     "Codec",
     "CodecEvent",
+    "ListPrefix",
+    "Listing",
     "MemoryBudget",
     "NamedRequest",
     "Pause",
+    "Removals",
     "RequestRun",
     "RunSource",
     "ServerStatus",
@@ -55,7 +59,8 @@ class RunSource(Protocol):
     """The requests behind the commands of a `RequestRun`, by the index of each command.
 
     A command stands for one request, or for several: MULTI to EXEC is one `Exec`. The server
-    answers each index once, in one of the three ways, in ascending order.
+    answers each index once, in one of the three ways, in ascending order. After an answer without
+    bytes or requests it looks at `Codec.has_more`, so the codec can decode the request again.
     """
 
     def send_results(self, first: int, results: bytes) -> bytes:
@@ -85,6 +90,8 @@ class RequestRun(msgspec.Struct, frozen=True, gc=False):
     # Ignored: the server keeps its own position in a run.
     first: int = 0
     offset: int = 0
+    # The name of all its commands in the metrics and in SHOW CLIENTS, if not their own.
+    name: str | None = None
 
 
 class NamedRequest(Request, frozen=True, gc=False):
@@ -127,6 +134,10 @@ class Codec(Protocol):
 
     Replies are sent in the order of the requests, but may be encoded in another. Request ids have
     16 bytes. `ConnectionBroken` and `ConnectionClosed` close the connection behind all replies.
+
+    A codec may have a method `use_spare_slot() -> bool`. The server calls it after the first input
+    if all connection slots are in use. True asks for one of a few spare slots: the request is short
+    and must not wait for other clients to leave, and the codec closes the connection after it.
     """
 
     # Set by the server until the login: a call returns the events of one message at most.
@@ -186,6 +197,49 @@ class BoundedReadPrefix(ReadPrefix, frozen=True, gc=False, kw_only=True):
     """A READ PREFIX for `Client.submit` whose page ends at `bytes_max`, or after its first item."""
 
     bytes_max: int
+
+
+class ListPrefix(ReadPrefix, frozen=True, kw_only=True):
+    """A READ PREFIX for `Client.submit` that costs only what it returns. Its reply is a `Listing`.
+
+    The page ends before `bytes_max` is exceeded, also if it is then empty. An item counts with its
+    key, its value and `item_bytes`. With `names_only`, items have b"" as their value.
+
+    A folder is the part of a key up to the first `separator` behind the prefix. The first key of a
+    folder stands for it, and the others are skipped, also those of the folder of `after`.
+    A key for which `is_auxiliary` holds always has its value, and stands for no folder.
+    """
+
+    bytes_max: int
+    item_bytes: int
+    names_only: bool
+    separator: bytes
+    is_auxiliary: Callable[[bytes], bool]
+
+
+class Removals(msgspec.Struct, frozen=True, gc=False):
+    """What this node remembers of the deletes and expiries of a key or a prefix, as revisions.
+
+    A delete has the revision of its command, and an expiry the highest one below those of later
+    writes. So all nodes agree on them. Each node forgets on its own, and all at a restart.
+    """
+
+    # Of the last removal that is remembered; 0 for none.
+    latest: int
+    # Removals up to this revision may be forgotten.
+    horizon: int
+    # A past revision that seldom changes, and that the horizon does not pass soon.
+    checkpoint: int
+    # Of the last write to any key; 1 if there was none.
+    last_write: int
+    # Of an expiry at the time of the read. It is 1024 less for each millisecond before.
+    clock: int
+
+
+class Listing(ItemPage, frozen=True, gc=False):
+    """A page, and the removals below its prefix as of the same moment."""
+
+    removals: Removals
 
 
 Submittable: TypeAlias = Read | ReadPrefix | Wait | Atomic
@@ -371,6 +425,13 @@ class ServerStatus:
         after the reply to a read.
         """
         return None
+
+    def remember_removals(self) -> None:
+        """Keep the latest deletes and expiries from now on, in at most 4 MiB; see `Removals`."""
+
+    def removals_of(self, key: bytes, now_ms: int) -> Removals:  # noqa: ARG002
+        """Return the removals of a key that a read at `now_ms` has just found absent."""
+        return Removals(0, 1, 1, 1, 1)
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""

@@ -52,6 +52,7 @@ from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
 from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
+from vaylix_server.waits.removals import RemovalLog
 from vaylix_server.write.engine.lifecycle import Engine, open_store
 from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.persist import LocalPersister
@@ -388,6 +389,7 @@ class ServerBuilder:
             waits=WaitRegistry(tags, machine.access, self.metrics),
             index=index,
             prefix_reads=PrefixReadQueue(machine.keyspace, write_path),
+            removals=RemovalLog(machine.keyspace, write_path.sweep_time_ms),
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,

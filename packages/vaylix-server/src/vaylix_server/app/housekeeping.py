@@ -48,6 +48,7 @@ class Housekeeping:
             self._trimmer.trim_if_due(self._services.loop.time())
         self._services.memory.poll()
         self._services.waits.poll()
+        self._services.removals.poll()
         self._services.diagnostics.poll(self._services.loop.time())
         self._certificates.poll(self._services.loop.time())
         interval = BUSY_TICK_SECONDS if has_more else TICK_SECONDS

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from vaylix_server.waits.index_builder import IndexBuilder
     from vaylix_server.waits.prefix_reads import PrefixReadQueue
     from vaylix_server.waits.registry import WaitRegistry
+    from vaylix_server.waits.removals import RemovalLog
     from vaylix_server.write.engine.lifecycle import Engine
     from vaylix_server.write.paths import ConnectionPath, DirectPath
     from vaylix_server.write.write_path import WritePath
@@ -65,6 +66,7 @@ class Services:
     waits: WaitRegistry
     index: IndexBuilder
     prefix_reads: PrefixReadQueue
+    removals: RemovalLog
     metrics: Metrics
     problems: Problems
     log: EventLog

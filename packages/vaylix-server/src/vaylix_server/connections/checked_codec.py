@@ -150,6 +150,22 @@ class CheckedCodec:
         except Exception as error:  # noqa: BLE001 - as above.
             raise self.mute(error) from None
 
+    def use_spare_slot(self) -> bool:
+        """See `Codec`."""
+        try:
+            method = getattr(self._codec, "use_spare_slot", None)
+            return method is not None and bool(method())
+        except Exception as error:  # noqa: BLE001 - as above.
+            self.fail(error)
+            return False
+
+    def checked_answer(self, answer: object) -> bytes:
+        """Return what a `RunSource` has answered; without bytes, the codec may have more."""
+        data = _bytes(answer)
+        if not data and self.has_more:
+            self._client.look_for_more()
+        return data
+
     def fail(self, error: Exception) -> None:
         """Log a defect, and end the connection in a later turn of the loop."""
         self._has_ended = True
@@ -194,8 +210,10 @@ class CheckedCodec:
         count: object = run.count
         if type(commands) is not bytes or type(count) is not int or not 0 < count <= len(commands):
             raise TypeError("a RequestRun needs bytes, and the number of the commands in them")
-        self._caller.last_name = None
-        return _CheckedCursor(commands, count, run.source, self)
+        cursor = _CheckedCursor(commands, count, run.source, self)
+        name: object = run.name
+        self._caller.last_name = cursor.name = None if name is None else checked_name(name)
+        return cursor
 
     def _checked_event(self, event: object) -> CodecEvent:
         if type(event) is Answer:
@@ -250,7 +268,7 @@ class _CheckedCursor(RunCursor):
         if self._codec.is_muted:
             raise _cannot_reply()
         try:
-            return _bytes(self.source.send_results(first, results))
+            return self._codec.checked_answer(self.source.send_results(first, results))
         except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
             raise self._codec.mute(error) from None
 
@@ -258,7 +276,7 @@ class _CheckedCursor(RunCursor):
         if self._codec.is_muted:
             raise _cannot_reply()
         try:
-            return _bytes(self.source.send_reply(index, reply))
+            return self._codec.checked_answer(self.source.send_reply(index, reply))
         except Exception as error:  # noqa: BLE001 - as above.
             raise self._codec.mute(error) from None
 

@@ -19,11 +19,12 @@ from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.submission import Submission, Terms
 from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
+from vaylix_server.connections.codec_listing import CodecListing
 from vaylix_server.connections.codec_wait import CodecWait
 from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.telemetry.event_log import trace_of
-from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix
+from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix, ListPrefix
 from vaylix_server.write.not_executed import not_executed
 
 if TYPE_CHECKING:
@@ -130,6 +131,7 @@ class CodecClient:
 
     def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:
         """See `Client`."""
+        listing = command if type(command) is ListPrefix else None
         command, value_count, bytes_max = _with_bounds(command)
         is_wait = type(command) is vtp.Wait
         if is_wait and self._paused_at is None:
@@ -151,6 +153,8 @@ class CodecClient:
         request = _UNCONFIRMED if self._caller.has_unconfirmed_login else _request_of(command)
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
+        elif listing is not None:
+            CodecListing(self._caller, self._dispatcher, request, listing, answer).start()
         elif is_wait:
             self.wait.start(request, self._admitted_rights, answer)
         else:
@@ -243,6 +247,11 @@ class CodecClient:
         self.log_defect(error)
         self._services.loop.call_soon(self._end)
 
+    def look_for_more(self) -> None:
+        """Let the session ask the codec for `has_more`, in a later turn of the loop."""
+        if (session := self._services.clients.get(self._caller.number)) is not None:
+            self._services.loop.call_soon(session.resume)
+
     def _end(self) -> None:
         session = self._services.clients.get(self._caller.number)
         if session is not None:
@@ -263,7 +272,7 @@ def _with_bounds(
     if type(command) is BoundedAtomic:
         atomic = vtp.Atomic(command.guards, command.commands, command.once)
         return atomic, None, _natural(command.bytes_max)
-    if type(command) is BoundedReadPrefix:
+    if type(command) is BoundedReadPrefix or type(command) is ListPrefix:
         page = vtp.ReadPrefix(command.prefix, command.after, command.count)
         return page, None, _natural(command.bytes_max)
     if type(command) not in {vtp.Read, vtp.ReadPrefix, vtp.Wait, vtp.Atomic}:

@@ -127,7 +127,8 @@ class DataPath:
             self._answer(requests, first, span, now_ms)
             count = span.count
             metrics.fast_path_reads += count
-            self.last_kind = self._latency.kind = KINDS[span.last_tag]
+            self.last_kind = KINDS[span.last_tag]
+            self._latency.kind = requests.name or self.last_kind
         metrics.requests += count
         # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):
@@ -164,7 +165,8 @@ class DataPath:
         self._was_large = len(results) >= LARGE_BYTES
         self._metrics.fast_path_reads += 1
         self._metrics.requests += 1
-        self.last_kind = self._latency.kind = KINDS[tag]
+        self.last_kind = KINDS[tag]
+        self._latency.kind = requests.name or self.last_kind
         self._latency.note_answered(started, 1)
         return True
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
 from vaylix_server.cluster.dialect import PEER_NAME
+from vaylix_server.connections.checked_codec import CheckedCodec
 from vaylix_server.connections.flow_control import unauthenticated_frame_bytes
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ class Handshake:
         caller, codec, services = self._caller, self._codec, self._caller.services
         # Another node takes no slot. It has to ask for its stream before the deadline.
         is_peer = services.cluster is not None and hello.client_name == PEER_NAME
-        if not (is_peer or caller.is_local or codec.is_rejected or self._registry.admit(session)):
+        if not (is_peer or caller.is_local or codec.is_rejected or self._admit(session)):
             refusal = vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
             return codec.reject(refusal), "refused: all connections are in use"
         if services.cluster is not None and hello.capabilities & vtp.Capabilities.RECOVERY:
@@ -66,6 +67,14 @@ class Handshake:
         if caller.is_authenticated and not is_peer:
             self._lift_limits(session)
         return answer, ""
+
+    def _admit(self, session: RegisteredSession) -> bool:
+        codec, registry = self._codec, self._registry
+        return registry.admit(session) or (
+            isinstance(codec, CheckedCodec)
+            and codec.use_spare_slot()
+            and registry.admit_spare(session)
+        )
 
     def after_login(self, session: RegisteredSession) -> bool:
         """Act on the outcome of a login; return whether the connection may stay."""

@@ -29,8 +29,8 @@ class Latency:
         self._metrics = services.metrics
         self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
         self._audit = audit
-        # The type of the last request that may have been answered at once.
-        self.kind: type[object] | None = None
+        # The type or the name of the last request that may have been answered at once.
+        self.kind: type[object] | str | None = None
         # How many requests were submitted or started, and so are measured when they end.
         self.deferred_count = 0
 
@@ -43,6 +43,9 @@ class Latency:
         histograms, kind = self._metrics.histograms, self.kind
         if not count or kind is None or (histograms is None and not self._slow_seconds):
             return
+        if isinstance(kind, str):
+            self._note_all(kind, started, count)
+            return
         seconds = _monotonic() - started
         if histograms is not None:
             histograms.note_requests(kind, seconds, count)
@@ -53,6 +56,9 @@ class Latency:
         """Record the commands of a run."""
         histograms = self._metrics.histograms
         if histograms is None and not self._slow_seconds:
+            return
+        if run.cursor is not None and run.cursor.name is not None:
+            self._note_all(run.cursor.name, run.started, run.count)
             return
         seconds = _monotonic() - run.started
         if histograms is not None:
@@ -69,6 +75,13 @@ class Latency:
                 histograms.of_command(name).observe(seconds, count)
         if 0 < self._slow_seconds <= seconds:
             self._note_slow(names[-1], seconds, len(names))
+
+    def _note_all(self, name: str, started: float, count: int) -> None:
+        histograms, seconds = self._metrics.histograms, _monotonic() - started
+        if histograms is not None:
+            histograms.of_command(name).observe(seconds, count)
+        if 0 < self._slow_seconds <= seconds:
+            self._note_slow(name, seconds, count)
 
     def _note_slow(self, name: str, seconds: float, count: int) -> None:
         self._metrics.slow_commands += count

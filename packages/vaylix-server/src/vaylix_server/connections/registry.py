@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64
+# So many of them may serve one short request, such as a health check or a renewal.
+SPARE_SLOTS = 32
 
 
 class RegisteredSession(OpenConnection, Protocol):
@@ -47,6 +49,7 @@ class SessionRegistry:
         # By number, oldest first.
         self.members: dict[int, RegisteredSession] = {}
         self._admitted: set[RegisteredSession] = set()
+        self._spare: set[RegisteredSession] = set()
         # Members without a login, oldest first.
         self._unauthenticated: dict[RegisteredSession, None] = {}
         self._all_gone = asyncio.Event()
@@ -76,14 +79,23 @@ class SessionRegistry:
         Only its first password check protects it: without that, many clients that reconnect after
         a restart would evict each other for ever.
         """
-        if len(self._admitted) >= self._slots:
-            candidates = (each for each in self._unauthenticated if each in self._admitted)
+        return self._admit_to(self._admitted, self._slots, session)
+
+    def admit_spare(self, session: RegisteredSession) -> bool:
+        """Do the same with the spare slots, which long polls cannot fill."""
+        return self._admit_to(self._spare, SPARE_SLOTS, session)
+
+    def _admit_to(
+        self, holders: set[RegisteredSession], slots: int, session: RegisteredSession
+    ) -> bool:
+        if len(holders) >= slots:
+            candidates = (each for each in self._unauthenticated if each in holders)
             oldest = next((each for each in candidates if not each.is_in_first_login()), None)
             if oldest is None:
                 return False
-            self._admitted.remove(oldest)
+            holders.remove(oldest)
             oldest.end("evicted for another client: it had not logged in")
-        self._admitted.add(session)
+        holders.add(session)
         return True
 
     def has_slot(self, session: RegisteredSession) -> bool:
@@ -105,6 +117,7 @@ class SessionRegistry:
         self.members.pop(session.number, None)
         self._unauthenticated.pop(session, None)
         self._admitted.discard(session)
+        self._spare.discard(session)
         if not self.members:
             self._all_gone.set()
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from vaylix_server.commands.services import Services
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import Client, Removals
 
 
 class LiveStatus(ServerStatus):
@@ -64,6 +64,14 @@ class LiveStatus(ServerStatus):
         if services.engine is not None:
             return None
         return services.keyspace.table.key_counts(database, services.direct_path.read_time_ms())
+
+    def remember_removals(self) -> None:
+        """See `ServerStatus`."""
+        self._services.removals.start()
+
+    def removals_of(self, key: bytes, now_ms: int) -> Removals:
+        """See `ServerStatus`."""
+        return self._services.removals.of_key(key, now_ms)
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""

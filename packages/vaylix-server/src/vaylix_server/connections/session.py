@@ -551,6 +551,10 @@ class Session:
         """Process no further requests: the client does not read its replies."""
         self._hold(Hold.OUTPUT)
 
+    def resume(self) -> None:
+        """Process the input that waits in the codec, unless the session is held."""
+        self._release(Hold.NOTHING)
+
     def resume_writing(self) -> None:
         """Process requests again."""
         self._release(Hold.OUTPUT)

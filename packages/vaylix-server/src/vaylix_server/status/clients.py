@@ -35,6 +35,9 @@ class OpenConnection(Protocol):
     def end(self, reason: str) -> None:
         """Close it after the replies to all earlier requests; the reason is logged."""
 
+    def resume(self) -> None:
+        """Process the input that waits in its codec, unless it is held."""
+
 
 # All connections by their number, oldest first.
 Clients: TypeAlias = Mapping[int, OpenConnection]

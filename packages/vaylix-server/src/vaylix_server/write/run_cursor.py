@@ -23,7 +23,7 @@ _REQUEST_RUN: Final[type[RequestRun]] = RequestRun
 class RunCursor:
     """The commands of a `RequestRun`, and the methods of its `RunSource`."""
 
-    __slots__ = ("commands", "count", "first", "offset", "source")
+    __slots__ = ("commands", "count", "first", "name", "offset", "source")
 
     def __init__(self, commands: bytes, count: int, source: RunSource) -> None:
         self.commands = commands
@@ -32,6 +32,8 @@ class RunCursor:
         # Index and offset of the next command.
         self.first = 0
         self.offset = 0
+        # See `RequestRun`.
+        self.name: str | None = None
 
     def send_results(self, first: int, results: bytes) -> bytes:
         """See `RunSource`."""

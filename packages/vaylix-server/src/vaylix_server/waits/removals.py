@@ -1,0 +1,108 @@
+"""The latest deletes and expiries, from which plugins make indexes that rise with each change.
+
+- They are neither logged nor in snapshots. What a node does not know lies below its horizon.
+- The table fills the newer of two generations. When that is half full, the older one is forgotten.
+  So the start of the newer one, the checkpoint, stays at or above the horizon for a whole
+  generation, however fast other keys are deleted.
+- All is forgotten when the table has run out of room, is cleared, or is replaced.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING
+
+from vaylix_server.wire_protocols import Removals
+from vaylix_storage.internal import revision_before
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_storage import Keyspace
+
+
+# Not Final: tests lower it.
+GENERATION_BYTES = 2 * 1024 * 1024
+
+
+class _Generation:
+    """The removals since a revision."""
+
+    def __init__(self, start: int) -> None:
+        self.start = start
+        self.revisions: dict[bytes, int] = {}
+        # Sorted only for prefixes, so that a delete costs no Python code.
+        self._keys: list[bytes] = []
+
+    def latest_below(self, prefix: bytes) -> int:
+        keys, revisions = self._keys, self.revisions
+        if len(keys) < len(revisions):
+            keys += islice(reversed(revisions), len(revisions) - len(keys))
+            keys.sort()
+        later = map(keys.__getitem__, range(bisect_left(keys, prefix), len(keys)))
+        below = takewhile(lambda key: key.startswith(prefix), later)
+        return max(map(revisions.__getitem__, below), default=0)
+
+
+class RemovalLog:
+    """For the loop's thread only. It costs nothing before its first use.
+
+    `sweep_time_ms` returns up to which time dead keys may have left the table.
+    """
+
+    def __init__(self, keyspace: Keyspace, sweep_time_ms: Callable[[], int]) -> None:
+        self._table = keyspace.table
+        self._sweep_time_ms = sweep_time_ms
+        self._older = self._newer = _Generation(0)
+        # None until the start.
+        self._table_generation: int | None = None
+
+    def start(self) -> None:
+        """Record removals from now on, if that has not begun yet."""
+        table = self._table
+        if self._table_generation != table.generation or table.removed_room_bytes < 0:
+            self._table_generation = table.generation
+            self._begin_generation()
+            self._older = _Generation(self._newer.start)
+        elif table.removed_room_bytes < GENERATION_BYTES // 2:
+            self._begin_generation()
+
+    def poll(self) -> None:
+        """Make room for further removals; called at least ten times a second."""
+        if self._table_generation is not None:
+            self.start()
+
+    def of_key(self, key: bytes, now_ms: int) -> Removals:
+        """Return the removals of a key that was absent at `now_ms`."""
+        self.start()
+        latest = self._newer.revisions.get(key) or self._older.revisions.get(key, 0)
+        horizon, checkpoint = self._older.start, self._newer.start
+        revision, expires_at_ms = self._table.stamp(key, 0) or (0, 0)
+        if 0 < expires_at_ms <= now_ms:
+            latest = max(latest, self._revision_before(expires_at_ms))
+        elif revision:
+            # It was created after the read, and that change is still to be reported.
+            horizon, checkpoint = min(horizon, revision - 1), min(checkpoint, revision - 1)
+        clock = self._revision_before(now_ms)
+        return Removals(latest, horizon, checkpoint, self._table.revision, clock)
+
+    def of_prefix(self, prefix: bytes, now_ms: int, last_expiry_ms: int) -> Removals:
+        """Return the removals below a prefix, given the last expiry of its dead keys, or 0."""
+        self.start()
+        older, newer = self._older, self._newer
+        expiry = self._revision_before(last_expiry_ms) if last_expiry_ms else 0
+        latest = max(expiry, older.latest_below(prefix), newer.latest_below(prefix))
+        clock = self._revision_before(now_ms)
+        return Removals(latest, older.start, newer.start, self._table.revision, clock)
+
+    def _begin_generation(self) -> None:
+        table, start = self._table, self._table.revision
+        # Nothing can have expired in a keyspace that was never written.
+        if start > 1:
+            start = max(start, self._revision_before(self._sweep_time_ms()))
+        self._older, self._newer = self._newer, _Generation(start)
+        table.removed, table.removed_room_bytes = self._newer.revisions, GENERATION_BYTES
+
+    def _revision_before(self, time_ms: int) -> int:
+        return revision_before(time_ms, self._table.revision_lead_ms)
