@@ -173,8 +173,9 @@ async def test_each_request_is_in_the_metrics_and_the_audit_log_once(tmp_path):
 async def test_work_makes_a_slow_command_and_waiting_does_not(tmp_path):
     async with serve_http(tmp_path, slow_command_threshold_ms=1) as server:
         await server.client.put("txn", [operation("set", f"k{n}") for n in range(128)])
+        index = (await server.client.ask("GET kv/none")).index
         started = server.services.loop.time()
-        await server.client.ask("GET kv/none?index=1&wait=500ms")
+        await server.client.ask(f"GET kv/none?index={index}&wait=500ms")
         elapsed_ms = 1000 * (server.services.loop.time() - started)
     slow = {each["opcode"]: each["latency_ms"] for each in audit_events(tmp_path, "slow_command")}
     assert "TXN" in slow

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,13 +13,15 @@ from support.http_port import (
     serve_http,
     waiting,
 )
-from vaylix_consul._blocking import Reading, blocking_query
+from vaylix_consul._blocking import blocking_query
+from vaylix_consul._core.indexes import index_of
+from vaylix_consul._core.reading import Reading
 from vaylix_consul._core.responses import Response
-from vaylix_consul._store import View
 from vaylix_server import Settings
 from vaylix_server.testing import (
     serve_in_memory,
 )
+from vaylix_server.wire_protocols import Removals
 
 
 @pytest.mark.parametrize("path", ["kv/p/a?", "kv/p/?recurse", "kv/p/?keys"])
@@ -38,7 +41,7 @@ async def test_a_query_ends_at_each_change_also_of_a_key_that_is_not_the_newest(
             await waiting(server, 1)
             await client.ask(change)
             reply = await watcher.receive()
-            assert reply.index != index
+            assert reply.index > index
             assert reply == await client.ask(f"GET {path}")
 
 
@@ -56,20 +59,17 @@ async def test_a_query_ends_when_a_holder_expires(tmp_path, newest):
         assert ["Session" in each.json[0] for each in await asyncio.gather(*queries)] == [False] * 2
 
 
-async def test_a_prefix_is_read_again_until_no_write_can_get_its_index():
+async def test_a_prefix_is_read_again_until_no_expiry_can_get_its_index():
     # 3000 keys were written at 100 ms, and a millisecond has 1024 revisions.
-    tag, times = vtp.Tag(100 * 1024, 3000), iter((100, 102, 103))
+    highest, times = 100 * 1024 + 3000, iter((100, 101, 102))
 
-    class Store:
-        async def attempt(self, *_):
-            now_ms = next(times)
-            return Reading(
-                Response(200, b"%d" % now_ms, tag.revision + tag.count),
-                View({}, now_ms, tag),
-                b"p/",
-            )
+    async def read():
+        now_ms = next(times)
+        index = index_of(highest, Removals(0, 1, 1, highest, now_ms * 1024 - 1))
+        return Reading(Response(200, b"%d" % now_ms, index.value), index, ())
 
-    assert (await blocking_query(Store(), None, b"p/", {})).body == b"103"
+    store = SimpleNamespace(release=lambda: None)
+    assert (await blocking_query(store, read, b"p/", {})).body == b"102"
 
 
 async def test_a_query_without_a_change_ends_after_its_wait_and_is_not_idle(tmp_path):

@@ -187,13 +187,40 @@ async def test_many_open_queries_are_answered_a_few_in_each_turn(tmp_path, count
         assert {(await each.receive()).body for each in watchers} == {b"v"}
 
 
-async def test_a_listing_waits_for_memory_and_small_requests_do_not(tmp_path):
+async def test_a_large_listing_waits_for_memory_and_small_requests_do_not(tmp_path):
     async with serve_http(tmp_path) as server:
+        await server.fill("p/", 200)
         await server.client.ask("GET kv/k")
         budget, size = server.services.budget, 2**40
+        count = server.services.metrics.plugin_requests
         assert budget.try_acquire(size)
-        server.client.send("GET kv/?recurse")
-        assert await server.connect().put("kv/k")
-        assert server.services.metrics.plugin_requests == 2
+        server.client.send("GET kv/p/?recurse")
+        other = server.connect()
+        assert await other.put("kv/k")
+        assert len((await other.ask("GET kv/k?recurse")).json) == 1
+        assert server.services.metrics.plugin_requests == count + 2
         budget.release(size)
-        assert len((await server.client.receive()).json) == 1
+        assert len((await server.client.receive()).json) == 200
+
+
+async def test_checks_and_writes_have_spare_slots_that_watchers_cannot_take(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.connections.registry.SPARE_SLOTS", 2)
+    async with serve_http(tmp_path, max_connections=2) as server:
+        session = await server.client.session(TTL="1m")
+        await server.client.block("kv/k?")
+        await waiting(server, 1)
+        for _ in range(3):
+            assert (await server.connect().ask("GET kv/k?index=1")).status == 429
+            for line, token in (
+                ("GET status/leader", None),
+                (f"PUT session/renew/{session}", ADMIN),
+            ):
+                client = server.connect(token)
+                reply = await client.ask(line)
+                assert (reply.status, reply.headers["connection"]) == (200, "close")
+                assert await client.reader.read() == b""
+        writers = [server.connect() for _ in range(3)]
+        head = ("PUT kv/k", b"", "Content-Length: 1", "Expect: 100-continue")
+        assert [(await each.ask(*head)).status for each in writers] == [100, 100, 429]
+        writers[0].writer.write(b"v")
+        assert (await server.client.receive()).status == 200

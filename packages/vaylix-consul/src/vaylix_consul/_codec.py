@@ -3,7 +3,7 @@
 1. The head is parsed. If its token is not that of the connection's login, an AUTH follows: a proxy
    may send the requests of many users over one connection.
 2. The body is collected, so only after the login.
-3. The request is answered during a `Pause`.
+3. The request is answered during a `Pause`. A plain GET is first tried as a `RequestRun`.
 
 An error in the first two steps closes the connection. The rest of the body is dropped before that,
 since a client that cannot finish sending may never read the error.
@@ -14,12 +14,14 @@ from __future__ import annotations
 import traceback
 from functools import partial
 from hmac import compare_digest
+from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_consul._core.access import login_of, refuse_browser, token_of
 from vaylix_consul._core.parser import Head, RequestParser, body_bytes_max
 from vaylix_consul._core.responses import CONTINUE, HttpError, Response
+from vaylix_consul._native_get import NativeGet, native_get
 from vaylix_consul._routes import OPEN_PATHS, route_of
 from vaylix_consul._runner import Runner
 from vaylix_consul._store import Store
@@ -66,10 +68,18 @@ class HttpCodec:
         # How much of a refused body is still to come.
         self._unwanted_bytes = 0
         self._is_at_end = False
+        # Whether a plain GET is in progress, and one that its run has not answered.
+        self._is_in_run = False
+        self._repeated: NativeGet | None = None
+        # Whether the first request may use a spare connection slot, and whether it does.
+        self._deserves_spare_slot: bool | None = None
+        self._has_spare_slot = False
 
     @property
     def has_more(self) -> bool:
-        return not self._is_busy and (self._is_at_end or not self._parser.needs_input)
+        if self._is_busy:
+            return self._repeated is not None
+        return self._is_at_end or not self._parser.needs_input
 
     @property
     def buffered_bytes(self) -> int:
@@ -83,8 +93,12 @@ class HttpCodec:
             self._unwanted_bytes = max(0, self._unwanted_bytes - len(data))
             return [] if self._unwanted_bytes and not self._is_at_end else self._close()
         self._parser.feed(data)
+        if (repeated := self._repeated) is not None:
+            self._repeated = None
+            return [Pause(partial(self._begin, repeated.head, b"", repeated.started))]
         if self._is_busy:
-            return []
+            # The server reads on during a run, and not during a `Pause`.
+            return [Pause(self._after_run)] if self._is_in_run and data else []
         try:
             events = self._decode()
         except HttpError as error:
@@ -96,7 +110,13 @@ class HttpCodec:
     def receive_eof(self) -> Sequence[CodecEvent]:
         is_idle = not (self._is_busy or self.has_more)
         self._is_at_end = True
+        if self._is_in_run:
+            return [Pause(self._after_run)]
         return self._close() if is_idle else []
+
+    def use_spare_slot(self) -> bool:
+        self._has_spare_slot = bool(self._deserves_spare_slot)
+        return self._has_spare_slot
 
     def send_reply(self, request_id: bytes, reply: vtp.Reply) -> bytes:
         del request_id
@@ -112,6 +132,10 @@ class HttpCodec:
                 return []
             self._head, self._owes_continue = head, head.expects_continue
             self._request_bytes = head.size_bytes
+            if self._deserves_spare_slot is None:
+                # Not reads: refused watchers would come back, and take the spare slots, too.
+                is_probe = head.path.startswith(b"/v1/status/")
+                self._deserves_spare_slot = is_probe or head.method != b"GET"
             if not head.repeats_headers:
                 refuse_browser(head, needs_login=self._needs_login)
             if self._needs_login and (login := self._login(head)):
@@ -123,7 +147,19 @@ class HttpCodec:
             return [Answer(CONTINUE)] if owes_continue else []
         self._head, self._is_busy = None, True
         self._request_bytes += len(body)
-        return [Pause(partial(self._begin, head, body))]
+        is_alone = not (body or self._parser.buffer or self._is_at_end)
+        if is_alone and (run := native_get(head, self._service.context, self._end_run)):
+            self._is_in_run = True
+            return [run]
+        return [Pause(partial(self._begin, head, body, monotonic()))]
+
+    def _end_run(self, repeated: NativeGet | None) -> None:
+        self._is_in_run, self._repeated = False, repeated
+        if repeated is None:
+            self._is_busy, self._request_bytes = False, 0
+
+    def _after_run(self, resume: _Resume) -> None:
+        resume(self.receive_data(b""))
 
     def _login(self, head: Head) -> list[CodecEvent]:
         """Return the events of the login that a request needs, if any."""
@@ -163,14 +199,15 @@ class HttpCodec:
         self._is_busy = True
         return [ConnectionClosed()]
 
-    def _begin(self, head: Head, body: bytes, resume: _Resume) -> None:
-        Runner(self._serve(head, body, resume), self._submit, self._service.running).step()
+    def _begin(self, head: Head, body: bytes, started: float, resume: _Resume) -> None:
+        store = Store(self._client, self._service, started, may_wait=not self._parser.buffer)
+        Runner(self._serve(store, head, body, resume), self._submit, self._service.running).step()
 
-    async def _serve(self, head: Head, body: bytes, resume: _Resume) -> None:
-        store = Store(self._client, self._service, may_wait=not self._parser.buffer)
+    async def _serve(self, store: Store, head: Head, body: bytes, resume: _Resume) -> None:
         try:
             response = await self._respond(store, head, body)
-            keeps_alive = head.keeps_alive and not (self._is_at_end and self._parser.needs_input)
+            is_last = self._has_spare_slot or (self._is_at_end and self._parser.needs_input)
+            keeps_alive = head.keeps_alive and not is_last
             answer = Answer(response.encode(keeps_alive=keeps_alive))
             self._is_busy, self._request_bytes = False, 0
             resume([answer] if keeps_alive else [answer, *self._close()])

@@ -55,9 +55,10 @@ async def _agent(store: Store, *_: object) -> Response:
     return json_response({"Config": config, "Member": {"Name": name}})
 
 
+KV_GET: Final = Route("KV_GET", _reads.get)
 _ROUTES: Final = {
     b"/v1/kv": {
-        b"GET": Route("KV_GET", _reads.get),
+        b"GET": KV_GET,
         b"PUT": Route("KV_PUT", _writes.put),
         b"DELETE": Route("KV_DELETE", _writes.delete),
     },

@@ -1,7 +1,8 @@
 """Runs the coroutine of a request from the server's callbacks.
 
 An asyncio task and its futures would cost each request three more turns of the loop. The coroutine
-may await `reply_to`, and futures. It has no current task, so it cannot use `asyncio.timeout`.
+may await `reply_to`, and futures. It has no current task, so it cannot use `asyncio.timeout` or
+`asyncio.sleep(0)`.
 """
 
 from __future__ import annotations

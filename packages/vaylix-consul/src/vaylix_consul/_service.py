@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections import defaultdict, deque
+from typing import TYPE_CHECKING, Final, TypeAlias
 from weakref import WeakValueDictionary
 
 from vaylix_consul._clock import ClockWatch
+from vaylix_consul._core.doubts import Doubts
+from vaylix_consul._listing_queue import ListingQueue
 from vaylix_consul._read_batches import ReadBatches
 
 if TYPE_CHECKING:
+    from vaylix_consul._core.reading import Reading
+    from vaylix_consul._core.responses import HttpError
     from vaylix_consul._runner import Runner
     from vaylix_server.wire_protocols import ServiceContext
+
+    # The requests that wait for a reading. None tells one of them to read next.
+    ReadingQueue: TypeAlias = deque[asyncio.Future[Reading | HttpError | None]]
 
 # Work is measured in bytes to copy and encode. This much takes a few milliseconds.
 TURN_BYTES: Final = 512 * 1024
@@ -62,11 +69,17 @@ class ConsulService:
         self.clock = ClockWatch(context.status)
         # Of `Store.attempt_in_queue`; at most one for each request in progress.
         self.queues: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        # Of `_shared_readings`, by what is being read.
+        self.reading_queues: dict[object, ReadingQueue] = {}
+        # By the allowance of the listings.
+        self.listing_queues: defaultdict[int, ListingQueue] = defaultdict(ListingQueue)
+        self.doubts = Doubts()
         self.running: set[Runner] = set()
 
     async def start(self) -> None:
-        """Watch the clock. Sessions expire without a background task."""
+        """Watch the clock, and have removals recorded. Sessions expire without a task."""
         self.clock.start()
+        self.context.status.remember_removals()
 
     async def stop(self) -> None:
         """Cancel the requests whose clients have left."""

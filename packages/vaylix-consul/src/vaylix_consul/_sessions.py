@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import uuid
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.json import encode
 from msgspec.structs import replace
 
 import vaylix_protocol as vtp
-from vaylix_consul._blocking import Reading, blocking_query
-from vaylix_consul._core.entries import EMPTY_INDEX, LOCK, META, decoded, entry_of
+from vaylix_consul._blocking import blocking_query
+from vaylix_consul._core.entries import LOCK, META, decoded, entry_of
+from vaylix_consul._core.indexes import index_of, index_of_present
+from vaylix_consul._core.reading import Reading
 from vaylix_consul._core.responses import HttpError, Response, json_response
 from vaylix_consul._core.sessions import (
     SESSIONS,
@@ -22,6 +25,7 @@ from vaylix_consul._core.sessions import (
     priority_name,
     record_name,
 )
+from vaylix_consul._shared_readings import shared_reading
 from vaylix_consul._store import KEY_WORK_BYTES, ConflictError, Store
 from vaylix_protocol import ErrorCode
 
@@ -63,12 +67,14 @@ async def destroy(store: Store, name: bytes, _query: dict[str, str], _body: byte
 
 async def info(store: Store, name: bytes, query: dict[str, str], _body: bytes) -> Response:
     """Answer with a list of one session, or of none."""
-    return await blocking_query(store, _read_one, record_name(_id_of(name)), query)
+    record = record_name(_id_of(name))
+    return await blocking_query(store, partial(store.attempt, _read_one, record), record, query)
 
 
 async def listing(store: Store, node: bytes, query: dict[str, str], _body: bytes) -> Response:
     """Answer with all sessions, or with those of a node."""
-    return await blocking_query(store, _read_all, node, query)
+    read = partial(shared_reading, store, vtp.ReadPrefix(SESSIONS), _read_all, node)
+    return await blocking_query(store, read, SESSIONS, query)
 
 
 async def admit_change(store: Store) -> None:
@@ -166,23 +172,25 @@ async def _destroy(store: Store, session_id: str) -> None:
         await _commit_before_acquires(store, found.destruction(may_store=False), mark)
 
 
-async def _read_one(store: Store, name: bytes, _query: dict[str, str]) -> Reading:
+async def _read_one(store: Store, name: bytes) -> Reading:
     await store.admit(vtp.Get(name))
     view = await store.read((name,))
     item = view.items[name]
     shown = [] if (session := decoded(item, Session)) is None else [session.shown(item)]
-    return Reading(Response(200, encode(shown), item.revision or EMPTY_INDEX), view)
+    removals = store.context.status.removals_of(name, view.now_ms)
+    index = index_of_present(item.revision, removals) if item.revision else index_of(0, removals)
+    return Reading(Response(200, encode(shown), index.value), index, view.selectors())
 
 
-async def _read_all(store: Store, node: bytes, _query: dict[str, str]) -> Reading:
-    await store.admit(vtp.ReadPrefix(SESSIONS))
-    view = await store.read_prefix(SESSIONS)
-    elements, highest = [], EMPTY_INDEX
+async def _read_all(store: Store, node: bytes) -> Reading:
+    view, removals = await store.list_prefix(SESSIONS, None)
+    elements, highest = [], 0
     async for items in store.slices(list(view.items.values())):
         for item in items:
             session = decoded(item, Session)
             if session is not None and node in {b"", session.node.encode()}:
                 elements.append(encode(session.shown(item)))
                 highest = max(highest, item.revision)
-    body = b"[%b]" % b",".join(elements)
-    return Reading(Response(200, body, highest + len(elements)), view, SESSIONS)
+    index = index_of(highest, removals, is_complete=view.tag is not None)
+    response = Response(200, b"[%b]" % b",".join(elements), index.value)
+    return Reading(response, index, view.prefix_selectors(SESSIONS))

@@ -19,13 +19,20 @@ from vaylix_consul._read_batches import SMALL_BYTES_MAX
 from vaylix_consul._runner import reply_to
 from vaylix_consul._service import TURN_BYTES
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix
+from vaylix_server.wire_protocols import (
+    BoundedAtomic,
+    BoundedRead,
+    BoundedReadPrefix,
+    Listing,
+    ListPrefix,
+)
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
+    from vaylix_consul._listing_queue import ListingQueue
     from vaylix_consul._service import ConsulService
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import Client, Removals
 
 _T = TypeVar("_T")
 # The first needs no reservation.
@@ -60,20 +67,45 @@ class View(msgspec.Struct, frozen=True, gc=False):
     now_ms: int
     tag: vtp.Tag | None = None
 
+    def selectors(self) -> tuple[vtp.Selector, ...]:
+        """Return what waits for a change of these keys."""
+        return tuple([vtp.Selector(item.key, item.tag) for item in self.items.values()])
+
+    def prefix_selectors(self, prefix: bytes) -> tuple[vtp.Selector, ...]:
+        """Return what waits for a change of the prefix; nothing if it has too many keys."""
+        return () if self.tag is None else (vtp.Selector(prefix, self.tag, is_prefix=True),)
+
 
 class Store:
     """For one request. Methods raise `HttpError`; reads and commits belong inside of `attempt`."""
 
-    def __init__(self, client: Client, service: ConsulService, *, may_wait: bool) -> None:
+    def __init__(
+        self, client: Client, service: ConsulService, started: float, *, may_wait: bool
+    ) -> None:
         self._client = client
         self._service = service
         self.context = service.context
         self.turns = service.turns
         self.clock = service.clock
+        self.reading_queues = service.reading_queues
+        self.doubts = service.doubts
         # False once the client has sent more, or the connection is closing.
         self.may_wait = may_wait
-        self._deadline = monotonic() + service.retry_seconds
+        self._deadline = started + service.retry_seconds
         self._level = self._left_bytes = self._reserved_bytes = 0
+        # The keys of the last prefix that was listed, and the queue in which the request works.
+        self._listed_count = 0
+        self._queue: ListingQueue | None = None
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the time for retries is up."""
+        return monotonic() + 2 * _RETRY_SECONDS >= self._deadline
+
+    def require_client(self) -> None:
+        """Raise if the client has left."""
+        if not self._client.is_connected:
+            raise HttpError(408, "the client has closed the connection")
 
     async def admit(self, command: vtp.Command) -> None:
         """Raise unless the user may run this command now."""
@@ -105,9 +137,7 @@ class Store:
         while True:
             self._left_bytes = _ALLOWANCES[self._level]
             if self._level and not self._reserved_bytes:
-                await self.context.budget.acquire(_COPIES * self._left_bytes)
-                self._reserved_bytes = _COPIES * self._left_bytes
-                await self.turns.take(self._left_bytes // 16)
+                await self._reserve()
             try:
                 return await work(self, *arguments)
             except ConflictError:
@@ -133,6 +163,16 @@ class Store:
                 raise HttpError.of(_CONTENDED)
             return await self.attempt(work, *arguments)
 
+    async def _reserve(self) -> None:
+        if self._listed_count:
+            queue = self._service.listing_queues[self._level]
+            await queue.enter(self._listed_count)
+            self._queue = queue
+            self.require_client()
+        await self.context.budget.acquire(_COPIES * self._left_bytes)
+        self._reserved_bytes = _COPIES * self._left_bytes
+        await self.turns.take(self._left_bytes // 16)
+
     def charge(self, size_bytes: int) -> None:
         """Count memory against the allowance."""
         self._left_bytes -= size_bytes
@@ -140,7 +180,10 @@ class Store:
             raise _AllowanceError
 
     def release(self) -> None:
-        """Return the reserved memory."""
+        """Return the reserved memory, and let the next large listing work."""
+        if self._queue is not None:
+            self._queue.leave()
+            self._queue = None
         if self._reserved_bytes:
             self.context.budget.release(self._reserved_bytes)
             self._reserved_bytes = 0
@@ -178,19 +221,43 @@ class Store:
 
     async def read_prefix(self, prefix: bytes, *, with_values: bool = True) -> View:
         """Read a prefix in order; as of one moment, if it has a tag."""
+        return (await self.list_prefix(prefix, None if with_values else b""))[0]
+
+    async def list_prefix(self, prefix: bytes, separator: bytes | None) -> tuple[View, Removals]:
+        """Do the same. With a separator, visible keys have no values, and one stands for a folder.
+
+        Tag and removals are those of the first page. A prefix with a tag needs no second one.
+        """
+        first = page = await self._listing(prefix, separator, None)
         items: dict[bytes, vtp.Item] = {}
-        page = await self.page(prefix, None, vtp.PREFIX_KEYS_MAX)
-        tag = page.tag
         while True:
             async for part in self.slices(page.items):
-                kept = part if with_values else [_without_value(item) for item in part]
-                await self._account(kept)
-                items.update({item.key: item for item in kept})
+                await self._account(part)
+                items.update({item.key: item for item in part})
             if not page.has_more:
-                return View(items, page.now_ms, tag)
-            page = await self.page(prefix, page.items[-1].key, vtp.PREFIX_KEYS_MAX)
-            if page.tag != tag:
-                raise ConflictError
+                return View(items, page.now_ms, first.tag), first.removals
+            page = await self._listing(prefix, separator, page.items[-1].key)
+
+    async def _listing(
+        self, prefix: bytes, separator: bytes | None, after: bytes | None
+    ) -> Listing:
+        command = ListPrefix(
+            prefix,
+            after,
+            vtp.PREFIX_KEYS_MAX,
+            bytes_max=self._left_bytes,
+            item_bytes=ITEM_BYTES,
+            names_only=separator is not None,
+            separator=separator or b"",
+            is_auxiliary=_is_hidden,
+        )
+        while isinstance(page := await reply_to(command), ErrorReply):
+            await self._delay_retry(page)
+        assert isinstance(page, Listing)
+        self._listed_count = vtp.PREFIX_KEYS_MAX if page.tag is None else page.tag.count
+        if page.has_more and len(page.items) < vtp.PREFIX_KEYS_MAX:
+            raise _AllowanceError
+        return page
 
     async def slices(self, elements: Sequence[_T]) -> AsyncIterator[Sequence[_T]]:
         """Yield a long sequence in parts, between which other clients are served."""
@@ -220,8 +287,7 @@ class Store:
         return result.revision
 
     async def wait(self, selectors: tuple[vtp.Selector, ...], timeout_ms: int) -> None:
-        """Wait, without reserved memory, until it is worth reading again."""
-        self.release()
+        """Wait until it is worth reading again. Call `release` first."""
         reply = await reply_to(vtp.Wait(min(timeout_ms, vtp.WAIT_MS_MAX), selectors))
         if isinstance(reply, ErrorReply):
             if reply.code == ErrorCode.DEADLINE_EXCEEDED.code:
@@ -241,8 +307,7 @@ class Store:
 
     async def _delay_retry(self, refusal: ErrorReply) -> None:
         """Raise, unless the command has certainly not run and an election may still end in time."""
-        is_late = monotonic() + 2 * _RETRY_SECONDS >= self._deadline
-        if refusal.code != _NOT_EXECUTED or is_late or not self._client.is_connected:
+        if refusal.code != _NOT_EXECUTED or self.is_late or not self._client.is_connected:
             raise HttpError.of(refusal)
         await asyncio.sleep(_RETRY_SECONDS)
 
@@ -251,7 +316,5 @@ def _denied(grant: str) -> HttpError:
     return HttpError.of(ErrorCode.PERMISSION_DENIED.reply(f"the request needs {grant}"))
 
 
-def _without_value(item: vtp.Item) -> vtp.Item:
-    if not is_visible(item.key):
-        return item
-    return vtp.Item(item.key, b"", item.revision, item.expires_at_ms)
+def _is_hidden(name: bytes) -> bool:
+    return not is_visible(name)
