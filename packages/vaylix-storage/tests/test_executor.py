@@ -12,6 +12,7 @@ from vaylix_storage import (
     Answer,
     AtomicResult,
     CommandFailure,
+    ExecResult,
     FailureCode,
     Keyspace,
     encoded,
@@ -103,6 +104,20 @@ def some_part(chance):
     )
 
 
+def some_each_part(chance):
+    key, value, bytes_max = chance.choice(KEYS), chance.choice(VALUES), chance.choice((601, 2**16))
+    condition, is_absolute = chance.choice(list(c.ExpireCondition)), chance.random() < 0.5
+    return chance.choice(
+        (
+            c.Append(key, value, bytes_max),
+            c.SetRange(key, value, bytes_max, chance.choice((0, 1, 600, 2**23))),
+            c.ExpireIf(key, chance.choice(NUMBERS), is_absolute, condition),
+            c.Stat(tuple(chance.choices(KEYS, k=chance.choice((0, 1, 17))))),
+            c.StrLen(key),
+        )
+    )
+
+
 def some_guard(chance, keyspace, now_ms):
     key = chance.choice(KEYS)
     entry = keyspace.table.find(key, now_ms)
@@ -117,9 +132,11 @@ def some_command(chance, keyspace, now_ms):
     """Any command; most writes that return data are bounded, as a server logs them."""
     parts = tuple(some_part(chance) for _ in range(chance.choice((0, 1, 2, 3, 3, 18))))
     guards = tuple(some_guard(chance, keyspace, now_ms) for _ in range(chance.randrange(3)))
+    mixed = tuple(chance.choice((part, some_each_part(chance))) for part in parts)
     command = chance.choice(
         (
             *(some_part(chance) for _ in range(5)),
+            *(some_each_part(chance), some_each_part(chance), c.ExecEach(mixed)),
             *(c.Exec(parts), c.Atomic(guards, parts), c.Read(tuple(chance.sample(KEYS, 2)))),
             random_command(chance, KEYS, with_revisions=True),
         )
@@ -149,12 +166,12 @@ def inner_of(command):
 
 
 def parts_of(command):
-    return command.commands if isinstance(command, c.Exec | c.Atomic) else (command,)
+    return command.commands if isinstance(command, c.Exec | c.ExecEach | c.Atomic) else (command,)
 
 
 def is_native(command):
     return getattr(command, "once", None) is None and all(
-        isinstance(part, c.AtomicPart | c.Read) and getattr(part, "delta", 0) < 2**63
+        isinstance(part, c.EachPart | c.Read) and getattr(part, "delta", 0) < 2**63
         for part in parts_of(command)
     )
 
@@ -172,6 +189,7 @@ def fits(part, limits):
     keys = keys_of(part)
     return (
         (not record.operands.is_batch or 0 < len(keys) <= limits["batch_keys_max"])
+        and getattr(part, "value_bytes_max", 0) <= limits["value_bytes_max"]
         and all(may_name(key, cover, limits) for key in keys)
         and all(len(value) <= limits["value_bytes_max"] for value in record.operands.values(part))
     )
@@ -180,7 +198,7 @@ def fits(part, limits):
 def is_admitted(logged, limits):
     command = inner_of(logged)
     guards = getattr(command, "guards", ())
-    queue_max = limits["queue_max"] - isinstance(command, c.Exec)
+    queue_max = limits["queue_max"] - isinstance(command, c.Exec | c.ExecEach)
     return (
         is_native(command)
         and len(pack(logged)) <= limits["command_bytes_max"]
@@ -195,19 +213,20 @@ def is_admitted(logged, limits):
 
 
 def kinds_of(command):
-    is_new = any(OPERATIONS[type(each)].since >= 5 for each in (command, *parts_of(command)))
+    versions = {OPERATIONS[type(each)].since for each in (command, *parts_of(command))}
     return (
         encoded.WRITES * is_write(command)
-        | encoded.TRANSACTIONS * isinstance(command, c.Exec)
+        | encoded.TRANSACTIONS * isinstance(command, c.Exec | c.ExecEach)
         | encoded.LINEARIZABLE_READS
         * (isinstance(command, c.Read | c.Atomic) and not is_write(command))
-        | encoded.NEEDS_REVISIONS * is_new
+        | encoded.NEEDS_REVISIONS * (5 in versions)
+        | encoded.NEEDS_VERSION_8 * (8 in versions)
     )
 
 
 def weight_of(commands):
     def of(command):
-        if isinstance(command, c.Exec | c.Atomic):
+        if isinstance(command, c.Exec | c.ExecEach | c.Atomic):
             guards = getattr(command, "guards", ())
             return 1 + max(sum(map(of, command.commands)), 16 * len(guards))
         values = OPERATIONS[type(command)].returns.values_max
@@ -220,7 +239,14 @@ def assert_describes(span, commands, offset):
     inner = list(map(inner_of, commands))
     writes = list(filter(is_write, commands))
     transactions = [each for each in inner if isinstance(each, c.Exec)]
-    tags = bytes(each.__struct_config__.tag for each in inner)
+    parts = [each.commands if isinstance(each, c.ExecEach) else () for each in inner]
+    tags = bytes(
+        one.__struct_config__.tag
+        for each, own in zip(inner, parts, strict=True)
+        for one in (*own, each)
+    )
+    assert span.each_count == sum(isinstance(each, c.ExecEach) for each in inner)
+    assert span.each_part_count == sum(map(len, parts))
     assert span.commands() == commands
     assert (span.count, span.end) == (len(commands), offset + len(pack(*commands)))
     assert (span.write_count, span.logged()) == (len(writes), pack(*writes))
@@ -235,7 +261,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
     chance, seen = random.Random(seed), set()
     (keyspace,) = keyspaces(True)
     covers = (None, ((b"b/", b"a"), None), ((b"b/",), lambda key: len(key) != 1))
-    for _ in range(700):
+    for _ in range(900):
         narrow = {
             "key_bytes_max": chance.choice((2, 3, 279, 280)),
             "value_bytes_max": chance.choice((0, 599, 600)),
@@ -248,7 +274,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
             "writable": chance.choice(covers),
         }
         limits = WIDE | dict(chance.sample(sorted(narrow.items()), chance.randrange(3)))
-        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8)), chance.random() < 0.3
+        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8, 16)), chance.random() < 0.3
         weight_max = chance.choice((0, 17, 40, NO_LIMIT, NO_LIMIT))
         commands = [some_command(chance, keyspace, NOW) for _ in range(4)]
         expected = []
@@ -266,7 +292,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
         if span is not None:
             assert_describes(span, expected, 4)
             seen |= {type(inner_of(command)) for command in expected}
-    assert seen == {*get_args(c.AtomicPart), c.Read, c.Exec, c.Atomic}
+    assert seen == {*get_args(c.EachPart), c.Read, c.Exec, c.ExecEach, c.Atomic}
 
 
 def test_a_key_is_admitted_if_python_decodes_it_as_utf8():
@@ -372,7 +398,9 @@ def test_both_forms_give_the_same_results_and_state(seed):
                 continue
             outcome = span.execute(leader, now_ms)
             found = objects(outcome)
-            assert (found is outcome) == any(isinstance(each, CommandFailure) for each in found)
+            parts = [part for each in found if type(each) is ExecResult for part in each.results]
+            has_failure = any(isinstance(each, CommandFailure) for each in (*found, *parts))
+            assert (found is outcome) == has_failure
             atomics = [each for each in found if isinstance(each, AtomicResult)]
             assert span.conflict_count == sum(not each.succeeded for each in atomics)
             results += found
@@ -388,7 +416,8 @@ def test_both_forms_give_the_same_results_and_state(seed):
         assert set(lookups[-len(followers) :]) == {(0, 0)}
         assert all(state_of(other, now_ms) == state for other in everyone[1:]), commands
         failures |= {each.code for each in expected if isinstance(each, CommandFailure)}
-    assert {code.value for code in failures} >= {"ENG-015", "ENG-016", "SRV-013"}
+    assert {code.code for code in failures} >= {"ENG-015", "ENG-016", "SRV-013"}
+    assert FailureCode.VALUE_TOO_LARGE in failures
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -449,6 +478,7 @@ def test_a_bound_holds_to_the_byte():
         c.Set(b"k", b"new", c.SetOptions(c.SetCondition.XX)),
         c.Exec(()),
         c.Exec((*reads, c.Del((b"k",)), c.Exists(b"k"))),
+        c.ExecEach((c.Incr(b"k"), c.Append(b"k", b"!", 9), c.Stat((b"k", b"none")), reads[0])),
         c.Atomic((), reads),
         c.Atomic((c.RevisionGuard(b"k", 0), c.RevisionGuard(b"none", 0)), reads),
     ):

@@ -25,6 +25,7 @@ __all__ = [
     "U64_MAX",
     "Add",
     "AdvanceRevisions",
+    "Append",
     "Atomic",
     "AtomicPart",
     "Bounded",
@@ -35,10 +36,14 @@ __all__ = [
     "DbSize",
     "Decr",
     "Del",
+    "EachPart",
     "Exec",
+    "ExecEach",
     "Exists",
     "Expire",
     "ExpireAt",
+    "ExpireCondition",
+    "ExpireIf",
     "Get",
     "GetDel",
     "GetEx",
@@ -66,7 +71,10 @@ __all__ = [
     "SetCondition",
     "SetNx",
     "SetOptions",
+    "SetRange",
     "SimpleCommand",
+    "Stat",
+    "StrLen",
     "Ttl",
     "ValueGuard",
     "decode_commands",
@@ -80,6 +88,8 @@ U64_MAX: Final = 2**64 - 1
 
 # An unsigned 64-bit number.
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
+# A size of a value, or a position in one. No server allows larger values.
+ValueSize = Annotated[int, msgspec.Meta(ge=0, le=8 * 1024 * 1024)]
 
 
 def milliseconds(seconds: int) -> int:
@@ -93,6 +103,18 @@ class SetCondition(IntEnum):
     NONE = 0
     NX = 1
     XX = 2
+
+
+class ExpireCondition(IntEnum):
+    """Whether a key must have no expiry (NX) or one (XX), or the new one must be later or earlier.
+
+    A key without an expiry lives longer than any with one.
+    """
+
+    NX = 1
+    XX = 2
+    GT = 3
+    LT = 4
 
 
 class SetOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -212,6 +234,32 @@ class ExpireAt(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=15):
     expires_at_ms: Unsigned
 
 
+class Append(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=16):
+    """Append to a value, keep its expiry and give its size. It fails beyond `value_bytes_max`."""
+
+    key: bytes
+    value: bytes
+    value_bytes_max: ValueSize
+
+
+class SetRange(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=17):
+    """Do as `Append`, but from `offset` on; zeros fill a gap. An empty `value` changes nothing."""
+
+    key: bytes
+    value: bytes
+    value_bytes_max: ValueSize
+    offset: ValueSize
+
+
+class ExpireIf(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=18):
+    """Do as `Expire` or, with `is_absolute`, as `ExpireAt`, if the condition holds."""
+
+    key: bytes
+    time_ms: Unsigned
+    is_absolute: bool
+    condition: ExpireCondition
+
+
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=32):
     """Read a value."""
 
@@ -294,6 +342,18 @@ class ReadPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=42)
     known: tuple[Unsigned, ...] | None = None
 
 
+class Stat(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=44):
+    """Read the items of keys without their values: one that exists has b""."""
+
+    keys: tuple[bytes, ...]
+
+
+class StrLen(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=45):
+    """Read the size of a value; 0 if the key is absent."""
+
+    key: bytes
+
+
 # The commands on named keys.
 AtomicPart: TypeAlias = (
     Set
@@ -316,6 +376,7 @@ AtomicPart: TypeAlias = (
     | Ttl
 )
 SimpleCommand: TypeAlias = AtomicPart | Clear | Scan | DbSize | Count | List | Ping
+EachPart: TypeAlias = AtomicPart | Append | SetRange | ExpireIf | Stat | StrLen
 
 
 class RevisionGuard(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
@@ -358,6 +419,12 @@ class Exec(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=64):
     commands: tuple[SimpleCommand, ...]
 
 
+class ExecEach(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=71):
+    """Carry out commands in one step. One that fails has its failure as its result."""
+
+    commands: tuple[EachPart, ...]
+
+
 class RestoreBegin(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=65):
     """Start to build another keyspace beside the live one; an unfinished one is dropped."""
 
@@ -388,7 +455,7 @@ class AdvanceRevisions(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 # The writes whose result can have any size.
-ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec | Atomic
+ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec | ExecEach | Atomic
 
 
 class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
@@ -405,11 +472,13 @@ class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
 RestoreCommand: TypeAlias = RestoreBegin | RestoreChunk | RestoreCommit
 Command: TypeAlias = (
     SimpleCommand
+    | EachPart
     | Read
     | PartialRead
     | ReadPrefix
     | ClearSoleDatabase
     | Exec
+    | ExecEach
     | Atomic
     | RestoreCommand
     | AdvanceRevisions

@@ -15,7 +15,7 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
     6 VALUES    u32 n, n times NOT_FOUND or VALUE    of MGET
     7 SUM       i64 value, u8 has a ttl, u64 ttl_ms
     8 ITEMS     u64 now_ms, u32 n, n items
-    9 EXEC      u32 n, n results
+    9 EXEC      u32 n, n results                     also of `ExecEach`
     10 ATOMIC   u64 now_ms, u8 succeeded, u64 revision, u32 n, n results, u32 m, m items
 
     item        u32 length, key, u64 revision, u64 expires_at_ms, NOT_FOUND or VALUE
@@ -32,6 +32,7 @@ __all__ = [
     "IS_NATIVE",
     "LINEARIZABLE_READS",
     "NEEDS_REVISIONS",
+    "NEEDS_VERSION_8",
     "TRANSACTIONS",
     "WRITES",
     "Admission",
@@ -46,12 +47,14 @@ Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
 
 # Kinds of commands, as bits.
 WRITES: Final = 1
-# EXEC.
+# `Exec` and `ExecEach`.
 TRANSACTIONS: Final = 2
 # READ, and an ATOMIC that only reads.
 LINEARIZABLE_READS: Final = 4
 # Those that need state machine version 5, also inside a transaction.
 NEEDS_REVISIONS: Final = 8
+# Those that need state machine version 8.
+NEEDS_VERSION_8: Final = 16
 
 if TYPE_CHECKING or IS_NATIVE:
     # `_native.pyi` beside that module documents these.

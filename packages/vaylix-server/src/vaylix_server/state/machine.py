@@ -60,7 +60,7 @@ __all__ = [
 # Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
 # Version 6 adds `AdvanceRevisions`.
 # Version 7 adds the sources of writes, and `ClearSoleDatabase`.
-# Version 8 adds the log commands whose records name it.
+# Version 8 adds `ExecEach`, `Append`, `SetRange`, `ExpireIf`, `Stat` and `StrLen`.
 SEMANTICS_VERSION = 8
 SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted

@@ -176,6 +176,8 @@ class Keyspace(KeyspaceState):
     def _apply_one(self, command: c.Command, now_ms: int, *, want_results: bool) -> Result:
         if type(command) is c.Exec:
             return self._execute(command, now_ms, want_results=want_results)
+        if type(command) is c.ExecEach:
+            return self._execute_each(command, now_ms, c.U64_MAX)
         if type(command) is c.Bounded:
             return self._apply_bounded(command, now_ms)
         if type(command) is c.Atomic:
@@ -209,6 +211,8 @@ class Keyspace(KeyspaceState):
         inner, bytes_max = command.command, command.reply_bytes_max
         if type(inner) is c.Exec:
             return self._execute(inner, now_ms, want_results=True, bytes_max=bytes_max)
+        if type(inner) is c.ExecEach:
+            return self._execute_each(inner, now_ms, bytes_max)
         if type(inner) is c.Atomic:
             return apply_atomic(self, inner, now_ms, bytes_max)
         self._table.begin()
@@ -268,6 +272,22 @@ class Keyspace(KeyspaceState):
             return failure
         self._table.commit()
         return ExecResult(_fit_pages(command.commands, results, bytes_left))
+
+    def _execute_each(
+        self, command: c.ExecEach, now_ms: int, bytes_max: int
+    ) -> ExecResult | CommandFailure:
+        """Carry out a transaction that is taken back only if its reply exceeds `bytes_max`."""
+        self._table.begin()
+        results: list[SimpleResult] = []
+        size = _COUNT_BYTES
+        for part in command.commands:
+            results.append(_APPLY[type(part)](self, part, now_ms))
+            size += _TAG_BYTES + reply_bytes(results[-1])
+            if size > bytes_max:
+                self._table.roll_back()
+                return too_large(size, bytes_max)
+        self._table.commit()
+        return ExecResult(tuple(results))
 
     def expire_step(self, now_ms: int, budget: int) -> int:
         """Free the memory of at most about `budget` dead keys; return how many, 0 when done.

@@ -65,7 +65,7 @@ class Operation(Generic[_C]):
     """The record of one log command."""
 
     command: type[_C]
-    # None for `Exec`, `Atomic` and `Bounded`: the keyspace applies the commands that they hold.
+    # None for transactions and `Bounded`: the keyspace applies the commands that they hold.
     apply: Callable[[semantics.KeyspaceState, _C, int], SimpleResult] | None
     _: KW_ONLY
     operands: Operands
@@ -139,7 +139,7 @@ _OF_PARTS: Final = _only_keys(
 _PREFIX: Final = _only_keys(lambda command: (command.prefix, command.after or b""), is_batch=False)
 _OF_INNER: Final = _only_keys(lambda command: keys_of(command.command), is_batch=False)
 
-# OK, a boolean or an integer.
+# OK, a boolean, an integer, or items without values.
 _SCALAR: Final = Returns(data=False, values_max=0, is_count=False)
 _COUNT: Final = Returns(data=False, values_max=0, is_count=True)
 _VALUE: Final = Returns(data=True, values_max=1, is_count=False)
@@ -163,7 +163,7 @@ def _changes_expiry(command: c.GetEx) -> bool:
     return command.persist or command.ttl_ms is not None
 
 
-def _has_write(command: c.Exec) -> bool:
+def _has_write(command: c.Exec | c.ExecEach) -> bool:
     return any(map(is_write, command.commands))
 
 
@@ -175,7 +175,7 @@ def _source(command: c.Rename | c.RenameNx) -> Sequence[bytes]:
     return (command.source,)
 
 
-def _value_keys_of_parts(command: c.Exec | c.Atomic) -> Sequence[bytes]:
+def _value_keys_of_parts(command: c.Exec | c.ExecEach | c.Atomic) -> Sequence[bytes]:
     return [key for part in command.commands for key in value_keys_of(part)]
 
 
@@ -230,6 +230,16 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         value_keys=_KEY.keys,
     ),
     Operation(
+        c.Append, semantics.append, operands=_KEY_AND_VALUE, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=8,
+        value_keys=_KEY.keys,
+    ),
+    Operation(
+        c.SetRange, semantics.set_range, operands=_KEY_AND_VALUE, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=8,
+        value_keys=_KEY.keys,
+    ),
+    Operation(
         c.GetDel, semantics.get_and_delete, operands=_KEY, returns=_VALUE,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
         value_keys=_KEY.keys,
@@ -252,6 +262,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     Operation(
         c.ExpireAt, semantics.expire_at, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=5,
+        value_keys=_KEY.keys,
+    ),
+    Operation(
+        c.ExpireIf, semantics.expire_if, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=8,
         value_keys=_KEY.keys,
     ),
     Operation(
@@ -299,6 +314,16 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         c.PartialRead, semantics.read_partly, operands=_KEYS, returns=_VALUE_PER_KEY,
         access=Access.READ, writes=False, grows=False, can_fail=True, since=5,
         value_keys=lambda command: command.keys[: command.value_count],
+    ),
+    Operation(
+        c.Stat, semantics.stat, operands=_KEYS, returns=_SCALAR,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=8,
+        value_keys=_nothing,
+    ),
+    Operation(
+        c.StrLen, semantics.value_size, operands=_KEY, returns=_SCALAR,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=8,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.ReadPrefix, semantics.read_prefix, operands=_PREFIX, returns=_LISTING,
@@ -365,6 +390,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     Operation(
         c.Exec, None, operands=_OF_PARTS, returns=_RESULTS,
         access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=1,
+        value_keys=_value_keys_of_parts,
+    ),
+    Operation(
+        c.ExecEach, None, operands=_OF_PARTS, returns=_RESULTS,
+        access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=8,
         value_keys=_value_keys_of_parts,
     ),
     Operation(

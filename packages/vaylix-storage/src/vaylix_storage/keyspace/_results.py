@@ -36,7 +36,7 @@ class Answer(Enum):
 
 
 class FailureCode(Enum):
-    """Why a command was refused; the values are codes of the error catalogue."""
+    """Why a command was refused."""
 
     NOT_AN_INTEGER = "ENG-015"
     NUMERIC_OVERFLOW = "ENG-016"
@@ -44,14 +44,21 @@ class FailureCode(Enum):
     LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # Its earlier name.
     NO_SUCH_RESTORE = "ENG-011"
     ONCE_KEY_IN_USE = "ENG-018"
+    # An equal value would make it another name of `REPLY_TOO_LARGE`.
+    VALUE_TOO_LARGE = "SRV-013 value"
+
+    @property
+    def code(self) -> str:
+        """Its code in the error catalogue."""
+        return self.value.partition(" ")[0]
 
 
 class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     """A command that was refused and changed nothing.
 
     `key` is the key that it failed on and `value` what was found there, if that matters. For a
-    reply that is too large, `reply_bytes` is what it takes at least, and `reply_bytes_max` what it
-    may take.
+    reply or a value that is too large, `reply_bytes` is what it takes at least, and
+    `reply_bytes_max` what it may take.
     """
 
     code: FailureCode
@@ -80,6 +87,11 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
             return (
                 f"key '{key}' holds the record of another request, or another value; give each "
                 "request a once key of its own"
+            )
+        if self.code is FailureCode.VALUE_TOO_LARGE:
+            return (
+                f"string exceeds maximum allowed size: it would have {self.reply_bytes} bytes, and "
+                f"may have {self.reply_bytes_max}; raise --max-value-bytes"
             )
         if self.code is FailureCode.NO_SUCH_RESTORE:
             return "invalid storage operation: this restore was given up or has lost a part"
@@ -170,7 +182,7 @@ SimpleResult: TypeAlias = (
 
 
 class ExecResult(msgspec.Struct, frozen=True):
-    """One result for each command of an EXEC that was carried out."""
+    """One result for each command of an `Exec` or `ExecEach` that was carried out."""
 
     results: tuple[SimpleResult, ...]
 

@@ -232,6 +232,34 @@ def _parse_decimal(text: bytes) -> int | None:
     return number if _I64_MIN <= number <= _I64_MAX else None
 
 
+def append(state: KeyspaceState, command: c.Append, now_ms: int) -> int | CommandFailure:
+    """APPEND: it creates a key even with an empty value."""
+    entry = state.table.find(command.key, now_ms) or Entry(b"", 0, 0)
+    return _patch(state.table, command, entry, len(entry.value))
+
+
+def set_range(state: KeyspaceState, command: c.SetRange, now_ms: int) -> int | CommandFailure:
+    """SETRANGE."""
+    entry = state.table.find(command.key, now_ms) or Entry(b"", 0, 0)
+    if not command.value:
+        return len(entry.value)
+    return _patch(state.table, command, entry, command.offset)
+
+
+def _patch(
+    table: Table, command: c.Append | c.SetRange, entry: Entry, offset: int
+) -> int | CommandFailure:
+    end, bytes_max = offset + len(command.value), command.value_bytes_max
+    size = max(end, len(entry.value))
+    if size > bytes_max:
+        code = FailureCode.VALUE_TOO_LARGE
+        return CommandFailure(code, command.key, reply_bytes=size, reply_bytes_max=bytes_max)
+    value = b"".join((entry.value[:offset].ljust(offset, b"\0"), command.value, entry.value[end:]))
+    version = min(entry.version + 1, c.U64_MAX)
+    table.put(command.key, make_entry(value, version, entry.expires_at_ms, table.revision))
+    return size
+
+
 def expire(state: KeyspaceState, command: c.Expire, now_ms: int) -> bool:
     """EXPIRE: replaces an earlier time to live; 0 deletes the key."""
     table = state.table
@@ -245,6 +273,26 @@ def expire(state: KeyspaceState, command: c.Expire, now_ms: int) -> bool:
 def expire_at(state: KeyspaceState, command: c.ExpireAt, now_ms: int) -> bool:
     """EXPIRE with a point in time."""
     return expire(state, c.Expire(command.key, max(command.expires_at_ms - now_ms, 0)), now_ms)
+
+
+def expire_if(state: KeyspaceState, command: c.ExpireIf, now_ms: int) -> bool:
+    """EXPIRE with a condition."""
+    entry = state.table.find(command.key, now_ms)
+    if entry is None:
+        return False
+    present_ms, time_ms, condition = entry.expires_at_ms, command.time_ms, command.condition
+    expires_at_ms = time_ms if command.is_absolute else absolute_expiry(time_ms, now_ms)
+    if not present_ms:
+        passes = condition in (c.ExpireCondition.NX, c.ExpireCondition.LT)
+    elif condition is c.ExpireCondition.GT:
+        passes = expires_at_ms > present_ms
+    elif condition is c.ExpireCondition.LT:
+        passes = expires_at_ms < present_ms
+    else:
+        passes = condition is c.ExpireCondition.XX
+    if passes:
+        _set_expiry(state.table, command.key, entry, max(expires_at_ms - now_ms, 0), now_ms)
+    return passes
 
 
 def _set_expiry(table: Table, key: bytes, entry: Entry, ttl_ms: int, now_ms: int) -> None:
@@ -341,10 +389,23 @@ def read_partly(
         size += len(items[-1].value or b"")
         if size > command.value_bytes_max:
             return too_large(size, command.value_bytes_max)
-    for key in command.keys[command.value_count :]:
-        stamp = table.stamp(key, now_ms)
-        items.append(Item(key, None, 0, 0) if stamp is None else Item(key, b"", *stamp))
+    items += [_bare_item(table, key, now_ms) for key in command.keys[command.value_count :]]
     return Items(now_ms, tuple(items))
+
+
+def stat(state: KeyspaceState, command: c.Stat, now_ms: int) -> Items:
+    """READ without values."""
+    return Items(now_ms, tuple([_bare_item(state.table, key, now_ms) for key in command.keys]))
+
+
+def _bare_item(table: Table, key: bytes, now_ms: int) -> Item:
+    stamp = table.stamp(key, now_ms)
+    return Item(key, None, 0, 0) if stamp is None else Item(key, b"", *stamp)
+
+
+def value_size(state: KeyspaceState, command: c.StrLen, now_ms: int) -> int:
+    """STRLEN."""
+    return len(state.table.value(command.key, now_ms) or b"")
 
 
 def item_of(table: Table, key: bytes, now_ms: int) -> Item:

@@ -15,12 +15,21 @@ _VALUES = (b"7", b"-1", b"text", b"", b"\0\xff" * 40)
 
 
 def random_command(
-    chance: random.Random, keys: Sequence[bytes], *, with_revisions: bool = False
+    chance: random.Random,
+    keys: Sequence[bytes],
+    *,
+    with_revisions: bool = False,
+    with_exec_each: bool = False,
 ) -> c.Command:
     """Return any command that names its keys, or a transaction of several.
 
     `with_revisions` includes those that came with revisions: READ, ATOMIC, ADD and `ExpireAt`.
+    `with_exec_each` includes `ExecEach`, and the commands that came with it.
     """
+    if with_exec_each and chance.random() < 0.3:
+        parts = [chance.choice((_each_part, _simple))(chance, keys) for _ in range(4)]
+        each = c.ExecEach(tuple([part for part in parts if not isinstance(part, c.Ping)]))
+        return chance.choice((_each_part(chance, keys), each, c.Bounded(each, 100)))
     if with_revisions and chance.random() < 0.4:
         return _with_revisions(chance, keys)
     if chance.random() < 0.2:
@@ -44,6 +53,19 @@ def _with_revisions(chance: random.Random, keys: Sequence[bytes]) -> c.Command:
         c.Atomic((), (*parts, add)),
         c.Atomic((guard,), (*parts, expire_at)),
         c.Atomic((guard,), (add,), None if other == key else once),
+    )
+    return chance.choice(commands)
+
+
+def _each_part(chance: random.Random, keys: Sequence[bytes]) -> c.EachPart:
+    key, value = chance.choice(keys), chance.choice(_VALUES)
+    time_ms, condition = chance.choice((0, 30, c.U64_MAX)), chance.choice(list(c.ExpireCondition))
+    commands: tuple[c.EachPart, ...] = (
+        c.Append(key, value, 100),
+        c.SetRange(key, value, 100, chance.choice((0, 2, 50))),
+        c.ExpireIf(key, time_ms, chance.random() < 0.3, condition),
+        c.Stat((key, chance.choice(keys))),
+        c.StrLen(key),
     )
     return chance.choice(commands)
 

@@ -23,13 +23,16 @@ class Span:
     # How many are `Exec`, and how many commands these hold.
     transaction_count: int
     queued_count: int
+    # The same for `ExecEach`.
+    each_count: int
+    each_part_count: int
     # The tag of the last command; that of the command inside a `Bounded`.
     last_tag: int
     # Set by `execute`: how many ATOMICs had a guard that failed.
     conflict_count: int
 
     def tags(self) -> bytes:
-        """Return the tag of each command."""
+        """Return the tag of each command; before that of an `ExecEach`, those of its parts."""
 
     def logged(self) -> bytes:
         """Return the writes, as items of the array that the log holds."""
@@ -38,7 +41,7 @@ class Span:
         """Return the commands as objects."""
 
     def execute(self, keyspace: Keyspace, now_ms: int, bytes_max: int = 0) -> bytes | list[Result]:
-        """Carry out the commands; results are objects only if one of them is a failure.
+        """Carry out the commands; results are objects only if one of them has a failure.
 
         It frees no dead keys: see `Keyspace.reclaim_for`. A read whose reply exceeds the limit of
         the admission fails before it is copied. With `bytes_max`, for reads only, it stops behind

@@ -15,6 +15,7 @@ enum {
     KIND_TRANSACTIONS = 2,
     KIND_LINEARIZABLE_READS = 4,
     KIND_NEEDS_REVISIONS = 8,
+    KIND_NEEDS_VERSION_8 = 16,
 };
 
 /* The keys that a permission covers. Both references are borrowed. */
@@ -34,7 +35,7 @@ typedef struct {
 } Rules;
 
 typedef struct {
-    uint64_t count, write_count, transaction_count, queued_count;
+    uint64_t count, write_count, transaction_count, queued_count, each_count, each_part_count;
     /* Of all commands, and of the writes. */
     uint64_t bytes, payload_bytes;
     /* Without that of the payload. */
@@ -105,6 +106,9 @@ static inline bool admits_operands(const Rules *rules, const Command *command) {
     const Cover *cover = command->traits & TRAIT_WRITE_ACCESS ? &rules->writable : &rules->readable;
     if (command->key.data == NULL) return admits_batch(rules, cover, command);
     if (!admits_key(rules, cover, command->key)) return false;
+    if (LAYOUTS[command->tag].fields[2] == FIELD_VALUE_BYTES_MAX
+        && command->value_bytes_max > rules->value_bytes_max)
+        return false;
     switch (LAYOUTS[command->tag].fields[1]) {
     case FIELD_VALUE: return command->value.size <= rules->value_bytes_max;
     case FIELD_DESTINATION: return admits_key(rules, cover, command->value);
@@ -131,7 +135,7 @@ static bool admits_transaction(const Rules *rules, const Command *command) {
     Command part;
     uint64_t key_count = 0;
     /* MULTI itself takes a place in the queue. */
-    if ((uint64_t)parts.count + (command->tag == TAG_EXEC) > rules->queue_max) return false;
+    if ((uint64_t)parts.count + (command->tag != TAG_ATOMIC) > rules->queue_max) return false;
     if (command->tag == TAG_ATOMIC && !admits_guards(rules, command->guards)) return false;
     while (next_part(&parts, &part)) {
         key_count += key_count_of(&part);
@@ -151,9 +155,10 @@ static inline bool admits(const Rules *rules, const Command *command, size_t siz
 
 static inline unsigned kinds_of(const Command *command) {
     unsigned kinds = command->traits & TRAIT_WRITES ? KIND_WRITES : 0;
-    if (command->tag == TAG_EXEC) kinds |= KIND_TRANSACTIONS;
+    if (command->tag == TAG_EXEC || command->tag == TAG_EXEC_EACH) kinds |= KIND_TRANSACTIONS;
     if (command->tag == TAG_READ || (command->tag == TAG_ATOMIC && !kinds))
         kinds |= KIND_LINEARIZABLE_READS;
+    if (command->traits & TRAIT_NEEDS_VERSION_8) kinds |= KIND_NEEDS_VERSION_8;
     return command->traits & TRAIT_NEEDS_REVISIONS ? kinds | KIND_NEEDS_REVISIONS : kinds;
 }
 
@@ -189,6 +194,9 @@ static inline void add_to(Totals *totals, const Rules *rules, const Command *com
     if (command->tag == TAG_EXEC) {
         totals->transaction_count++;
         totals->queued_count += command->items.count;
+    } else if (command->tag == TAG_EXEC_EACH) {
+        totals->each_count++;
+        totals->each_part_count += command->items.count;
     }
 }
 

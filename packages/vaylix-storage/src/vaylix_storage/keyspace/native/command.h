@@ -14,12 +14,16 @@
 enum {
     TAG_SET = 1, TAG_SET_NX = 2, TAG_GET_DEL = 3, TAG_GET_EX = 4, TAG_DEL = 5, TAG_MSET = 6,
     TAG_INCR = 7, TAG_DECR = 8, TAG_EXPIRE = 9, TAG_PERSIST = 10, TAG_RENAME = 11,
-    TAG_RENAME_NX = 12, TAG_ADD = 14, TAG_EXPIRE_AT = 15, TAG_GET = 32, TAG_EXISTS = 33,
-    TAG_MGET = 34, TAG_TTL = 35, TAG_READ = 41, TAG_EXEC = 64, TAG_BOUNDED = 68, TAG_ATOMIC = 69,
-    TAG_COUNT
+    TAG_RENAME_NX = 12, TAG_ADD = 14, TAG_EXPIRE_AT = 15, TAG_APPEND = 16, TAG_SET_RANGE = 17,
+    TAG_EXPIRE_IF = 18, TAG_GET = 32, TAG_EXISTS = 33, TAG_MGET = 34, TAG_TTL = 35, TAG_READ = 41,
+    TAG_STAT = 44, TAG_STR_LEN = 45, TAG_EXEC = 64, TAG_BOUNDED = 68, TAG_ATOMIC = 69,
+    TAG_EXEC_EACH = 71, TAG_COUNT
 };
 enum { TAG_REVISION_GUARD = 1, TAG_VALUE_GUARD = 2 };
-enum { CONDITION_NONE, CONDITION_NX, CONDITION_XX };
+/* Of `SetCondition` and `ExpireCondition`. */
+enum { CONDITION_NONE, CONDITION_NX, CONDITION_XX, CONDITION_GT, CONDITION_LT };
+/* Of `ValueSize`. */
+#define VALUE_SIZE_MAX (8 * 1024 * 1024)
 
 /* What the records of `_operations.py` say about a command. */
 enum {
@@ -31,9 +35,11 @@ enum {
     TRAITS_OF_PARTS = 15,
     /* It needs the permission to write, not that to read. */
     TRAIT_WRITE_ACCESS = 16,
-    /* It may stand in a transaction; in a `Bounded`. */
+    /* It may stand in `Exec` and `Atomic`; in a `Bounded`; in `ExecEach`. */
     TRAIT_IS_PART = 32,
     TRAIT_IS_BOUNDABLE = 64,
+    TRAIT_IS_EACH_PART = 128,
+    TRAIT_NEEDS_VERSION_8 = 256,
 };
 
 typedef enum {
@@ -46,21 +52,29 @@ typedef enum {
     FIELD_TIME,
     FIELD_OPTIONAL_TIME,
     FIELD_PERSIST,
+    FIELD_ABSOLUTE,
+    FIELD_CONDITION,
+    FIELD_VALUE_BYTES_MAX,
+    FIELD_OFFSET,
     FIELD_DELTA,
     FIELD_OPTIONS,
     FIELD_GUARDS,
     FIELD_PARTS,
+    FIELD_EACH_PARTS,
     FIELD_NO_ONCE,
 } Field;
 
 typedef struct {
-    uint8_t traits;
+    uint16_t traits;
     /* Those behind the tag; 0 for a command that is not native. */
     uint8_t field_count;
-    uint8_t fields[3];
+    uint8_t fields[4];
 } Layout;
 
-#define WRITING (TRAIT_WRITES | TRAIT_WRITE_ACCESS | TRAIT_IS_PART)
+#define PART (TRAIT_IS_PART | TRAIT_IS_EACH_PART)
+#define WRITING (TRAIT_WRITES | TRAIT_WRITE_ACCESS | PART)
+#define PART_8 (TRAIT_IS_EACH_PART | TRAIT_NEEDS_VERSION_8)
+#define WRITING_8 (TRAIT_WRITES | TRAIT_WRITE_ACCESS | PART_8)
 #define RETURNING (TRAIT_RETURNS_DATA | TRAIT_IS_BOUNDABLE)
 
 static const Layout LAYOUTS[TAG_COUNT] = {
@@ -79,17 +93,27 @@ static const Layout LAYOUTS[TAG_COUNT] = {
     [TAG_ADD] = {WRITING | TRAIT_CAN_FAIL | TRAIT_NEEDS_REVISIONS,
                  3, {FIELD_KEY, FIELD_DELTA, FIELD_OPTIONAL_TIME}},
     [TAG_EXPIRE_AT] = {WRITING | TRAIT_NEEDS_REVISIONS, 2, {FIELD_KEY, FIELD_TIME}},
-    [TAG_GET] = {TRAIT_IS_PART | TRAIT_RETURNS_DATA, 1, {FIELD_KEY}},
-    [TAG_EXISTS] = {TRAIT_IS_PART, 1, {FIELD_KEY}},
-    [TAG_MGET] = {TRAIT_IS_PART | TRAIT_RETURNS_DATA, 1, {FIELD_KEYS}},
-    [TAG_TTL] = {TRAIT_IS_PART, 1, {FIELD_KEY}},
+    [TAG_APPEND] = {WRITING_8 | TRAIT_CAN_FAIL, 3, {FIELD_KEY, FIELD_VALUE, FIELD_VALUE_BYTES_MAX}},
+    [TAG_SET_RANGE] = {WRITING_8 | TRAIT_CAN_FAIL,
+                       4, {FIELD_KEY, FIELD_VALUE, FIELD_VALUE_BYTES_MAX, FIELD_OFFSET}},
+    [TAG_EXPIRE_IF] = {WRITING_8, 4, {FIELD_KEY, FIELD_TIME, FIELD_ABSOLUTE, FIELD_CONDITION}},
+    [TAG_GET] = {PART | TRAIT_RETURNS_DATA, 1, {FIELD_KEY}},
+    [TAG_EXISTS] = {PART, 1, {FIELD_KEY}},
+    [TAG_MGET] = {PART | TRAIT_RETURNS_DATA, 1, {FIELD_KEYS}},
+    [TAG_TTL] = {PART, 1, {FIELD_KEY}},
     [TAG_READ] = {TRAIT_RETURNS_DATA | TRAIT_NEEDS_REVISIONS, 1, {FIELD_KEYS}},
+    [TAG_STAT] = {PART_8, 1, {FIELD_KEYS}},
+    [TAG_STR_LEN] = {PART_8, 1, {FIELD_KEY}},
+    [TAG_EXEC_EACH] = {TRAIT_IS_BOUNDABLE | TRAIT_NEEDS_VERSION_8, 1, {FIELD_EACH_PARTS}},
     [TAG_EXEC] = {TRAIT_IS_BOUNDABLE, 1, {FIELD_PARTS}},
     [TAG_ATOMIC] = {RETURNING | TRAIT_NEEDS_REVISIONS,
                     3, {FIELD_GUARDS, FIELD_PARTS, FIELD_NO_ONCE}},
 };
 
+#undef PART
 #undef WRITING
+#undef PART_8
+#undef WRITING_8
 #undef RETURNING
 
 /* The items of an array that the parser has checked. Reading them uses it up: read a copy. */
@@ -102,14 +126,15 @@ typedef struct {
  * the layout names; `key.data` is NULL if it names no single key. */
 typedef struct {
     uint8_t tag;
-    uint8_t traits;
+    uint16_t traits;
     uint8_t condition;
-    bool is_bounded, has_time, has_version, keep_ttl, persist;
+    bool is_bounded, has_time, has_version, keep_ttl, persist, is_absolute;
     Slice key;
     /* Or the destination. */
     Slice value;
-    /* A time to live, or the point in time of `ExpireAt`. */
+    /* A time to live, or a point in time. */
     uint64_t time_ms;
+    uint32_t value_bytes_max, offset;
     uint64_t if_version;
     int64_t delta;
     uint64_t reply_bytes_max;
@@ -125,11 +150,18 @@ typedef struct {
     uint64_t revision, expires_at_ms;
 } Guard;
 
-static bool parse_fields(Reader *reader, Command *command, uint8_t required_traits);
+static bool parse_fields(Reader *reader, Command *command, uint16_t required_traits);
 
 static inline bool parse_optional(Reader *reader, bool *is_present, uint64_t *number) {
     *is_present = !mp_nil(reader);
     return !*is_present || mp_unsigned(reader, number);
+}
+
+static inline bool parse_size(Reader *reader, uint32_t *size) {
+    uint64_t number;
+    if (!mp_unsigned(reader, &number) || number > VALUE_SIZE_MAX) return false;
+    *size = (uint32_t)number;
+    return true;
 }
 
 static inline bool parse_pair(Reader *reader, Slice *key, Slice *value) {
@@ -169,9 +201,10 @@ static bool parse_items(Reader *reader, Command *command, Field field) {
         if (field == FIELD_KEYS && !mp_bytes(reader, &key)) return false;
         if (field == FIELD_PAIRS && !parse_pair(reader, &key, &value)) return false;
         if (field == FIELD_GUARDS && !parse_guard(reader, &guard)) return false;
-        if (field == FIELD_PARTS) {
+        if (field == FIELD_PARTS || field == FIELD_EACH_PARTS) {
+            uint16_t required_traits = field == FIELD_PARTS ? TRAIT_IS_PART : TRAIT_IS_EACH_PART;
             /* A part has no parts, so this recursion has one level. */
-            if (!parse_fields(reader, &part, TRAIT_IS_PART)) return false;
+            if (!parse_fields(reader, &part, required_traits)) return false;
             command->traits |= part.traits & TRAITS_OF_PARTS;
         }
     }
@@ -186,6 +219,12 @@ static inline bool parse_field(Reader *reader, Command *command, Field field) {
     case FIELD_TIME: return mp_unsigned(reader, &command->time_ms);
     case FIELD_OPTIONAL_TIME: return parse_optional(reader, &command->has_time, &command->time_ms);
     case FIELD_PERSIST: return mp_bool(reader, &command->persist);
+    case FIELD_ABSOLUTE: return mp_bool(reader, &command->is_absolute);
+    case FIELD_CONDITION:
+        return mp_byte(reader, &command->condition) && command->condition >= CONDITION_NX
+            && command->condition <= CONDITION_LT;
+    case FIELD_VALUE_BYTES_MAX: return parse_size(reader, &command->value_bytes_max);
+    case FIELD_OFFSET: return parse_size(reader, &command->offset);
     case FIELD_DELTA: return mp_signed(reader, &command->delta);
     case FIELD_OPTIONS: return mp_nil(reader) || parse_options(reader, command);
     case FIELD_NO_ONCE: return mp_nil(reader);
@@ -193,7 +232,7 @@ static inline bool parse_field(Reader *reader, Command *command, Field field) {
     }
 }
 
-static bool parse_fields(Reader *reader, Command *command, uint8_t required_traits) {
+static bool parse_fields(Reader *reader, Command *command, uint16_t required_traits) {
     uint32_t count;
     uint8_t tag;
     if (!mp_array(reader, &count) || !mp_byte(reader, &tag) || tag >= TAG_COUNT) return false;
@@ -238,11 +277,11 @@ static inline bool next_guard(Items *items, Guard *guard) {
 }
 
 static inline bool next_part(Items *items, Command *part) {
-    return items->count && (items->count--, parse_fields(&items->reader, part, TRAIT_IS_PART));
+    return items->count && (items->count--, parse_fields(&items->reader, part, 0));
 }
 
 static inline bool is_transaction(const Command *command) {
-    return command->tag == TAG_EXEC || command->tag == TAG_ATOMIC;
+    return command->tag == TAG_EXEC || command->tag == TAG_ATOMIC || command->tag == TAG_EXEC_EACH;
 }
 
 static inline bool slices_equal(Slice one, Slice other) {

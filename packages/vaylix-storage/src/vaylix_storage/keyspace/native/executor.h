@@ -43,9 +43,23 @@ static inline size_t next_steps(Execution *run, Reader *reader, uint64_t left, S
     return count;
 }
 
-/* With `stops_at_bound`, the reply that a failure reports ends with the first part too many. */
-static Outcome run_parts(Execution *run, Items parts, bool stops_at_bound) {
+static void put_failure(Execution *run, Outcome outcome) {
     Output *out = &run->out;
+    bool is_reply = outcome == OUTCOME_TOO_LARGE, is_value = outcome == OUTCOME_VALUE_TOO_LARGE;
+    put_kind(out, RESULT_FAILURE);
+    put_number(out, (uint64_t)outcome, 1);
+    put_bytes(out, is_reply ? (Slice){run->quoted, 0} : run->failed_key);
+    put_bytes(out, (Slice){run->quoted, outcome == OUTCOME_NOT_AN_INTEGER ? run->quoted_bytes : 0});
+    put_number(out, is_reply ? out->reply_bytes : is_value ? run->value_bytes : 0, 8);
+    put_number(out, is_reply ? out->reply_bytes_max : is_value ? run->value_bytes_max : 0, 8);
+    run->failure_count++;
+}
+
+/* The reply that the failure of a bounded EXEC reports ends with the first part too many. */
+static Outcome run_parts(Execution *run, const Command *transaction) {
+    Output *out = &run->out;
+    Items parts = transaction->items;
+    bool stops_at_bound = transaction->is_bounded && transaction->tag != TAG_ATOMIC;
     Step steps[WINDOW];
     put_number(out, parts.count, 4);
     while (parts.count > 0) {
@@ -54,7 +68,9 @@ static Outcome run_parts(Execution *run, Items parts, bool stops_at_bound) {
         for (const Step *step = steps; step < steps + count; step++) {
             out->reply_bytes += 1;
             Outcome outcome = run_simple(run, &step->command, &step->key);
-            if (outcome != OUTCOME_DONE) return outcome;
+            /* A part that fails has put nothing. */
+            if (outcome > OUTCOME_DONE && transaction->tag == TAG_EXEC_EACH) put_failure(run, outcome);
+            else if (outcome != OUTCOME_DONE) return outcome;
             if (stops_at_bound && out->reply_bytes > out->reply_bytes_max) return OUTCOME_TOO_LARGE;
         }
     }
@@ -92,7 +108,7 @@ static Outcome run_atomic(Execution *run, const Command *atomic) {
     /* Two flags, the revision, and two counts. */
     out->reply_bytes += 14;
     if (succeeds) {
-        Outcome outcome = run_parts(run, atomic->items, false);
+        Outcome outcome = run_parts(run, atomic);
         put_number(out, 0, 4);
         return outcome;
     }
@@ -114,10 +130,10 @@ static inline Outcome run_step(Execution *run, const Step *step) {
     Outcome outcome;
     if (writes || command->is_bounded) vx_next_revision(run->table, run->now_ms);
     if (is_journaled) vx_begin(run->table);
-    if (command->tag == TAG_EXEC) {
+    if (command->tag == TAG_EXEC || command->tag == TAG_EXEC_EACH) {
         put_kind(out, RESULT_EXEC);
         out->reply_bytes += 4;
-        outcome = run_parts(run, command->items, command->is_bounded);
+        outcome = run_parts(run, command);
     } else {
         outcome = command->tag == TAG_ATOMIC ? run_atomic(run, command)
                                              : run_simple(run, command, &step->key);
@@ -128,18 +144,6 @@ static inline Outcome run_step(Execution *run, const Step *step) {
     if (is_journaled && outcome == OUTCOME_DONE) vx_commit(run->table);
     else if (is_journaled) vx_roll_back(run->table);
     return outcome;
-}
-
-static void put_failure(Execution *run, Outcome outcome) {
-    Output *out = &run->out;
-    bool is_too_large = outcome == OUTCOME_TOO_LARGE;
-    put_kind(out, RESULT_FAILURE);
-    put_number(out, (uint64_t)outcome, 1);
-    put_bytes(out, is_too_large ? (Slice){run->quoted, 0} : run->failed_key);
-    put_bytes(out, (Slice){run->quoted, outcome == OUTCOME_NOT_AN_INTEGER ? run->quoted_bytes : 0});
-    put_number(out, is_too_large ? out->reply_bytes : 0, 8);
-    put_number(out, is_too_large ? out->reply_bytes_max : 0, 8);
-    run->failure_count++;
 }
 
 /* Carries out `count` native commands, of which at most `write_count` are writes, and stops behind

@@ -1,14 +1,14 @@
 # What the Python interface of the executor uses of its C headers, which document it.
 
 from cpython.object cimport PyObject
-from libc.stdint cimport int64_t, uint8_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint64_t
 
 from vaylix_storage.keyspace.native.table cimport vx_table
 
 
 cdef extern from "command.h":
     enum:
-        TRAIT_WRITES, TAG_GET
+        TRAIT_WRITES, TAG_GET, TAG_EXEC_EACH
 
     ctypedef struct Slice:
         const uint8_t *data
@@ -18,15 +18,20 @@ cdef extern from "command.h":
         const uint8_t *at
         const uint8_t *end
 
+    ctypedef struct Items:
+        pass
+
     ctypedef struct Command:
         uint8_t tag
-        uint8_t traits
+        uint16_t traits
         Slice key
+        Items items
 
     bint mp_advance(Reader *reader, uint64_t size) noexcept
     bint mp_number(Reader *reader, size_t width, uint64_t *number) noexcept
     bint mp_skip(Reader *reader) noexcept
     bint parse_command(Reader *reader, Command *command) noexcept
+    bint next_part(Items *items, Command *part) noexcept
 
 
 cdef extern from "admission.h":
@@ -42,7 +47,7 @@ cdef extern from "admission.h":
         Cover readable, writable
 
     ctypedef struct Totals:
-        uint64_t count, write_count, transaction_count, queued_count
+        uint64_t count, write_count, transaction_count, queued_count, each_count, each_part_count
         uint64_t bytes, payload_bytes
         uint8_t last_tag
 
@@ -63,7 +68,7 @@ cdef extern from "executor.h":
     enum:
         RESULT_OK, RESULT_NOT_FOUND, RESULT_VALUE, RESULT_BOOL, RESULT_COUNT, RESULT_INTEGER
         RESULT_VALUES, RESULT_SUM, RESULT_ITEMS, RESULT_EXEC, RESULT_ATOMIC, RESULT_FAILURE
-        OUTCOME_NOT_AN_INTEGER, OUTCOME_OVERFLOW, OUTCOME_TOO_LARGE
+        OUTCOME_NOT_AN_INTEGER, OUTCOME_OVERFLOW, OUTCOME_TOO_LARGE, OUTCOME_VALUE_TOO_LARGE
 
     ctypedef struct Output:
         uint8_t *data

@@ -157,12 +157,26 @@ static inline void put_value(Output *out, const vx_entry *entry) {
     }
 }
 
-static void put_item(Output *out, Slice key, const vx_entry *entry) {
+/* An item without its last field, the value. */
+static inline void put_item_head(Output *out, Slice key, const vx_entry *entry) {
     put_bytes(out, key);
     put_number(out, entry ? entry->revision : 0, 8);
     put_number(out, entry ? entry->expires_at_ms : 0, 8);
     out->reply_bytes += 2 + (uint64_t)key.size + 1 + 16;
+}
+
+static void put_item(Output *out, Slice key, const vx_entry *entry) {
+    put_item_head(out, key, entry);
     put_value(out, entry);
+}
+
+/* An item whose value is empty if the key exists. */
+static void put_bare_item(Output *out, Slice key, const vx_entry *entry) {
+    put_item_head(out, key, entry);
+    put_kind(out, entry ? RESULT_VALUE : RESULT_NOT_FOUND);
+    if (entry == NULL) return;
+    put_number(out, 0, 4);
+    out->reply_bytes += 4;
 }
 
 #endif

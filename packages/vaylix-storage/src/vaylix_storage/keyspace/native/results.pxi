@@ -8,6 +8,7 @@ cdef dict FAILURE_CODES = {
     ex.OUTCOME_NOT_AN_INTEGER: _results.FailureCode.NOT_AN_INTEGER,
     ex.OUTCOME_OVERFLOW: _results.FailureCode.NUMERIC_OVERFLOW,
     ex.OUTCOME_TOO_LARGE: _results.FailureCode.REPLY_TOO_LARGE,
+    ex.OUTCOME_VALUE_TOO_LARGE: _results.FailureCode.VALUE_TOO_LARGE,
 }
 
 
@@ -89,11 +90,11 @@ cdef object read_result(ex.Reader *reader, bint is_part):
         has_ttl = read_number(reader, 1)
         ttl_ms = read_number(reader, 8)
         return _results.Sum(value, <object>ttl_ms if has_ttl else None)
-    if is_part:
-        malformed_results()
     if kind == ex.RESULT_ITEMS:
         now_ms = read_number(reader, 8)
         return _results.Items(now_ms, read_items(reader))
+    if is_part and kind != ex.RESULT_FAILURE:
+        malformed_results()
     if kind == ex.RESULT_EXEC:
         return _results.ExecResult(read_parts(reader))
     if kind == ex.RESULT_ATOMIC:

@@ -14,6 +14,7 @@ typedef enum {
     OUTCOME_NOT_AN_INTEGER,
     OUTCOME_OVERFLOW,
     OUTCOME_TOO_LARGE,
+    OUTCOME_VALUE_TOO_LARGE,
 } Outcome;
 
 /* How many keys or commands are prefetched together. */
@@ -30,6 +31,7 @@ typedef struct {
     uint64_t hit_count, miss_count;
     /* Of the latest failure. The value is a copy, since a rollback may free its entry. */
     Slice failed_key;
+    uint64_t value_bytes, value_bytes_max;
     size_t quoted_bytes;
     uint8_t quoted[QUOTED_BYTES_MAX];
     Output out;
@@ -168,6 +170,66 @@ static Outcome run_arithmetic(Execution *run, const Command *command, const vx_k
     return store_value(run, key, entry, format_decimal(number, digits), expires_at_ms);
 }
 
+/* Writes `part` into a value that had `size` bytes, and has room for it. */
+static inline void patch(uint8_t *value, size_t size, size_t offset, Slice part) {
+    if (offset > size) memset(value + size, 0, offset - size);
+    memcpy(value + offset, part.data, part.size);
+}
+
+/* APPEND and SETRANGE. */
+static Outcome run_patch(Execution *run, const Command *command, const vx_key *key) {
+    const vx_entry *entry = find_live(run, key);
+    bool is_append = command->tag == TAG_APPEND;
+    uint32_t size = entry ? entry->value_bytes : 0, offset = is_append ? size : command->offset;
+    uint64_t end = (uint64_t)offset + command->value.size;
+    if (!is_append && command->value.size == 0) {
+        put_integer(&run->out, RESULT_INTEGER, size);
+        return OUTCOME_DONE;
+    }
+    if (end < size) end = size;
+    if (end > command->value_bytes_max) {
+        run->failed_key = command->key;
+        run->value_bytes = end;
+        run->value_bytes_max = command->value_bytes_max;
+        return OUTCOME_VALUE_TOO_LARGE;
+    }
+    uint32_t new_size = (uint32_t)end;
+    put_integer(&run->out, RESULT_INTEGER, new_size);
+    if (entry && vx_is_changeable(run->table, key->shard, entry)) {
+        vx_entry *longer = vx_lengthen(run->table, key, new_size);
+        if (longer == NULL) return OUTCOME_NO_MEMORY;
+        patch((uint8_t *)longer->data + longer->key_bytes, size, offset, command->value);
+        longer->version = saturating_sum(longer->version, 1);
+        longer->revision = run->table->revision;
+        vx_note_changed(run->table, key);
+        return OUTCOME_DONE;
+    }
+    uint8_t *value = vx_allocate(new_size);
+    if (value == NULL) return OUTCOME_NO_MEMORY;
+    if (entry) memcpy(value, vx_value_of(entry), size);
+    patch(value, size, offset, command->value);
+    Outcome outcome =
+        store_value(run, key, entry, (Slice){value, new_size}, entry ? entry->expires_at_ms : 0);
+    vx_free(value);
+    return outcome;
+}
+
+static Outcome run_expire_if(Execution *run, const Command *command, const vx_key *key) {
+    const vx_entry *entry = find_live(run, key);
+    uint64_t present_ms = entry ? entry->expires_at_ms : 0;
+    uint64_t expires_at_ms = saturating_sum(command->is_absolute ? 0 : run->now_ms, command->time_ms);
+    bool passes = entry != NULL;
+    switch (command->condition) {
+    case CONDITION_NX: passes &= present_ms == 0; break;
+    case CONDITION_XX: passes &= present_ms != 0; break;
+    case CONDITION_GT: passes &= present_ms != 0 && expires_at_ms > present_ms; break;
+    default: passes &= present_ms == 0 || expires_at_ms < present_ms;
+    }
+    put_bool(&run->out, passes);
+    if (!passes) return OUTCOME_DONE;
+    return expires_at_ms <= run->now_ms ? drop_key(run, key) : set_expiry(run, key, expires_at_ms);
+}
+
 /* Hashes and prefetches the next keys of a batch, with their values for MSET; returns how many. */
 static size_t next_keys(Execution *run, uint8_t tag, Items *items, vx_key *keys, Slice *values) {
     size_t count = 0;
@@ -181,7 +243,7 @@ static size_t next_keys(Execution *run, uint8_t tag, Items *items, vx_key *keys,
     return count;
 }
 
-/* DEL, MSET, MGET and READ. */
+/* DEL, MSET, MGET, READ and `Stat`. */
 static Outcome run_batch(Execution *run, const Command *command) {
     Output *out = &run->out;
     Items items = command->items;
@@ -191,7 +253,7 @@ static Outcome run_batch(Execution *run, const Command *command) {
         put_kind(out, RESULT_VALUES);
         put_number(out, items.count, 4);
         out->reply_bytes += 4 + (uint64_t)items.count;
-    } else if (tag == TAG_READ) {
+    } else if (tag == TAG_READ || tag == TAG_STAT) {
         put_integer(out, RESULT_ITEMS, run->now_ms);
         put_number(out, items.count, 4);
         out->reply_bytes += 2;
@@ -207,6 +269,8 @@ static Outcome run_batch(Execution *run, const Command *command) {
                 put_lookup(run, entry);
             } else if (tag == TAG_READ) {
                 put_item(out, name_of(key), entry);
+            } else if (tag == TAG_STAT) {
+                put_bare_item(out, name_of(key), entry);
             } else if (tag == TAG_MSET) {
                 outcome = store_value(run, key, entry, values[index], 0);
             } else if (entry) {
@@ -234,11 +298,15 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
     case TAG_INCR:
     case TAG_DECR:
     case TAG_ADD: return run_arithmetic(run, command, key);
+    case TAG_APPEND:
+    case TAG_SET_RANGE: return run_patch(run, command, key);
+    case TAG_EXPIRE_IF: return run_expire_if(run, command, key);
     case TAG_RENAME:
     case TAG_RENAME_NX: return run_rename(run, command, key);
     case TAG_DEL:
     case TAG_MSET:
     case TAG_MGET:
+    case TAG_STAT:
     case TAG_READ: return run_batch(run, command);
     }
     Output *out = &run->out;
@@ -252,6 +320,9 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
         return OUTCOME_DONE;
     case TAG_TTL:
         put_integer(out, RESULT_INTEGER, (uint64_t)seconds_left(entry, run->now_ms));
+        return OUTCOME_DONE;
+    case TAG_STR_LEN:
+        put_integer(out, RESULT_INTEGER, entry ? entry->value_bytes : 0);
         return OUTCOME_DONE;
     case TAG_SET_NX:
         put_bool(out, entry == NULL);

@@ -150,17 +150,29 @@ cdef class Span:
         return self.totals.queued_count
 
     @property
+    def each_count(self):
+        return self.totals.each_count
+
+    @property
+    def each_part_count(self):
+        return self.totals.each_part_count
+
+    @property
     def last_tag(self):
         return self.totals.last_tag
 
     def tags(self):
         cdef ex.Reader reader = self.reader()
-        cdef ex.Command command
-        cdef uint64_t index
-        cdef bytes tags = PyBytes_FromStringAndSize(NULL, self.totals.count)
-        for index in range(self.totals.count):
-            ex.parse_command(&reader, &command)
-            PyBytes_AS_STRING(tags)[index] = command.tag
+        cdef ex.Command command, part
+        cdef uint64_t count = self.totals.count + self.totals.each_part_count
+        cdef bytes tags = PyBytes_FromStringAndSize(NULL, count)
+        cdef char *to = PyBytes_AS_STRING(tags)
+        while ex.parse_command(&reader, &command):
+            while command.tag == ex.TAG_EXEC_EACH and ex.next_part(&command.items, &part):
+                to[0] = part.tag
+                to += 1
+            to[0] = command.tag
+            to += 1
         return tags
 
     def logged(self):

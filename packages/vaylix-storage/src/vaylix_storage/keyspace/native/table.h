@@ -318,6 +318,23 @@ static inline int vx_put(vx_table *table, const vx_key *key, const char *value,
     return 0;
 }
 
+/* Lengthens the value of a changeable entry, so that appends do not copy a large value each time.
+ * The new bytes are not set. Returns the entry, which may have moved, or NULL with a MemoryError. */
+static vx_entry *vx_lengthen(vx_table *table, const vx_key *key, uint32_t value_bytes) {
+    vx_slot *slot = vx_shard_find(&table->contents->shards[key->shard], key);
+    vx_entry *entry = slot->entry;
+    uint64_t size = vx_entry_size(key->size, value_bytes);
+    if (size != vx_entry_size(key->size, entry->value_bytes)) {
+        if (!(entry = vx_reallocate(entry, (size_t)size))) return NULL;
+        slot->entry = entry;
+        if (entry->expires_at_ms)
+            vx_deadlines_hand_on(&vx_database_of(table, entry)->deadlines, entry, entry);
+    }
+    table->contents->content_bytes += value_bytes - entry->value_bytes;
+    entry->value_bytes = value_bytes;
+    return entry;
+}
+
 static inline int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t expires_at_ms) {
     vx_entry *entry = vx_find(table, key);
     if (!entry) return 0;

@@ -1,0 +1,59 @@
+"""`ExecEach` and the commands that came with it, in both forms of the keyspace."""
+
+import pytest
+
+from vaylix_storage import Answer, CommandFailure, ExecResult, FailureCode, Item, Keyspace, Sum
+from vaylix_storage import commands as c
+from vaylix_storage.encoded import IS_NATIVE
+
+NOW = 1_700_000_000_000
+
+
+@pytest.fixture(params=sorted({False, IS_NATIVE}))
+def apply(request):
+    keyspace = Keyspace(native=request.param)
+    return lambda *commands, now_ms=NOW: keyspace.apply(commands, now_ms, want_results=True)
+
+
+def test_a_failing_command_does_not_stop_the_others(apply):
+    each = c.ExecEach((c.Set(b"a", b"x"), c.Add(b"a", 1), c.Add(b"b", 2)))
+    failure = CommandFailure(FailureCode.NOT_AN_INTEGER, b"a", b"x")
+    assert apply(each) == [ExecResult((Answer.OK, failure, Sum(2, None)))]
+    assert apply(c.MGet((b"a", b"b"))) == [(b"x", b"2")]
+
+
+def test_a_transaction_whose_reply_is_too_large_changes_nothing(apply):
+    each = c.ExecEach((c.Append(b"a", b"x" * 50, 99), c.Get(b"a")))
+    _, failure, value = apply(c.Set(b"a", b"1"), c.Bounded(each, 50), c.Get(b"a"))
+    assert (failure.code, value) == (FailureCode.REPLY_TOO_LARGE, b"1")
+
+
+def test_a_value_grows_up_to_its_limit_and_keeps_its_expiry(apply):
+    apply(c.Set(b"k", b"ab", c.SetOptions(ttl_ms=500)))
+    assert apply(c.Append(b"k", b"c", 999), c.SetRange(b"k", b"X", 999, 1)) == [3, 3]
+    assert apply(c.SetRange(b"k", b"z", 999, 998), c.StrLen(b"k")) == [999, 999]
+    failure, value = apply(c.Append(b"k", b"!", 999), c.Get(b"k"))
+    assert "would have 1000 bytes, and may have 999" in failure.message
+    assert value == b"aXc" + bytes(995) + b"z"
+    assert apply(c.Stat((b"k",)))[0].items == (Item(b"k", b"", 1, NOW + 500),)
+    assert apply(c.DbSize(), now_ms=NOW + 500) == [0]
+
+
+def test_only_append_creates_a_key_from_an_empty_value(apply):
+    apply(c.Append(b"a", b"", 9), c.SetRange(b"b", b"", 9, 99))
+    assert apply(c.MGet((b"a", b"b"))) == [(b"", None)]
+
+
+@pytest.mark.parametrize(
+    ("ttl_ms", "passing"), [(None, "NX LT"), (999, "XX GT"), (1000, "XX"), (1001, "XX LT")]
+)
+def test_an_expiry_changes_only_if_its_condition_holds(apply, ttl_ms, passing):
+    for condition in c.ExpireCondition:
+        passes = condition.name in passing
+        for time_ms, is_absolute in ((1000, False), (NOW + 1000, True)):
+            store = c.Set(b"k", b"v", c.SetOptions(ttl_ms=ttl_ms))
+            expire = c.ExpireIf(b"k", time_ms, is_absolute, condition)
+            _, result, after = apply(store, expire, c.Stat((b"k",)))
+            expected = NOW + 1000 if passes else ttl_ms and NOW + ttl_ms
+            assert (result, after.items[0].expires_at_ms) == (passes, expected or 0)
+            assert apply(c.Del((b"k",)), expire) == [1, False]
