@@ -20,6 +20,7 @@ from vaylix_storage import Keyspace, encoded
 from vaylix_storage import commands as log
 from vaylix_storage.errors import CommandEncodingError
 from vaylix_storage.operations import is_write, keys_of, returns_data
+from vaylix_storage.testing import random_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -124,7 +125,7 @@ def _check_single_read(
 def _returned_keys(command: log.Command) -> list[bytes]:
     if isinstance(command, log.Bounded):
         return _returned_keys(command.command)
-    if isinstance(command, log.Exec | log.Atomic):
+    if isinstance(command, log.Exec | log.ExecEach | log.Atomic):
         guarded = [guard.key for guard in getattr(command, "guards", ())]
         return guarded + [key for part in command.commands for key in _returned_keys(part)]
     return list(keys_of(command)) if returns_data(command) else []
@@ -207,6 +208,9 @@ def _executor_seeds() -> Iterator[bytes]:
     for read, write, count in itertools.product(reads, writes, (1, 9)):
         packed = msgspec.msgpack.encode(read) * count
         yield _SEPARATOR.join([first, packed, msgspec.msgpack.encode(write), packed])
+    for random in map(Random, range(100)):
+        commands = [random_command(random, (b"a", b"n"), with_exec_each=True) for _ in range(6)]
+        yield _SEPARATOR.join([first, *map(msgspec.msgpack.encode, commands)])
     for random in map(Random, range(600)):
         codec = vtp2_comparison.Terms().opened()
         frames = vtp2_requests.random_frames(random, 2)
@@ -239,8 +243,12 @@ def _resp_seeds() -> Iterator[bytes]:
         "PSETEX k 9 v,GETSET k v,GETDEL k,GETEX k EX 9,GETEX k PERSIST,MGET k n,MSET k v n 1,"
         "DEL k n,UNLINK k,EXISTS k,INCR n,DECR n,INCRBY n 300,DECRBY n -70000,EXPIRE k 9,"
         "PEXPIRE k 9,EXPIREAT k 1700000002,PEXPIREAT k 9,PERSIST k,TTL k,PTTL k,DELIFEQ k v,"
-        "PING,MULTI,SELECT 2,RESET,APPEND k v,MOVE k 1"
+        "PING,MULTI,SELECT 2,RESET,APPEND k v,MOVE k 1,SETRANGE k 3 v,STRLEN k,EXPIRE k 9 NX,"
+        "PEXPIREAT k 1700000002000 GT"
     )
+    for line in lines.split(","):
+        commands = "MULTI", "SET k v", line, "INCR k", "EXEC", "TTL k"
+        yield b"\1\0" + b"".join(map(resp_command, commands))
     for version, line in itertools.product((2, 3), lines.split(",")):
         stream = b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line, "GET k")))
         yield from (bytes([choices, 0]) + stream for choices in (0, 1, 192 + 15))

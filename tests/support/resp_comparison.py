@@ -10,22 +10,22 @@ import msgspec
 import vaylix_protocol as vtp
 import vaylix_resp
 from support.vtp2_comparison import result_of
-from vaylix_server.commands.handlers import atomic, data
+from vaylix_server.commands.handlers import atomic, data, ports
 from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
 from vaylix_server.connections.checked_requests import checked_request
 from vaylix_server.settings import Settings
-from vaylix_server.wire_protocols import Answer, Pause, RequestRun, ServiceContext
+from vaylix_server.wire_protocols import Answer, Pause, RequestRun, ServerStatus, ServiceContext
 from vaylix_storage import Keyspace
 from vaylix_storage.operations import is_write
 
-_RECORDS = {**data.COMMANDS, **atomic.COMMANDS}
+_RECORDS = {**data.COMMANDS, **atomic.COMMANDS, **ports.COMMANDS}
 _REFUSAL = vtp.error_reply(vtp.ErrorCode.PERMISSION_DENIED)
 _SETTINGS = Settings()
 (PROTOCOL,) = vaylix_resp.vaylix_wire_protocols()
 
 
 class _Client:
-    """Has logged in, and is refused whatever the service asks for."""
+    """Has logged in, and is refused only the READ of a WATCH."""
 
     number = 7
     username = "vaylix"
@@ -40,11 +40,16 @@ class _Client:
     def log_out(self):
         pass
 
-    def refusal(self, _command):
-        return _REFUSAL
+    def refusal(self, command):
+        return _REFUSAL if type(command) is vtp.Read else None
 
     def record(self, name, refusal=None):
         pass
+
+
+class _Status(ServerStatus):
+    def has_port_commands(self):
+        return True
 
 
 def _echo(_client, job, done):
@@ -54,7 +59,8 @@ def _echo(_client, job, done):
 
 def new_service(settings=_SETTINGS):
     """Return a service that answers each command with its words, and so needs no event loop."""
-    context = ServiceContext(settings=settings, options={"scripts": "off"}, warn=print)
+    options = {"scripts": "off"}
+    context = ServiceContext(settings=settings, options=options, warn=print, status=_Status())
     service = PROTOCOL.new_service(context)
     service.jobs.submit = _echo
     return service
@@ -73,6 +79,7 @@ class Conversation:
         self.logged, self.names, self.output = b"", [], b""
         self.native_count = 0
         self.last_event = None
+        self._value_bytes_max = settings.max_value_bytes
         self._keyspace = None
         self._now_ms = 1_700_000_000_000
 
@@ -114,7 +121,7 @@ class Conversation:
         record = _RECORDS.get(type(request.command))
         if record is None:
             return b"", _REFUSAL
-        command = logged = record.translate(request.command)
+        command = logged = ports._limited(record.translate(request.command), self._value_bytes_max)
         if is_write(command):
             logged = bounded(command, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
         checked = checked_request(request).command
@@ -128,13 +135,16 @@ class Conversation:
     def _run(self, run):
         source, expected, results, first = run.source, b"", b"", 0
         for index in range(run.count):
-            (request,) = source.requests(index)
+            # The replies to MULTI and to the queued commands precede the request of EXEC.
+            *answers, request = source.requests(index)
             logged, reply = self._execute(request)
             expected += logged
-            assert source.send_reply(index, reply) == self.codec.send_reply(
-                request.request_id, reply
-            )
-            if isinstance(reply, vtp.ErrorReply):
+            head = b"".join(answer.data for answer in answers)
+            last = self.codec.send_reply(request.request_id, reply)
+            assert source.send_reply(index, reply) == head + last
+            if any(
+                type(each) is vtp.ErrorReply for each in (reply, *getattr(reply, "results", ()))
+            ):
                 self.output += source.send_results(first, results) + source.send_reply(index, reply)
                 results, first = b"", index + 1
             else:

@@ -20,17 +20,20 @@ FREQUENT = (
     *("GETEX k EX t", "GETEX k PX t", "GETEX k PERSIST", "MGET k k k", "MSET k v k v", "DEL k k"),
     *("UNLINK k", "EXISTS k", "INCR k", "DECR k", "INCRBY k n", "DECRBY k n", "EXPIRE k t"),
     *("PEXPIRE k t", "EXPIREAT k t", "PEXPIREAT k t", "PERSIST k", "TTL k", "PTTL k"),
+    *("APPEND k v", "SETRANGE k o v", "STRLEN k", "EXPIRE k t NX", "PEXPIRE k t XX"),
+    *("EXPIREAT k t GT", "PEXPIREAT k t LT"),
     *("DELIFEQ k v", "MGET" + " k" * 16, "MSET" + " k v" * 17),
 )
 OTHERS = (
-    *("PING", "HELLO 3", "HELLO 2", "APPEND k v", "MULTI", "DISCARD", "EXEC", "SCAN 0", "RESET"),
-    *("SELECT 0", "SELECT 1", "SELECT 15"),
+    *("PING", "HELLO 3", "HELLO 2", "TYPE k", "MULTI", "DISCARD", "EXEC", "SCAN 0", "RESET"),
+    *("SELECT 0", "SELECT 1", "SELECT 15", "WATCH k", "GETRANGE k 0 1"),
 )
 EDGES = [2**bits + step for bits in (5, 7, 8, 15, 16, 31, 32) for step in (-1, 0, 1)]
 OPERANDS = {
     "k": ["a", "b", "zwölf", "", "k" * 250, "k" * 251, "k" * 256],
     "v": ["1", "-7", "007", "", "a\r\nb", 2**63 - 1, -(2**63), "v" * 255, "v" * 256],
     "t": [1, 2, 499, 750, 1_700_000_002, 1_700_000_002_000, 10**15 - 1, *EDGES],
+    "o": [0, 1, 127, 128, 9999],
     "n": [0, 1, 10**18 - 1, 1 - 10**18, *EDGES, *(-edge for edge in EDGES)],
 }
 DOUBTFUL = ["0", "-0", "01", "+1", "-", "1.5", "", 10**15, 10**18, b"\xff", "NX", "xx", "GET", "EX"]
@@ -52,6 +55,10 @@ def random_stream(rng):
             at = rng.randrange(len(words) + 1)
             words[at : at + rng.randrange(2)] = rng.sample(DOUBTFUL, rng.randrange(2))
         commands.append(encoded(words))
+    for _ in range(rng.randrange(4)):
+        at = rng.randrange(len(commands))
+        commands.insert(at, encoded("MULTI"))
+        commands.insert(at + rng.randrange(1, 6), encoded("EXEC"))
     return b"".join(commands)
 
 
@@ -64,6 +71,44 @@ def test_every_frequent_command_takes_the_native_path(version, database):
     opening = encoded(["HELLO", version]) + encoded(["SELECT", database])
     native = compare([opening, b"".join(map(encoded, commands))])
     assert native.native_count == len(commands)
+
+
+def transaction_of(*commands):
+    return b"".join(map(encoded, ["MULTI", *commands, "EXEC"]))
+
+
+@pytest.mark.parametrize(("version", "database"), [(2, 0), (3, 15)])
+def test_a_transaction_of_frequent_commands_is_one_native_command(version, database):
+    rng, patterns = random.Random(version), [each for each in FREQUENT if "DELIFEQ" not in each]
+    transactions = [
+        transaction_of(*(command_of(each, rng) for each in rng.choices(patterns, k=count)))
+        for count in (1, 2, 3, 15, 16) * 30
+    ]
+    opening = encoded(["HELLO", version]) + encoded(["SELECT", database])
+    assert compare([opening, b"".join(transactions)]).native_count == len(transactions)
+
+
+@pytest.mark.parametrize(
+    ("commands", "native_count", "names"),
+    [
+        (["APPEND k v"] * 16, 1, ["EXEC"]),
+        (["APPEND k v"] * 17, 0, []),
+        (["INCR n"] * 4096, 1, ["EXEC"]),
+        (["INCR n"] * 4097, 0, ["EXEC"]),
+        ([["SET", "k", "v" * 250_000]] * 5, 0, ["EXEC"]),
+        (["SETRANGE k 10000 v"], 0, []),
+        (["INCR n", "PING"], 0, []),
+    ],
+)
+def test_beyond_its_bounds_a_transaction_is_a_request_or_a_job(commands, native_count, names):
+    settings = Settings(max_transaction_queue_len=5000, max_request_payload_bytes=2**22)
+    native = compare([transaction_of(*commands)], settings)
+    assert (native.native_count, native.names) == (native_count, names)
+
+
+def test_transactions_with_more_parts_than_a_run_holds_go_on_in_the_next():
+    events = new_codec(accepts_runs=True).receive_data(transaction_of(*["INCR n"] * 100) * 50)
+    assert [run.count for run in events] == [40, 10]
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -8,6 +8,8 @@ from support.resp import Failure, encoded, login_with, serve_resp
 from vaylix_resp._connection import pipeline as _pipeline
 from vaylix_resp._jobs import evaluation as _evaluation
 
+# Then APPEND and its like are evaluated, too.
+pytestmark = pytest.mark.usefixtures("before_version_8")
 SCRIPT = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]
 
 

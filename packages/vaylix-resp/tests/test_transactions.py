@@ -33,6 +33,7 @@ async def test_scripts_and_commands_without_keys_run_within_a_transaction(tmp_pa
         assert replies == [1, 2, "PONG", b"2"]
 
 
+@pytest.mark.usefixtures("before_version_8")
 async def test_a_transaction_is_bounded_in_commands_and_in_bytes(tmp_path, monkeypatch):
     monkeypatch.setattr(_transaction, "QUEUED_BYTES_MAX", 128)
     async with serve_resp(tmp_path, max_transaction_queue_len=4) as server:
@@ -193,6 +194,7 @@ async def test_transactions_of_ten_thousand_commands_work_with_the_defaults(tmp_
         assert await executed(f"DEL {key}" for key in keys) == [1] * 10_000
 
 
+@pytest.mark.usefixtures("before_version_8")
 async def test_a_transaction_is_bounded_in_the_keys_that_it_names(tmp_path, monkeypatch):
     monkeypatch.setattr(_transaction, "KEYS_MAX", 4)
     async with serve_resp(tmp_path) as server:
@@ -217,12 +219,15 @@ async def test_commands_that_use_no_value_work_on_values_of_any_size(tmp_path):
         ]:
             sent = [["WATCH", *keys], "MULTI", *map(command.format, keys), "EXEC"]
             assert (await client.ask_all(*sent))[-1] == [reply] * 5
-        *_, error = await client.ask_all("MULTI", *map("STRLEN {}".format, keys), "EXEC")
+        *_, sizes = await client.ask_all("MULTI", *map("STRLEN {}".format, keys), "EXEC")
+        assert sizes == [4_000_001] * 5
+        *_, error = await client.ask_all("MULTI", *map("GETDEL {}".format, keys), "EXEC")
         assert error.text.endswith("[SRV-013]")
         *_, replies = await client.ask_all("MULTI", "GET a", *map("DEL {}".format, keys), "EXEC")
         assert (len(replies[0]), replies[1:]) == (4_000_001, [1] * 5)
 
 
+@pytest.mark.usefixtures("before_version_8")
 async def test_a_conflict_on_large_values_is_repeated_like_any_other(tmp_path, monkeypatch):
     submit, commits = CodecClient.submit, asyncio.Queue()
 

@@ -69,11 +69,11 @@ class RunSource(Protocol):
     def send_reply(self, index: int, reply: Reply) -> bytes:
         """Return the replies for one command that was admitted; `reply` may be an error."""
 
-    def requests(self, index: int) -> Sequence[Request]:
-        """Return one command as ordinary requests, which `Codec.send_reply` will answer."""
+    def requests(self, index: int) -> Sequence[CodecEvent]:
+        """Return one command as events that are no runs; `Codec.send_reply` answers requests."""
 
     def request_ids(self, first: int, count: int) -> Sequence[tuple[bytes, str]]:
-        """Return id and command name of requests for the audit log; never asked for an `Exec`."""
+        """Return id and command name of requests for the audit log; not asked for a transaction."""
 
 
 class RequestRun(msgspec.Struct, frozen=True, gc=False):
@@ -389,6 +389,10 @@ class ServerStatus:
     def is_available(self) -> bool:
         """Return whether the node is ready, or was until an election that may still succeed."""
         return True
+
+    def has_port_commands(self) -> bool:
+        """Return whether all nodes support `vaylix_protocol.port_commands`; that never ends."""
+        return False
 
     def node_name(self) -> str:
         """Return the id of this node."""

@@ -1,6 +1,7 @@
 """The string and key commands with Redis's meaning. Pure: the script worker imports it, too."""
 
 from vaylix_protocol.redis_keys import DATABASE_COUNT
+from vaylix_resp._commands._direct import Direct, Shape, plain
 from vaylix_resp._commands._entries import Entries, Entry
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import parse_database
@@ -12,11 +13,14 @@ __all__ = [
     "COMMANDS",
     "DATABASE_COUNT",
     "DataCommand",
+    "Direct",
     "Entries",
     "Entry",
     "Excerpt",
+    "Shape",
     "find_command",
     "parse_database",
     "parse_integer",
+    "plain",
     "wrong_arity",
 ]

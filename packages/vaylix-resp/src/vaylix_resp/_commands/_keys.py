@@ -134,15 +134,19 @@ def _conditions(words: Sequence[bytes]) -> set[bytes]:
 def expiry(
     entries: Entries, arguments: Sequence[bytes], *, unit_ms: int, is_relative: bool
 ) -> Value:
-    """TTL, PTTL, EXPIRETIME and PEXPIRETIME key: rounded to the nearest."""
+    """TTL, PTTL, EXPIRETIME and PEXPIRETIME key."""
     entry = entries.get(arguments[1])
     if entry is None:
         return -2
-    if not entry.expires_at_ms:
+    return shown_expiry(entry.expires_at_ms, entries.now_ms if is_relative else 0, unit_ms)
+
+
+def shown_expiry(expires_at_ms: int, since_ms: int, unit_ms: int) -> int:
+    """Return the time from `since_ms` to an expiry, rounded to the nearest; -1 without one."""
+    if not expires_at_ms:
         return -1
     # Over VTP2 a key can get an expiry that no Redis client could parse.
-    time_ms = min(entry.expires_at_ms, I64_MAX) - (entries.now_ms if is_relative else 0)
-    return (time_ms + unit_ms // 2) // unit_ms
+    return (min(expires_at_ms - since_ms, I64_MAX) + unit_ms // 2) // unit_ms
 
 
 def persist(entries: Entries, arguments: Sequence[bytes]) -> Value:

@@ -18,14 +18,14 @@ TIMES: Final = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b
 _WITH_OPERAND: Final = frozenset((*TIMES, b"IFEQ"))
 # Options by group. Two of one group exclude each other, but one may be repeated.
 _GETEX_OPTIONS: Final = dict.fromkeys((*TIMES, b"PERSIST"), "expiry")
-_SET_OPTIONS: Final = {
+SET_OPTIONS: Final = {
     **dict.fromkeys((*TIMES, b"KEEPTTL"), "expiry"),
     **dict.fromkeys((b"NX", b"XX", b"IFEQ"), "condition"),
     b"GET": "get",
 }
 
 
-def _options(words: Sequence[bytes], groups: Mapping[bytes, str]) -> dict[bytes, bytes]:
+def parse_options(words: Sequence[bytes], groups: Mapping[bytes, str]) -> dict[bytes, bytes]:
     """Return the options in upper case, each with its operand or with b""."""
     options: dict[bytes, bytes] = {}
     chosen: dict[str, bytes] = {}
@@ -79,7 +79,7 @@ def get_many(entries: Entries, arguments: Sequence[bytes]) -> Value:
 def set_value(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """SET key value [NX | XX | IFEQ value] [GET] [EX | PX | EXAT | PXAT time | KEEPTTL]."""
     name, key, value, *words = arguments
-    options = _options(words, _SET_OPTIONS)
+    options = parse_options(words, SET_OPTIONS)
     expires_at_ms = _expiry(entries, name, options)
     # A SET that does not read its key needs no guard, and so never conflicts.
     previous = entries.value(key) if options.keys() - TIMES.keys() else None
@@ -144,7 +144,7 @@ def get_and_delete(entries: Entries, arguments: Sequence[bytes]) -> Value:
 def get_and_expire(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """GETEX key [EX | PX | EXAT | PXAT time | PERSIST]."""
     name, key, *words = arguments
-    options = _options(words, _GETEX_OPTIONS)
+    options = parse_options(words, _GETEX_OPTIONS)
     expires_at_ms = _expiry(entries, name, options)
     value = entries.value(key)
     if value is not None and expires_at_ms:
@@ -197,12 +197,17 @@ def set_range(entries: Entries, arguments: Sequence[bytes]) -> Value:
     return len(value)
 
 
-def add(sign: int, entries: Entries, arguments: Sequence[bytes]) -> Value:
-    """INCR and DECR key; INCRBY and DECRBY key amount."""
-    _, key, *amount = arguments
-    delta = sign * (parse_integer(amount[0]) if amount else 1)
+def delta_of(sign: int, arguments: Sequence[bytes]) -> int:
+    """Return what INCR, DECR, INCRBY or DECRBY adds."""
+    delta = sign * (parse_integer(arguments[2]) if len(arguments) > 2 else 1)
     if delta > I64_MAX:
         raise Error("ERR decrement would overflow")
+    return delta
+
+
+def add(sign: int, entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """INCR and DECR key; INCRBY and DECRBY key amount."""
+    key, delta = arguments[1], delta_of(sign, arguments)
     value = entries.value(key)
     total = delta + (0 if value is None else parse_integer(value))
     if not I64_MIN <= total <= I64_MAX:

@@ -8,8 +8,11 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
+from vaylix_protocol.port_commands import Append, StrLen
+from vaylix_resp._commands import _direct as direct
 from vaylix_resp._commands import _keys as keys
 from vaylix_resp._commands import _strings as strings
+from vaylix_resp._commands._direct import Translate, on_keys, positional
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -18,31 +21,32 @@ if TYPE_CHECKING:
     from vaylix_resp._wire.values import Value
 
 _Needs: TypeAlias = "Callable[[Sequence[bytes]], tuple[vtp.Command, ...]]"
+_Keys: TypeAlias = "Callable[[Sequence[bytes]], Sequence[bytes]]"
 
-_WITHOUT_VALUES: Final = frozenset(
-    (
-        *("SETNX", "SETEX", "PSETEX", "MSET", "MSETNX", "DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE"),
-        *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "PERSIST"),
-        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"),
-    )
-)
-_WITH_DESTINATION: Final = frozenset(("RENAME", "RENAMENX", "COPY", "MOVE"))
-_VALUE_OPTIONS: Final = frozenset((b"GET", b"IFEQ"))
+
+def _never(_arguments: Sequence[bytes]) -> bool:
+    return False
 
 
 @dataclass(frozen=True, slots=True)
 class DataCommand:
     """A command on named keys. Arity, flags and key positions are as in Redis's COMMAND INFO.
 
-    Its functions take the arguments with the name first, in a number that `arity` allows. `needs`
-    returns the Vaylix commands that a user must be allowed to send, for `Client.refusal`.
+    Its functions take the arguments with the name first, in a number that `arity` allows.
     """
 
     name: str
     arity: int
     flags: tuple[str, ...]
     evaluate: Callable[[Entries, Sequence[bytes]], Value]
+    # Returns the one command of the server that does the same, if there is one.
+    direct: Translate | None
+    # Returns the Vaylix commands that a user must be allowed to send, for `Client.refusal`.
     needs: _Needs
+    # Returns the keys whose stored values it uses. Of the others it needs only the expiry.
+    value_keys: _Keys
+    # Returns whether neither reply nor effect depends on what its keys hold.
+    overwrites: Callable[[Sequence[bytes]], bool] = _never
     last_key: int = 1
     key_step: int = 1
     first_key: int = 1
@@ -57,21 +61,9 @@ class DataCommand:
         end = None if self.last_key < 0 else self.last_key + 1
         return arguments[self.first_key : end : self.key_step]
 
-    def overwrites(self, arguments: Sequence[bytes]) -> bool:
-        """Return whether neither reply nor effect depends on what its keys hold."""
-        if self.name == "SET":
-            return len(arguments) == 3 or (
-                len(arguments) == 5 and arguments[3].upper() in strings.TIMES
-            )
-        return self.name in ("SETEX", "PSETEX", "MSET")
-
-    def value_keys(self, arguments: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the keys whose stored values it uses. Of the others it needs only the expiry."""
-        if self.name in _WITHOUT_VALUES:
-            return ()
-        if self.name == "SET" and _VALUE_OPTIONS.isdisjoint(map(bytes.upper, arguments[3:])):
-            return ()
-        return arguments[1:2] if self.name in _WITH_DESTINATION else self.keys(arguments)
+    def has_arity(self, arguments: Sequence[bytes]) -> bool:
+        """Return whether it takes that number of arguments."""
+        return len(arguments) == self.arity or 0 < -self.arity <= len(arguments)
 
 
 def find_command(arguments: Sequence[bytes]) -> DataCommand | None:
@@ -80,7 +72,7 @@ def find_command(arguments: Sequence[bytes]) -> DataCommand | None:
     Raises `Error` for a wrong number of arguments.
     """
     command = COMMANDS.get(arguments[0].upper())
-    if command is None or len(arguments) == command.arity or 0 < -command.arity <= len(arguments):
+    if command is None or command.has_arity(arguments):
         return command
     raise strings.wrong_arity(command.name)
 
@@ -136,6 +128,31 @@ def _copies(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
     return vtp.Get(arguments[1]), vtp.Set(arguments[2], b"")
 
 
+def _none(_arguments: Sequence[bytes]) -> Sequence[bytes]:
+    return ()
+
+
+def _first(arguments: Sequence[bytes]) -> Sequence[bytes]:
+    return arguments[1:2]
+
+
+def _each(arguments: Sequence[bytes]) -> Sequence[bytes]:
+    return arguments[1:]
+
+
+def _first_if_used(arguments: Sequence[bytes]) -> Sequence[bytes]:
+    is_used = any(word.upper() in (b"GET", b"IFEQ") for word in arguments[3:])
+    return arguments[1:2] if is_used else ()
+
+
+def _always(_arguments: Sequence[bytes]) -> bool:
+    return True
+
+
+def _has_no_condition(arguments: Sequence[bytes]) -> bool:
+    return len(arguments) == 3 or (len(arguments) == 5 and arguments[3].upper() in strings.TIMES)
+
+
 _READ: Final = ("readonly",)
 _READ_FAST: Final = ("readonly", "fast")
 _WRITE: Final = ("write",)
@@ -144,47 +161,72 @@ _GROW: Final = ("write", "denyoom")
 _GROW_FAST: Final = ("write", "denyoom", "fast")
 
 
+def _setex(name: str, unit: bytes) -> DataCommand:
+    evaluate, translate = partial(strings.set_expiring, unit), partial(direct.set_expiring, unit)
+    return DataCommand(name, 4, _GROW, evaluate, translate, _stores, _none, _always)
+
+
+def _counter(name: str, arity: int, sign: int) -> DataCommand:
+    evaluate, translate = partial(strings.add, sign), partial(direct.add, sign)
+    return DataCommand(name, arity, _GROW_FAST, evaluate, translate, _adds, _first)
+
+
 def _expire(name: str, unit_ms: int, *, is_relative: bool) -> DataCommand:
     evaluate = partial(keys.expire, unit_ms=unit_ms, is_relative=is_relative)
-    return DataCommand(name, -3, _WRITE_FAST, evaluate, _expires)
+    translate = partial(direct.expire, unit_ms=unit_ms, is_relative=is_relative)
+    return DataCommand(name, -3, _WRITE_FAST, evaluate, translate, _expires, _none)
 
 
 def _expiry(name: str, unit_ms: int, *, is_relative: bool) -> DataCommand:
     evaluate = partial(keys.expiry, unit_ms=unit_ms, is_relative=is_relative)
-    return DataCommand(name, 2, _READ_FAST, evaluate, _reads)
+    translate = partial(direct.expiry, unit_ms=unit_ms, is_relative=is_relative)
+    return DataCommand(name, 2, _READ_FAST, evaluate, translate, _reads, _none)
 
 
+# fmt: off
 _ALL: Final = (
-    DataCommand("GET", 2, _READ_FAST, strings.get, _reads),
-    DataCommand("SET", -3, _GROW, strings.set_value, _sets),
-    DataCommand("SETNX", 3, _GROW_FAST, strings.set_unless_exists, _stores),
-    DataCommand("SETEX", 4, _GROW, partial(strings.set_expiring, b"EX"), _stores),
-    DataCommand("PSETEX", 4, _GROW, partial(strings.set_expiring, b"PX"), _stores),
-    DataCommand("GETSET", 3, _GROW_FAST, strings.get_and_set, _stores),
-    DataCommand("GETDEL", 2, _WRITE_FAST, strings.get_and_delete, _deletes),
-    DataCommand("GETEX", -2, _WRITE_FAST, strings.get_and_expire, _gets_and_expires),
-    DataCommand("MGET", -2, _READ_FAST, strings.get_many, _reads_all, -1),
-    DataCommand("MSET", -3, _GROW, strings.set_many, _stores_all, -1, 2),
-    DataCommand("MSETNX", -3, _GROW, strings.set_unless_exists, _stores_all, -1, 2),
-    DataCommand("APPEND", 3, _GROW_FAST, strings.append, _stores),
-    DataCommand("STRLEN", 2, _READ_FAST, strings.length, _reads),
-    DataCommand("GETRANGE", 4, _READ, strings.get_range, _reads),
-    DataCommand("SETRANGE", 4, _GROW, strings.set_range, _stores),
-    DataCommand("INCR", 2, _GROW_FAST, partial(strings.add, 1), _adds),
-    DataCommand("DECR", 2, _GROW_FAST, partial(strings.add, -1), _adds),
-    DataCommand("INCRBY", 3, _GROW_FAST, partial(strings.add, 1), _adds),
-    DataCommand("DECRBY", 3, _GROW_FAST, partial(strings.add, -1), _adds),
-    DataCommand("INCRBYFLOAT", 3, _GROW_FAST, strings.add_float, _adds),
-    DataCommand("DELIFEQ", 3, _WRITE_FAST, strings.delete_if_equal, _compares_and_deletes),
-    DataCommand("DEL", -2, _WRITE, keys.delete, _deletes, -1),
-    DataCommand("UNLINK", -2, _WRITE_FAST, keys.delete, _deletes, -1),
-    DataCommand("EXISTS", -2, _READ_FAST, keys.count_existing, _reads_all, -1),
-    DataCommand("TOUCH", -2, _READ_FAST, keys.count_existing, _reads_all, -1),
-    DataCommand("TYPE", 2, _READ_FAST, keys.type_of, _reads),
-    DataCommand("RENAME", 3, _WRITE, keys.rename, _renames, 2),
-    DataCommand("RENAMENX", 3, _WRITE_FAST, keys.rename_unless_exists, _renames, 2),
-    DataCommand("MOVE", 3, _WRITE_FAST, keys.move, _renames, 2),
-    DataCommand("COPY", -3, _GROW, keys.copy, _copies, 2),
+    DataCommand("GET", 2, _READ_FAST, strings.get, positional(vtp.Get), _reads, _first),
+    DataCommand("SET", -3, _GROW, strings.set_value, direct.set_value,
+                _sets, _first_if_used, _has_no_condition),
+    DataCommand("SETNX", 3, _GROW_FAST, strings.set_unless_exists, positional(vtp.SetNx),
+                _stores, _none),
+    _setex("SETEX", b"EX"),
+    _setex("PSETEX", b"PX"),
+    DataCommand("GETSET", 3, _GROW_FAST, strings.get_and_set, direct.get_and_set, _stores, _first),
+    DataCommand("GETDEL", 2, _WRITE_FAST, strings.get_and_delete, positional(vtp.GetDel),
+                _deletes, _first),
+    DataCommand("GETEX", -2, _WRITE_FAST, strings.get_and_expire, direct.get_and_expire,
+                _gets_and_expires, _first),
+    DataCommand("MGET", -2, _READ_FAST, strings.get_many, on_keys(vtp.MGet),
+                _reads_all, _each, last_key=-1),
+    DataCommand("MSET", -3, _GROW, strings.set_many, direct.set_many,
+                _stores_all, _none, _always, last_key=-1, key_step=2),
+    DataCommand("MSETNX", -3, _GROW, strings.set_unless_exists, None,
+                _stores_all, _none, last_key=-1, key_step=2),
+    DataCommand("APPEND", 3, _GROW_FAST, strings.append, positional(Append), _stores, _first),
+    DataCommand("STRLEN", 2, _READ_FAST, strings.length, positional(StrLen), _reads, _first),
+    DataCommand("GETRANGE", 4, _READ, strings.get_range, None, _reads, _first),
+    DataCommand("SETRANGE", 4, _GROW, strings.set_range, direct.set_range, _stores, _first),
+    _counter("INCR", 2, 1),
+    _counter("DECR", 2, -1),
+    _counter("INCRBY", 3, 1),
+    _counter("DECRBY", 3, -1),
+    DataCommand("INCRBYFLOAT", 3, _GROW_FAST, strings.add_float, None, _adds, _first),
+    DataCommand("DELIFEQ", 3, _WRITE_FAST, strings.delete_if_equal, direct.delete_if_equal,
+                _compares_and_deletes, _first),
+    DataCommand("DEL", -2, _WRITE, keys.delete, on_keys(vtp.Del), _deletes, _none, last_key=-1),
+    DataCommand("UNLINK", -2, _WRITE_FAST, keys.delete, on_keys(vtp.Del),
+                _deletes, _none, last_key=-1),
+    DataCommand("EXISTS", -2, _READ_FAST, keys.count_existing, direct.count_existing,
+                _reads_all, _none, last_key=-1),
+    DataCommand("TOUCH", -2, _READ_FAST, keys.count_existing, direct.count_existing,
+                _reads_all, _none, last_key=-1),
+    DataCommand("TYPE", 2, _READ_FAST, keys.type_of, direct.type_of, _reads, _none),
+    DataCommand("RENAME", 3, _WRITE, keys.rename, None, _renames, _first, last_key=2),
+    DataCommand("RENAMENX", 3, _WRITE_FAST, keys.rename_unless_exists, None,
+                _renames, _first, last_key=2),
+    DataCommand("MOVE", 3, _WRITE_FAST, keys.move, None, _renames, _first, last_key=2),
+    DataCommand("COPY", -3, _GROW, keys.copy, None, _copies, _first, last_key=2),
     _expire("EXPIRE", 1000, is_relative=True),
     _expire("PEXPIRE", 1, is_relative=True),
     _expire("EXPIREAT", 1000, is_relative=False),
@@ -193,8 +235,10 @@ _ALL: Final = (
     _expiry("PTTL", 1, is_relative=True),
     _expiry("EXPIRETIME", 1000, is_relative=False),
     _expiry("PEXPIRETIME", 1, is_relative=False),
-    DataCommand("PERSIST", 2, _WRITE_FAST, keys.persist, _expires),
+    DataCommand("PERSIST", 2, _WRITE_FAST, keys.persist, positional(vtp.Persist),
+                _expires, _none),
 )
+# fmt: on
 # By name in upper case.
 COMMANDS: Final[Mapping[bytes, DataCommand]] = MappingProxyType(
     {command.name.encode(): command for command in _ALL}

@@ -70,7 +70,7 @@ class RespCodec(Receiver):
         self._outstanding = outstanding = Outstanding(service.settings, client)
         self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
-        self._decoder = new_decoder(outstanding, self._payload_bytes_max)
+        self._decoder = new_decoder(outstanding, self._router.reroute, self._payload_bytes_max)
         # The command behind a `Pause`, if it was decoded to see whether it joins the pipeline.
         self._next_command: list[bytes] | None = None
         self._next_bytes = 0
@@ -200,6 +200,10 @@ class RespCodec(Receiver):
             return None
         decoder.select(self._connection.database)
         decoder.version = self._outstanding.version
+        decoder.has_port_commands = self._connection.status.has_port_commands()
+        # With an audit of all commands, the server would hand each transaction back.
+        is_audited = self._connection.settings.audit_commands
+        decoder.takes_transactions = self._router.transaction.is_idle and not is_audited
         return decoder if self._client.accepts_runs else None
 
     def _events_of(self, arguments: list[bytes]) -> Sequence[CodecEvent]:

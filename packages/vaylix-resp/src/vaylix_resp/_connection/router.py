@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -16,6 +17,7 @@ from vaylix_resp._commands.sizes import (
 )
 from vaylix_resp._connection.pipeline import Pipeline
 from vaylix_resp._connection.transaction import Transaction
+from vaylix_resp._direct.outstanding import commands_in
 from vaylix_resp._direct.translation import direct
 from vaylix_resp._jobs.job import Call, Fixed
 from vaylix_resp._jobs.pending import audited
@@ -29,8 +31,9 @@ from vaylix_resp._wire.values import OK, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
+    from vaylix_resp._commands import Direct
     from vaylix_resp._connection.transaction import Deferred
     from vaylix_resp._direct.outstanding import Outstanding
     from vaylix_resp._jobs.job import Step
@@ -56,6 +59,8 @@ class Router:
         self._connection = connection
         self._client = connection.client
         self._outstanding = outstanding
+        self._jobs = jobs
+        self._scripts = scripts
         self._arguments_max = arguments_max(connection.settings)
         self._size_max = connection.settings.max_request_payload_bytes
         self.pipeline = Pipeline(connection, jobs)
@@ -75,6 +80,15 @@ class Router:
             self._client.record(known_name(name), audited(error))
             return [self._answer(error)]
 
+    def reroute(self, database: int, message: bytes) -> list[CodecEvent]:
+        """Return the events of a transaction that the native decoder took, and the server did not.
+
+        Later commands may be decoded by now, so it gets a router of its own.
+        """
+        connection = replace(self._connection, database=database)
+        router = Router(connection, self._outstanding, self._jobs, self._scripts)
+        return _route_all(router, iter(commands_in(message)))
+
     def join(self, arguments: list[bytes]) -> bool:
         """Add a command to the open pipeline. If that returns False, `route` it after the `Pause`.
 
@@ -86,7 +100,9 @@ class Router:
             arguments = with_stored_keys(self._connection.database, arguments)
             command = find_command(arguments)
             if command is not None:
-                return direct(arguments) is None and self.pipeline.add(Call(command, arguments))
+                return self._direct(arguments) is None and self.pipeline.add(
+                    Call(command, arguments)
+                )
             name = arguments[0].upper()
             is_eval = name in SCRIPT_COMMANDS and name != b"SCRIPT"
             return is_eval and self.pipeline.add(self._step_of(arguments))
@@ -97,8 +113,8 @@ class Router:
         size, size_max = payload_bytes(arguments), self._size_max
         if size > size_max:
             raise error_of(too_large("bytes in a command", size, size_max, "request-payload-bytes"))
-        if not self.transaction.is_open and (found := direct(arguments)) is not None:
-            return [self._outstanding.request(arguments, found)]
+        if (events := self._route_direct(name, arguments)) is not None:
+            return events
         if not self._client.is_authenticated:
             if name in (b"EXEC", b"DISCARD"):
                 # Its user was dropped. AUTH is refused for as long as the transaction is open.
@@ -115,6 +131,22 @@ class Router:
         command = find_command(arguments)
         step = self._step_of(arguments) if command is None else Call(command, arguments)
         return [self.pipeline.begin(step)]
+
+    def _direct(self, arguments: list[bytes]) -> Direct | None:
+        return direct(arguments, has_port_commands=self._connection.status.has_port_commands())
+
+    def _route_direct(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent] | None:
+        if not self.transaction.is_open:
+            found = self._direct(arguments)
+            return None if found is None else [self._outstanding.request(arguments, found)]
+        found = self.transaction.take_direct() if name == b"EXEC" and len(arguments) == 1 else None
+        if found is None:
+            return None
+        events: list[CodecEvent] = [self._outstanding.request(arguments, found)]
+        if self._connection.settings.audit_commands:
+            # Otherwise the record of the next MULTI would precede those of this transaction.
+            events.append(Pause(lambda resume: resume([Answer(b"")])))
+        return events
 
     def _in_transaction(self, arguments: list[bytes]) -> Value | Deferred:
         connection, was_open = self._connection, self.transaction.is_open
@@ -175,6 +207,23 @@ class Router:
 
     def _answer(self, value: Value) -> Answer:
         return Answer(encode(value, self._connection.version))
+
+
+def _route_all(router: Router, commands: Iterator[list[bytes]]) -> list[CodecEvent]:
+    """Return the events of the commands of a transaction; those behind a `Pause` at its end."""
+    events: list[CodecEvent] = []
+    for arguments in commands:
+        events += router.route(arguments)
+        if isinstance(last := events[-1], Pause):
+            events[-1] = Pause(partial(_route_rest, router, commands, last), last.needs_data)
+            break
+    return events
+
+
+def _route_rest(
+    router: Router, commands: Iterator[list[bytes]], pause: Pause, resume: Resume
+) -> None:
+    pause.begin(lambda events: resume([*events, *_route_all(router, commands)]))
 
 
 def _check_without_login(arguments: list[bytes]) -> None:

@@ -2,6 +2,8 @@
 
 A command that is refused while it is queued makes EXEC answer EXECABORT. One that fails within
 EXEC has its error in the reply, and the others take effect.
+
+A transaction of direct commands without WATCH is one request to the server. Any other is a job.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._commands import find_command
 from vaylix_resp._commands.sizes import explained, over_quota
+from vaylix_resp._direct.translation import direct_transaction
 from vaylix_resp._jobs.job import Call, Fixed, Job, size_of
 from vaylix_resp._jobs.pending import audited, refusal_of
 from vaylix_resp._wire.values import OK, QUEUED, Error, error_of
@@ -21,6 +24,7 @@ from vaylix_server.wire_protocols import BoundedRead
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from vaylix_resp._commands import Direct
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._jobs.service import JobService
     from vaylix_resp._keyless import Connection
@@ -52,6 +56,7 @@ class Transaction:
     ) -> None:
         self._client = connection.client
         self._settings = connection.settings
+        self._status = connection.status
         self._service = service
         self._step_of = step_of
         # Whether MULTI has begun a transaction.
@@ -66,6 +71,28 @@ class Transaction:
         """About how much memory the queue and the watched keys take, until EXEC is answered."""
         job = self._job
         return job.memory_bytes if job.steps or job.watched else self._running_bytes
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether a MULTI would begin a transaction that depends on no WATCH."""
+        return not (self.is_open or self._job.watched or self._has_watch_failed)
+
+    def take_direct(self) -> Direct | None:
+        """End the transaction as EXEC does, if the server will carry it out as one command.
+
+        Otherwise nothing changes: `handle` words the refusals of EXEC.
+        """
+        job = self._job
+        if self._is_aborted or self._has_watch_failed or job.watched:
+            return None
+        commands = [step.arguments for step in job.steps if isinstance(step, Call)]
+        if len(commands) < len(job.steps) or not self._status.has_port_commands():
+            return None
+        found = direct_transaction(commands)
+        if found is None or self._client.refusal(found[0]) is not None:
+            return None
+        self.reset()
+        return found
 
     def takes(self, name: bytes) -> bool:
         """Return whether a command, by its name in upper case, is one for `handle` now."""

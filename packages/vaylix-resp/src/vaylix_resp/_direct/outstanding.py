@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._commands.sizes import explained, payload_bytes
-from vaylix_resp._direct.translation import direct, value_of
+from vaylix_resp._direct.translation import direct, direct_transaction, value_of
 from vaylix_resp._wire.parser import Parser
-from vaylix_resp._wire.values import encode
+from vaylix_resp._wire.values import OK, QUEUED, encode
 from vaylix_server.wire_protocols import NamedRequest
 
 if TYPE_CHECKING:
-    from vaylix_resp._direct.translation import Direct, Shape
+    from vaylix_resp._commands import Direct, Shape
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client
 
@@ -28,7 +28,7 @@ class Outstanding:
     def __init__(self, settings: Settings, client: Client) -> None:
         # RESP2 or RESP3. It changes only while nothing is outstanding.
         self.version = 2
-        self._settings = settings
+        self.settings = settings
         self._client = client
         self._request_count = 0
         self._direct: dict[bytes, tuple[list[bytes], Shape]] = {}
@@ -40,7 +40,7 @@ class Outstanding:
         return (self._client.number << 64 | self._request_count).to_bytes(16)
 
     def request(self, arguments: list[bytes], found: Direct) -> vtp.Request:
-        """Return the request for a frequent command."""
+        """Return the request for a direct command, or for the EXEC of direct commands."""
         request_id, (command, shape) = self.new_id(), found
         self._direct[request_id] = arguments, shape
         name = arguments[0].upper().decode()
@@ -74,24 +74,34 @@ class Outstanding:
 
     def request_of(self, database: int, message: bytes) -> vtp.Request:
         """Return the request for a command that the native decoder has taken."""
-        return self.request(*_read_again(database, message))
+        (arguments,) = commands_in(message)
+        return self.request(*_translated(database, arguments))
 
     def send_reply_to(self, database: int, message: bytes, reply: vtp.Reply) -> bytes:
-        """Return the bytes of the reply to a command that the native decoder has taken."""
-        arguments, (_, shape) = _read_again(database, message)
-        return self._encode(arguments, shape, reply)
+        """Return the bytes of the replies to a command or transaction of the native decoder."""
+        first, *rest = commands_in(message)
+        if not rest:
+            arguments, (_, shape) = _translated(database, first)
+            return self._encode(arguments, shape, reply)
+        found = direct_transaction([with_stored_keys(database, each) for each in rest[:-1]])
+        assert found is not None
+        head = encode(OK, self.version) + encode(QUEUED, self.version) * (len(rest) - 1)
+        return head + self._encode(rest[-1], found[1], reply)
 
     def _encode(self, arguments: list[bytes], shape: Shape, reply: vtp.Reply) -> bytes:
-        return encode(explained(value_of(reply, shape), arguments, self._settings), self.version)
+        return encode(explained(value_of(reply, shape), arguments, self.settings), self.version)
 
 
-def _read_again(database: int, message: bytes) -> tuple[list[bytes], Direct]:
-    """Parse a command in the database of its run; a later SELECT may be decoded by now."""
+def commands_in(message: bytes) -> list[list[bytes]]:
+    """Parse again what the native decoder has taken: one command, or MULTI to EXEC."""
     parser = Parser(len(message))
     parser.feed(message)
-    arguments = parser.next_command()
-    assert arguments
+    return list(iter(parser.next_command, None))
+
+
+def _translated(database: int, arguments: list[bytes]) -> tuple[list[bytes], Direct]:
+    """Translate a command in the database of its run; a later SELECT may be decoded by now."""
     arguments = with_stored_keys(database, arguments)
-    found = direct(arguments)
+    found = direct(arguments, has_port_commands=True)
     assert found is not None
     return arguments, found

@@ -7,12 +7,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import parse_integer
+from vaylix_resp._commands import parse_integer, plain
 from vaylix_resp._commands.databases import PREFIXES, client_key, database_of
 from vaylix_resp._commands.patterns import Pattern
 from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
-from vaylix_resp._direct.translation import plain, value_of
+from vaylix_resp._direct.translation import value_of
 from vaylix_resp._keyless._model import quoted
 from vaylix_resp._wire.values import OK, Error, error_of
 

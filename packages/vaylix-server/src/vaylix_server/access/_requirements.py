@@ -31,7 +31,7 @@ def may_apply(command: log.Command, rights: Rights) -> bool:
         return True
     if isinstance(command, log.Bounded):
         return may_apply(command.command, rights)
-    if isinstance(command, log.Exec):
+    if isinstance(command, (log.Exec, log.ExecEach)):
         return all(may_apply(part, rights) for part in command.commands)
     if isinstance(command, log.Atomic):
         once = () if command.once is None else (command.once.key,)

@@ -27,12 +27,29 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_node.internal.system.system_time import wall_ms
-from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
+from vaylix_protocol import (
+    ErrorCode,
+    ErrorReply,
+    InvalidPayload,
+    Reply,
+    Request,
+    error_reply,
+    port_commands,
+)
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
+from vaylix_server.telemetry.histograms import command_name
 from vaylix_server.wire_protocols import NamedRequest
-from vaylix_storage import Answer, AtomicResult, CommandFailure
-from vaylix_storage.commands import ClearSoleDatabase, ReadPrefix
+from vaylix_storage import Answer, AtomicResult, CommandFailure, ExecResult
+from vaylix_storage.commands import (
+    Append,
+    Bounded,
+    ClearSoleDatabase,
+    Command,
+    ExecEach,
+    ReadPrefix,
+    SetRange,
+)
 from vaylix_storage.encoded import decode_results
 
 if TYPE_CHECKING:
@@ -91,13 +108,13 @@ _NOT_FOUND: Final = AuditStatus.NOT_FOUND
 
 def name_of(kind: type[object]) -> str:
     """Return the name of a command by its type, of the wire or of the log."""
-    if issubclass(kind, CommandBase):
+    if issubclass(kind, CommandBase) and kind.__module__ != port_commands.__name__:
         return kind.opcode.name
     if kind is ReadPrefix:
         return vtp.Opcode.READ_PREFIX.name
     if kind is ClearSoleDatabase:
         return vtp.Clear.opcode.name
-    return kind.__name__.upper()
+    return command_name(kind).upper()
 
 
 class RequestAudit:
@@ -180,12 +197,29 @@ class RequestAudit:
 
     def note(self, name: str, refusal: ErrorReply | None) -> None:
         """Record a command that the plugin of a wire protocol has answered."""
-        code = None if refusal is None else refusal.code
-        if refusal is _UNWRITABLE or not (self._records_all or code in _ALWAYS):
+        if refusal is not _UNWRITABLE:
+            self._note(self._caller.username, name, None if refusal is None else refusal.code)
+
+    def note_excess(self, command: Command, reply: Reply) -> None:
+        """Record a quota that a command of a plugin has met only when it was applied."""
+        inner = command.command if isinstance(command, Bounded) else command
+        if isinstance(inner, ExecEach) and isinstance(reply, vtp.ExecResults):
+            for part, part_reply in zip(inner.commands, reply.results, strict=True):
+                self.note_excess(part, part_reply)
+        elif isinstance(inner, (Append, SetRange, ExecEach)) and isinstance(reply, ErrorReply):
+            self.note(name_of(type(inner)), reply)
+
+    def _note_parts(
+        self, user: str | None, names: Sequence[str], codes: Sequence[str | None]
+    ) -> None:
+        for name, code in zip(names, codes, strict=True):
+            self._note(user, name, code)
+
+    def _note(self, user: str | None, name: str, code: str | None) -> None:
+        if not (self._records_all or code in _ALWAYS):
             return
         opcode = "RATE_LIMIT" if code == ErrorCode.RATE_LIMITED.code else name
-        status = _OK if refusal is None else AuditStatus.ERROR
-        template = self._command(self._caller.username, opcode, status, code)
+        template = self._command(user, opcode, _OK if code is None else AuditStatus.ERROR, code)
         # Others may have been answered without asking `refusal`, and must not fill the queue.
         is_admitted = self._records_all and not self._trail.refuses
         self._trail.add((template, wall_ms(), NIL_REQUEST.bytes, 0), is_admitted=is_admitted)
@@ -241,6 +275,8 @@ class RequestAudit:
         if code in _NEVER:
             return
         command = request.command
+        if code is not None and isinstance(command, port_commands.ExecEach):
+            self._note_parts(user, command.names, [code] * len(command.names))
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
         # A search for BACKUP or RESTORE finds each attempt once, also if it is made in parts.
         if isinstance(command, vtp.DumpDownload) and command.offset == 0:
@@ -272,6 +308,9 @@ class RequestAudit:
     def _record_outcome(
         self, request: Request, started: float, user: str | None, result: Outcome
     ) -> None:
+        if isinstance(request.command, port_commands.ExecEach) and isinstance(result, ExecResult):
+            codes = [_status_of_outcome(part)[1] for part in result.results]
+            self._note_parts(user, request.command.names, codes)
         if not isinstance(result, AtomicResult):
             self._record(request, started, user, *_status_of_outcome(result))
             return
@@ -330,5 +369,5 @@ def _status_of_outcome(outcome: Outcome) -> tuple[AuditStatus, str | None]:
     if isinstance(outcome, ErrorReply):
         return AuditStatus.ERROR, outcome.code
     if isinstance(outcome, CommandFailure):
-        return AuditStatus.ERROR, outcome.code.value
+        return AuditStatus.ERROR, outcome.code.code
     return (AuditStatus.NOT_FOUND if outcome is Answer.NOT_FOUND else AuditStatus.OK), None

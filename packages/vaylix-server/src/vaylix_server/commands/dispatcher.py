@@ -14,13 +14,14 @@ from uuid import UUID
 import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, error_reply
+from vaylix_protocol.port_commands import ExecEach
 from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
 from vaylix_server.commands.freshness import Freshness
 from vaylix_server.commands.handlers import data, prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
-from vaylix_server.commands.table import COMMANDS
+from vaylix_server.commands.table import record_of
 from vaylix_server.limits.memory import may_grow
 from vaylix_server.state.machine import BASELINE_VERSION
 from vaylix_server.wire_protocols import NamedRequest
@@ -58,7 +59,7 @@ class Dispatcher:
 
     def refusal(self, request: Request) -> ErrorReply | None:
         """Return why a data command would be refused; `record` takes its token of the rate."""
-        record = COMMANDS[type(cast("vtp.Command", request.command))]
+        record = record_of(type(cast("vtp.Command", request.command)))
         if not isinstance(record, DataCommand):
             raise TypeError(f"{type(request.command).__name__} is no data command")
         if self.audit is not None and (refusal := self.audit.refusal()) is not None:
@@ -70,7 +71,7 @@ class Dispatcher:
 
     def decide_internal(self, request: Request, *, reads_freely: bool) -> Action:
         """Return the action for the command of a `Submission`."""
-        record = COMMANDS[type(cast("vtp.Command", request.command))]
+        record = record_of(type(cast("vtp.Command", request.command)))
         assert isinstance(record, DataCommand)
         if self._caller.transaction is not None:
             return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
@@ -83,16 +84,20 @@ class Dispatcher:
     def record(self, name: str, refusal: ErrorReply | None) -> None:
         """Count, log and audit a command."""
         metrics = self._services.metrics
-        if self._services.settings.log_requests:
-            self._log_request(NIL_REQUEST.bytes, name)
-        metrics.requests += 1
+        self._count(name)
         metrics.plugin_requests += 1
         if refusal is not None:
             metrics.count_error(refusal.code)
-        if self._bucket is not None:
-            self._bucket.take(self._services.loop.time())
         if self.audit is not None:
             self.audit.note(name, refusal)
+
+    def _count(self, name: str) -> None:
+        """Count, log and charge to the rate limit a command that is no request of its own."""
+        if self._services.settings.log_requests:
+            self._log_request(NIL_REQUEST.bytes, name)
+        self._services.metrics.requests += 1
+        if self._bucket is not None:
+            self._bucket.take(self._services.loop.time())
 
     def _decide(self, request: Request) -> Action:
         """Return the refusal of a request, or the decision of its handler."""
@@ -102,7 +107,10 @@ class Dispatcher:
         refusal = self._refuse_before_decoding(request)
         if refusal is not None:
             return refusal
-        if request.payload_bytes > self._caller.limits.request_bytes_max:
+        if type(request.command) is ExecEach:
+            for part_name in request.command.names:
+                self._count(part_name)
+        elif request.payload_bytes > self._caller.limits.request_bytes_max:
             return self._refuse_size(request.payload_bytes)
         services.metrics.requests += 1
         if services.settings.log_requests:
@@ -128,7 +136,7 @@ class Dispatcher:
         command = request.command
         if isinstance(command, InvalidPayload):
             return error_reply(command.error_code)
-        record = COMMANDS[type(command)]
+        record = record_of(type(command))
         if (
             type(command) is vtp.Clear
             and isinstance(request, NamedRequest)

@@ -26,7 +26,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
-from vaylix_server.commands.table import COMMANDS
+from vaylix_server.commands.table import COMMANDS, record_of
 from vaylix_server.write.not_executed import OUT_OF_ORDER, VERSION_PENDING
 
 if TYPE_CHECKING:
@@ -224,7 +224,7 @@ def _is_data(request: Request) -> bool:
     command = request.command
     if isinstance(command, (vtp.InvalidPayload, vtp.Ping)):
         return False
-    return isinstance(COMMANDS[type(command)], DataCommand)
+    return isinstance(record_of(type(command)), DataCommand)
 
 
 def _in_doubt(refusal: ErrorReply) -> ErrorReply:

@@ -12,6 +12,7 @@ from vaylix_server.commands.handlers import (
     cluster,
     data,
     maintenance,
+    ports,
     recover,
     session,
     transactions,
@@ -21,7 +22,7 @@ from vaylix_server.commands.handlers import (
 from vaylix_server.state.machine import BASELINE_VERSION
 
 if TYPE_CHECKING:
-    from vaylix_server.commands.spec import Records
+    from vaylix_server.commands.spec import Record, Records
 
 
 # The opcodes of commands that version 0.9 does not have.
@@ -37,6 +38,11 @@ def extensions(version: int) -> list[vtp.Opcode]:
         for kind, record in COMMANDS.items()
         if kind.opcode in _EXTENSION_OPCODES and record.since <= max(version, BASELINE_VERSION)
     )
+
+
+def record_of(kind: type[vtp.Command]) -> Record:
+    """Return the record of a command of VTP2, or of one that only plugins send."""
+    return COMMANDS.get(kind) or ports.COMMANDS[kind]
 
 
 COMMANDS: Final[Records] = {

@@ -101,7 +101,7 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
     if isinstance(result, list):
         return vtp.Entries(tuple(result))
     if isinstance(result, ExecResult):
-        assert isinstance(command, log.Exec)
+        assert isinstance(command, (log.Exec, log.ExecEach))
         return _exec_reply(command, result)
     if isinstance(result, CommandFailure):
         return _failure(result)
@@ -110,10 +110,10 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
     return _extension_reply(command, result)
 
 
-def _exec_reply(command: log.Exec, result: ExecResult) -> vtp.Reply:
+def _exec_reply(command: log.Exec | log.ExecEach, result: ExecResult) -> vtp.Reply:
     for outcome in result.results:
         # A LIST that is too large, in a transaction of reads. VTP2 has no error among the results.
-        if isinstance(outcome, CommandFailure):
+        if isinstance(outcome, CommandFailure) and isinstance(command, log.Exec):
             return _failure(outcome)
     parts = zip(command.commands, result.results, strict=True)
     return vtp.ExecResults(tuple(reply_of(part, outcome) for part, outcome in parts))
@@ -158,15 +158,17 @@ def counted_reply(
     if isinstance(result, vtp.ErrorReply):
         metrics.count_error(result.code)
         return result
+    if isinstance(command, log.Bounded):
+        command = command.command
     if isinstance(result, ExecResult):
-        metrics.transactions_committed += 1
+        _count_transaction(metrics, command, result)
     elif isinstance(result, AtomicResult):
         metrics.atomic_repeats += result.is_repeat
         metrics.atomic_conflicts += not result.succeeded and not result.is_repeat
-    if isinstance(command, log.Bounded):
-        command = command.command
     # Known before anything is copied: a transaction can ask for gigabytes.
-    size = result.reply_bytes if isinstance(result, CommandFailure) else reply_bytes(result)
+    size = reply_bytes(result)
+    if isinstance(result, CommandFailure) and result.code is FailureCode.REPLY_TOO_LARGE:
+        size = result.reply_bytes
     if size > bytes_max:
         result = CommandFailure(
             FailureCode.REPLY_TOO_LARGE,
@@ -180,9 +182,18 @@ def counted_reply(
     return reply_of(command, result)
 
 
+def _count_transaction(metrics: Metrics, command: log.Command, result: ExecResult) -> None:
+    if isinstance(command, log.Exec):
+        metrics.transactions_committed += 1
+        return
+    for part in result.results:
+        if isinstance(part, CommandFailure):
+            metrics.count_error(part.code.code)
+
+
 def _failure(failure: CommandFailure) -> vtp.ErrorReply:
     key = failure.key.decode()
-    if failure.code is FailureCode.REPLY_TOO_LARGE:
+    if failure.code in (FailureCode.REPLY_TOO_LARGE, FailureCode.VALUE_TOO_LARGE):
         quota = ErrorCode.QUOTA_EXCEEDED
         return vtp.ErrorReply(quota.code, quota.title, failure.message)
     if failure.code is FailureCode.NOT_AN_INTEGER:

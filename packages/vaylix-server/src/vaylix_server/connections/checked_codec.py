@@ -28,7 +28,7 @@ from vaylix_server.write.run_cursor import RunCursor
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_protocol import ErrorReply, Reply, Request
+    from vaylix_protocol import ErrorReply, Reply
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.codec_client import CodecClient
     from vaylix_server.wire_protocols import Codec, CodecEvent, RunSource
@@ -200,7 +200,7 @@ class CheckedCodec:
                 if type(event) is _REQUEST_RUN:
                     checked.append(self._checked_run(event))
                 else:
-                    checked.append(self._checked_event(event))
+                    checked.append(self.checked_event(event))
         except Exception as error:  # noqa: BLE001 - as above.
             checked.append(self._close_after(error))
         return checked
@@ -215,7 +215,8 @@ class CheckedCodec:
         self._caller.last_name = cursor.name = None if name is None else checked_name(name)
         return cursor
 
-    def _checked_event(self, event: object) -> CodecEvent:
+    def checked_event(self, event: object) -> CodecEvent:
+        """Return an event that is no run as the session may get it; raises for a defect."""
         if type(event) is Answer:
             _bytes(event.data)
             return event
@@ -280,9 +281,9 @@ class _CheckedCursor(RunCursor):
         except Exception as error:  # noqa: BLE001 - as above.
             raise self._codec.mute(error) from None
 
-    def requests(self, index: int) -> Sequence[Request]:
+    def requests(self, index: int) -> Sequence[CodecEvent]:
         try:
-            return [checked_request(request) for request in self.source.requests(index)]
+            return [self._codec.checked_event(event) for event in self.source.requests(index)]
         except Exception as error:  # noqa: BLE001 - as above.
             self._codec.fail(error)
             raise _cannot_reply() from None

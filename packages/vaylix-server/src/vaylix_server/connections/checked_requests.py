@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_protocol import InvalidPayload, LocalProtocolError, Request
+from vaylix_protocol.port_commands import ExecEach
+from vaylix_server.commands.handlers.ports import PARTS
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.wire_protocols import NamedRequest
 
@@ -42,7 +44,9 @@ def _word_of(name: str) -> str:
 def checked_command(command: vtp.Command) -> tuple[vtp.Command | InvalidPayload, int]:
     """Return the command or its fault, and its size in VTP2. Raises TypeError for a defect."""
     kind = type(command)
-    if kind not in COMMANDS or kind is vtp.OpenPeerStream:
+    if type(command) is ExecEach:
+        return _checked_transaction(command)
+    if (kind not in COMMANDS and kind not in PARTS) or kind is vtp.OpenPeerStream:
         raise TypeError(f"{kind.__name__} is no command for clients")
     payload_bytes = 0
     try:
@@ -51,6 +55,20 @@ def checked_command(command: vtp.Command) -> tuple[vtp.Command | InvalidPayload,
     except LocalProtocolError as error:
         return InvalidPayload(kind.opcode, error.error_code), 0
     return command, payload_bytes
+
+
+def _checked_transaction(command: ExecEach) -> tuple[vtp.Command | InvalidPayload, int]:
+    if command.guards or command.once is not None or len(command.names) != len(command.commands):
+        raise TypeError("an ExecEach needs a name for each command, and has no guards and no ONCE")
+    usual = tuple([part for part in command.commands if type(part) not in PARTS])
+    others = [cast("vtp.Command", part) for part in command.commands if type(part) in PARTS]
+    payload_bytes = 0
+    for checked, size in map(checked_command, [vtp.Atomic((), usual), *others]):
+        if isinstance(checked, InvalidPayload):
+            return checked, 0
+        payload_bytes += size
+    names = tuple(map(checked_name, command.names))
+    return msgspec.structs.replace(command, names=names), payload_bytes
 
 
 def checked_request(request: object) -> Request:

@@ -10,6 +10,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_protocol import port_commands
 from vaylix_server.commands.translate import bounded, bounded_page, readable_part
 from vaylix_server.connections.admission import NativeAdmission, may_be_single_read
 from vaylix_server.connections.flow_control import (
@@ -24,9 +25,9 @@ from vaylix_server.connections.flow_control import (
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.run import KINDS, Run
-from vaylix_storage.commands import Exec, MGet, ReadPrefix
+from vaylix_storage.commands import Exec, ExecEach, MGet, ReadPrefix
 from vaylix_storage.encoded import skip_command
-from vaylix_storage.operations import keys_of
+from vaylix_storage.operations import keys_of, returns_data
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -76,6 +77,8 @@ class DataPath:
         self.awaits_gate = False
         # None unless every command is recorded.
         self.audit = audit if services.settings.audit_commands else None
+        if audit is not None and self.audit is None:
+            replies.on_error = audit.note_excess
         self._admission = NativeAdmission(caller, self.audit)
         self._keyspace = services.keyspace
         self._metrics = services.metrics
@@ -130,6 +133,8 @@ class DataPath:
             self.last_kind = KINDS[span.last_tag]
             self._latency.kind = requests.name or self.last_kind
         metrics.requests += count
+        if not self._caller.speaks_vtp2 and (each_count := span.each_count):
+            self._count_parts(each_count, span.each_part_count)
         # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):
             metrics.transactions_begun += transaction_count
@@ -140,6 +145,13 @@ class DataPath:
             return False
         requests.first, requests.offset = first + count, span.end
         return True
+
+    def _count_parts(self, multi_count: int, part_count: int) -> None:
+        """Count the requests of `ExecEach` beside EXEC. The parts are measured with their run."""
+        self._metrics.requests += multi_count + part_count
+        if self.run is not None:
+            self._latency.deferred_count += part_count
+            self._latency.kind = vtp.Multi
 
     def answer_single_read(self, requests: RunCursor, turn: float) -> bool:
         """Do `admit` and `serve` for a new run of one read, or nothing: then return False.
@@ -175,7 +187,11 @@ class DataPath:
 
         The size of its values is known only after its checks, which cannot be repeated.
         """
-        return self._value_gate.is_full and self._must_wait() and type(command) in _VALUE_READS
+        if not self._value_gate.is_full:
+            return False
+        if type(command) is port_commands.ExecEach:
+            return bool(_returned_keys(command))
+        return self._must_wait() and type(command) in _VALUE_READS
 
     def span_bytes(self, span: Span, now_ms: int) -> int:
         """Return the size of the values that a span returns; large ones shorten it."""
@@ -187,8 +203,10 @@ class DataPath:
             return 0
         if isinstance(command, vtp.Get):
             return self._value_bytes((command.key,), OUT_BYTES_MAX)
-        if isinstance(command, (vtp.MGet, vtp.Read)):
+        if isinstance(command, (vtp.MGet, vtp.Read)) and type(command) is not port_commands.Stat:
             return self._value_bytes(command.keys, OUT_BYTES_MAX)
+        if isinstance(command, port_commands.ExecEach):
+            return self._value_bytes(_returned_keys(command), OUT_BYTES_MAX)
         return 0
 
     def _value_bytes(self, keys: Sequence[bytes], enough_bytes: int) -> int:
@@ -249,12 +267,16 @@ class DataPath:
         return max(1, SESSION_WEIGHT_MAX - self._replies.weight)
 
     def _weight_of(self, command: Command) -> int:
-        """Return the weight of a command of the open run, and count its large values."""
+        """Return the weight of a command of the open run, and count its parts and large values."""
         weight, value_bytes = command_weight(command), 0
-        if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX or type(command) is MGet:
-            value_bytes = self._value_bytes(
-                keys_of(command), SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES
-            )
+        keys: Sequence[bytes] = ()
+        if type(command) is ExecEach:
+            self._latency.deferred_count += len(command.commands)
+            keys = [key for part in command.commands if returns_data(part) for key in keys_of(part)]
+        elif VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX or type(command) is MGet:
+            keys = keys_of(command)
+        if keys:
+            value_bytes = self._value_bytes(keys, SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES)
         if value_bytes >= OUT_BYTES_MAX:
             self._count_values(self._open_run(), value_bytes)
         return max(weight, value_bytes // VALUE_WEIGHT_BYTES)
@@ -286,6 +308,18 @@ class DataPath:
         assert self.run is not None
         self.run.weight += weight
         self._replies.weight += weight
+
+
+def _returned_keys(transaction: port_commands.ExecEach) -> list[bytes]:
+    keys: list[bytes] = []
+    for part in transaction.commands:
+        if type(part) is vtp.MGet:
+            keys += part.keys
+        elif isinstance(part, (vtp.Get, vtp.GetDel, vtp.GetEx)) or (
+            isinstance(part, vtp.Set) and part.return_previous
+        ):
+            keys.append(part.key)
+    return keys
 
 
 def first_as_requests(run: RunCursor) -> list[object]:

@@ -159,7 +159,7 @@ def tune(transport: asyncio.Transport) -> None:
 
 def command_weight(command: log.Command) -> int:
     """Return the weight of a command without its payload."""
-    if isinstance(command, log.Exec):
+    if isinstance(command, (log.Exec, log.ExecEach)):
         return 1 + sum(command_weight(part) for part in command.commands)
     if isinstance(command, log.Atomic):
         # A failed guard returns the values of all guarded keys.

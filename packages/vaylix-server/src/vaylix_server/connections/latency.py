@@ -65,7 +65,7 @@ class Latency:
             for kind, count in run.kinds().items():
                 histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(name_of(run.last_kind), seconds, run.count)
+            self._note_slow(name_of(run.last_kind), seconds, sum(run.kinds().values()))
 
     def note_named(self, started: float, names: list[str]) -> None:
         """Record commands that the plugin of a wire protocol has answered together."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
+from vaylix_protocol import ErrorCode, ErrorReply, ExecResults, LocalProtocolError, error_reply
 from vaylix_server.commands.translate import counted_reply, readable_part
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_server.write.not_executed import OUT_OF_ORDER
@@ -25,7 +25,7 @@ from vaylix_storage.commands import Atomic, Exec, Read, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_protocol import Reply
     from vaylix_server.connections.codec import SessionCodec
@@ -65,6 +65,8 @@ class ReplyQueue:
         self.reply_bytes_max = 0
         # The same for a read, which no frame limits on the port of a plugin.
         self.read_bytes_max = 0
+        # Gets each command whose result is an error, or may hold one, and its reply.
+        self.on_error: Callable[[Command, Reply], None] | None = None
 
     def put(self, frame: bytes) -> None:
         """Add an encoded reply after all earlier ones."""
@@ -109,7 +111,10 @@ class ReplyQueue:
         return source.send_results(first, results)
 
     def _reply_to(self, command: Command, result: Outcome) -> Reply:
-        return counted_reply(self._metrics, command, result, self.read_bytes_max)
+        reply = counted_reply(self._metrics, command, result, self.read_bytes_max)
+        if self.on_error is not None and type(reply) in (ErrorReply, ExecResults):
+            self.on_error(command, reply)
+        return reply
 
     def encode(self, request_id: bytes, reply: Reply) -> bytes:
         """Return the bytes of a reply; LocalProtocolError when not even SRV-013 fits."""

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 from vaylix_server.access import Permission
 from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
+from vaylix_storage.commands import ExecEach
+from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -26,6 +28,10 @@ class LiveStatus(ServerStatus):
     def is_available(self) -> bool:
         """See `ServerStatus`."""
         return self._services.diagnostics.is_available(self._services.loop.time())
+
+    def has_port_commands(self) -> bool:
+        """See `ServerStatus`."""
+        return self._services.write_path.state_machine_version >= OPERATIONS[ExecEach].since
 
     def node_name(self) -> str:
         """See `ServerStatus`."""

@@ -47,6 +47,8 @@ def may_grow(command: log.Command) -> bool:
     """Return whether the limit refuses a command. It lets a lock be renewed and released."""
     if isinstance(command, log.Atomic):
         return command.once is not None or any(map(may_grow, command.commands))
+    if isinstance(command, log.ExecEach):
+        return any(map(may_grow, command.commands))
     return OPERATIONS[type(command)].grows
 
 

@@ -35,11 +35,16 @@ class Limits:
         )
 
     def refuse(self, command: log.Command) -> ErrorReply | None:
-        """Return SRV-013 if a command exceeds a quota. The parts of an EXEC are not checked."""
+        """Return SRV-013 if a command exceeds a quota. The parts of an `Exec` are not checked."""
         code = ErrorCode.QUOTA_EXCEEDED
         if isinstance(command, log.Atomic):
             excess = _excess(command, self)
             return None if excess is None else code.reply(excess)
+        if isinstance(command, log.ExecEach):
+            # MULTI counts, too.
+            if len(command.commands) >= self.atomic_commands_max:
+                return error_reply(code)
+            return next(filter(None, map(self.refuse, command.commands)), None)
         operands = OPERATIONS[type(command)].operands
         keys = operands.keys(command)
         if operands.is_batch and len(keys) > self.batch_keys_max:

@@ -36,6 +36,11 @@ class Histogram:
         self.total += value * count
 
 
+def command_name(kind: type[object]) -> str:
+    """Return the name of a type of command; for a variant, that of the plain command."""
+    return {"ExecEach": "Exec", "ExpireIf": "Expire"}.get(kind.__name__, kind.__name__)
+
+
 class Histograms:
     """The distributions of a server."""
 
@@ -53,7 +58,7 @@ class Histograms:
         """Count requests of one type that were answered together."""
         histogram = self._by_kind.get(kind)
         if histogram is None:
-            histogram = self._by_kind[kind] = self.of_command(kind.__name__)
+            histogram = self._by_kind[kind] = self.of_command(command_name(kind))
         histogram.observe(seconds, count)
 
     def of_command(self, name: str) -> Histogram:

@@ -7,7 +7,7 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
-from vaylix_storage.commands import Bounded
+from vaylix_storage.commands import Bounded, ExecEach
 from vaylix_storage.operations import OPERATIONS, is_write
 
 if TYPE_CHECKING:
@@ -178,14 +178,15 @@ class Run:
         return _kind_of(self.commands[-1]) if self.span is None else KINDS[self.span.last_tag]
 
     def kinds(self) -> dict[type[object], int]:
-        """Return how many commands there are of each type."""
+        """Return how many commands there are of each type, with the parts of `ExecEach`."""
         if self.span is not None:
             tags = self.span.tags()
             return {KINDS[tag]: tags.count(tag) for tag in set(tags)}
         counts: dict[type[object], int] = {}
         for command in self.commands:
-            kind = _kind_of(command)
-            counts[kind] = counts.get(kind, 0) + 1
+            inner = command.command if isinstance(command, Bounded) else command
+            for each in (*inner.commands, inner) if isinstance(inner, ExecEach) else (inner,):
+                counts[type(each)] = counts.get(type(each), 0) + 1
         return counts
 
     def joined_ids(self) -> bytes:

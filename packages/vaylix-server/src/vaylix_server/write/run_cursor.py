@@ -13,8 +13,8 @@ from vaylix_server.wire_protocols import RequestRun
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_protocol import Reply, Request
-    from vaylix_server.wire_protocols import RunSource
+    from vaylix_protocol import Reply
+    from vaylix_server.wire_protocols import CodecEvent, RunSource
 
 
 _REQUEST_RUN: Final[type[RequestRun]] = RequestRun
@@ -43,7 +43,7 @@ class RunCursor:
         """See `RunSource`."""
         return self.source.send_reply(index, reply)
 
-    def requests(self, index: int) -> Sequence[Request]:
+    def requests(self, index: int) -> Sequence[CodecEvent]:
         """See `RunSource`."""
         return self.source.requests(index)
 

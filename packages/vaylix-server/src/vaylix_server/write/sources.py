@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import ErrorReply
 from vaylix_server.state.keyspace_payload import Source, encode_items, outline
 from vaylix_server.state.outcomes import decoded
-from vaylix_storage.commands import Exists, Get, MGet, Ping, Read, Ttl
+from vaylix_storage.commands import ExecEach, Exists, Get, MGet, Ping, Read, Stat, StrLen, Ttl
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 # Every node executes a logged read, so listings are left out.
-_LOGGED_READS: Final = (Get, Exists, MGet, Ttl, Read, Ping)
+_LOGGED_READS: Final = (Get, Exists, MGet, Ttl, Read, Ping, Stat, StrLen, ExecEach)
 _RUN_BYTES_MAX: Final = 1024 * 1024
 
 

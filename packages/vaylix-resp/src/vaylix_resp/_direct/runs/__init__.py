@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from vaylix_storage import encoded
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_resp._direct.outstanding import Outstanding
     from vaylix_resp._direct.runs._native import Decoder
     from vaylix_server.wire_protocols import CodecEvent
@@ -42,6 +44,12 @@ if encoded.IS_NATIVE:
         from vaylix_resp._direct.runs._native import Receiver  # type: ignore[assignment]
 
 
-def new_decoder(outstanding: Outstanding, message_bytes_max: int) -> Decoder | None:
+def new_decoder(
+    outstanding: Outstanding,
+    reroute: Callable[[int, bytes], list[CodecEvent]],
+    message_bytes_max: int,
+) -> Decoder | None:
     """Return the decoder for a connection; None without the native modules."""
-    return None if _decoder_class is None else _decoder_class(outstanding, message_bytes_max)
+    if _decoder_class is None:
+        return None
+    return _decoder_class(outstanding, reroute, message_bytes_max)

@@ -1,5 +1,7 @@
+from collections.abc import Callable
+
 from vaylix_resp._direct.outstanding import Outstanding
-from vaylix_server.wire_protocols import RequestRun
+from vaylix_server.wire_protocols import CodecEvent, RequestRun
 
 RUN_COMMANDS_MAX: int
 
@@ -7,7 +9,16 @@ class Decoder:
     # A larger command is not taken.
     message_bytes_max: int
     version: int
-    def __init__(self, outstanding: Outstanding, message_bytes_max: int) -> None: ...
+    has_port_commands: bool
+    # Whether a complete MULTI to EXEC may become one command; that needs port commands, too.
+    takes_transactions: bool
+    # `reroute` gets database and bytes of a transaction that the server has not admitted.
+    def __init__(
+        self,
+        outstanding: Outstanding,
+        reroute: Callable[[int, bytes], list[CodecEvent]],
+        message_bytes_max: int,
+    ) -> None: ...
     # Later runs are in this database.
     def select(self, database: int) -> None: ...
     # The offset behind the last run or split command.

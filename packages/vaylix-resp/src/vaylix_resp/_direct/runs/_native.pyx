@@ -14,10 +14,11 @@ from libc.stdint cimport (
     UINT32_MAX,
     int64_t,
     uint8_t,
+    uint16_t,
     uint32_t,
     uint64_t,
 )
-from libc.string cimport memcpy, strlen
+from libc.string cimport memcpy, memmove, strlen
 
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_resp._commands.databases import PREFIXES
@@ -27,6 +28,7 @@ include "output.pxi"
 include "arguments.pxi"
 include "commands.pxi"
 include "replies.pxi"
+include "transactions.pxi"
 
 cdef enum:
     COMMANDS_MAX = 1024
@@ -39,6 +41,9 @@ cdef struct Taken:
     # The offset behind the command in the input.
     size_t end
     uint8_t kind
+    # Of a transaction: where the kinds of its parts begin, and their number.
+    uint16_t first_part
+    uint16_t part_count
 
 
 @cython.final
@@ -47,8 +52,9 @@ cdef struct Taken:
 cdef class Source:
     """The `RunSource` of one run. It keeps the input, from which any command can be read again."""
 
-    cdef object outstanding
+    cdef Decoder decoder
     cdef bytes data
+    cdef bytes part_kinds
     cdef size_t start
     cdef Taken* taken
     # Spares a run of one command an allocation.
@@ -65,6 +71,8 @@ cdef class Source:
     def send_results(self, size_t first, bytes results not None):
         cdef Input source
         cdef Output out
+        cdef Taken* taken
+        cdef const uint8_t* kinds = <const uint8_t*>PyBytes_AS_STRING(self.part_kinds)
         source.at = <const uint8_t*>PyBytes_AS_STRING(results)
         source.end = source.at + len(results)
         open_output(&out)
@@ -72,23 +80,32 @@ cdef class Source:
             while source.at != source.end:
                 if first >= self.count:
                     refuse_results()
-                put_reply(&source, &out, self.taken[first].kind, self.version)
+                taken = &self.taken[first]
+                if taken.kind == TRANSACTION:
+                    put_transaction(
+                        &source, &out, kinds + taken.first_part, taken.part_count, self.version
+                    )
+                else:
+                    put_reply(&source, &out, taken.kind, self.version)
                 first += 1
             return bytes_of(&out)
         finally:
             close_output(&out)
 
     def send_reply(self, size_t index, reply):
-        return self.outstanding.send_reply_to(self.database, self.message(index), reply)
+        return self.decoder.outstanding.send_reply_to(self.database, self.message(index), reply)
 
     def requests(self, size_t index):
-        return [self.outstanding.request_of(self.database, self.message(index))]
+        message = self.message(index)
+        if self.taken[index].kind == TRANSACTION:
+            return self.decoder.reroute(self.database, message)
+        return [self.decoder.outstanding.request_of(self.database, message)]
 
     def request_ids(self, size_t first, size_t count):
         cdef size_t index
         if first > self.count or count > self.count - first:
             raise IndexError("the run has no such command")
-        new_id = self.outstanding.new_id
+        new_id = self.decoder.outstanding.new_id
         return [(new_id(), self.name(index)) for index in range(first, first + count)]
 
     cdef bytes message(self, size_t index):
@@ -101,6 +118,8 @@ cdef class Source:
         cdef Input source = Input(base + self.start_of(index), base + self.taken[index].end)
         cdef Argument name = Argument(base, 0)
         cdef size_t count = 0
+        if self.taken[index].kind == TRANSACTION:
+            return "EXEC"
         read_length(&source, c'*', &count)
         read_argument(&source, &name)
         return (<const char*>name.data)[: name.size].decode("ascii").upper()
@@ -114,14 +133,20 @@ cdef class Decoder:
     """Makes the runs of one connection."""
 
     cdef object outstanding
+    cdef object reroute
+    cdef int64_t value_bytes_max
     cdef public size_t message_bytes_max
+    cdef public bint has_port_commands
+    cdef public bint takes_transactions
     cdef public int version
     cdef int database
     cdef bytes prefix
     cdef readonly size_t end
 
-    def __init__(self, outstanding, size_t message_bytes_max):
+    def __init__(self, outstanding, reroute, size_t message_bytes_max):
         self.outstanding = outstanding
+        self.reroute = reroute
+        self.value_bytes_max = outstanding.settings.max_value_bytes
         self.message_bytes_max = message_bytes_max
         self.version = 2
         self.select(0)
@@ -140,6 +165,13 @@ cdef class Decoder:
         cdef Input source
         cdef Output out
         cdef int kind
+        cdef Parts parts
+        cdef size_t first_part
+        cdef bint takes_transactions = self.takes_transactions and self.has_port_commands
+        parts.count = 0
+        out.has_port_commands = self.has_port_commands
+        out.value_bytes_max = self.value_bytes_max
+        out.is_part = False
         out.prefix = <const uint8_t*>PyBytes_AS_STRING(self.prefix)
         out.prefix_size = len(self.prefix)
         open_output(&out)
@@ -148,18 +180,24 @@ cdef class Decoder:
                 source.at = base + end
                 source.end = source.at + min(size - end, self.message_bytes_max)
                 packed, out.added_bytes = out.size, 0
-                kind = take_command(&source, &out)
+                first_part = parts.count
+                if takes_transactions and read_bare_command(&source, "MULTI"):
+                    kind = take_transaction(&source, &out, &parts)
+                else:
+                    kind = take_command(&source, &out)
                 # Prefixes count against the limit.
                 payload_bytes = source.at - (base + end) + out.added_bytes
                 if kind == NOT_TAKEN or payload_bytes > self.message_bytes_max:
                     out.size = packed
                     break
                 end = source.at - base
-                taken[count] = Taken(end, kind)
+                taken[count] = Taken(end, kind, first_part, parts.count - first_part)
                 count += 1
             if not count:
                 return None
-            run = RequestRun(bytes_of(&out), count, self.source_of(data, offset, taken, count))
+            origin = self.source_of(data, offset, taken, count)
+            origin.part_kinds = PyBytes_FromStringAndSize(<char*>parts.kinds, parts.count)
+            run = RequestRun(bytes_of(&out), count, origin)
         finally:
             close_output(&out)
         self.end = end
@@ -192,7 +230,7 @@ cdef class Decoder:
             raise MemoryError()
         memcpy(source.taken, taken, count * sizeof(Taken))
         source.count = count
-        source.outstanding = self.outstanding
+        source.decoder = self
         source.data = data
         source.start = start
         source.version = self.version

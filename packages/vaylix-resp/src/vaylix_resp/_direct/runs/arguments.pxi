@@ -11,7 +11,7 @@ cdef struct Argument:
 
 cdef enum:
     LENGTH_DIGITS_MAX = 8
-    # As in `translation.py`.
+    # As in `_commands/_direct.py`, or fewer.
     TIME_DIGITS_MAX = 15
     DELTA_DIGITS_MAX = 18
 

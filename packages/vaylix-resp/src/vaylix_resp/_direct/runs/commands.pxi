@@ -13,20 +13,31 @@ cdef enum:
     TAG_PERSIST = 10
     TAG_ADD = 14
     TAG_EXPIRE_AT = 15
+    TAG_APPEND = 16
+    TAG_SET_RANGE = 17
+    TAG_EXPIRE_IF = 18
+    # The commands from here on only read.
     TAG_GET = 32
     TAG_EXISTS = 33
     TAG_MGET = 34
     TAG_READ = 41
+    TAG_STAT = 44
+    TAG_STR_LEN = 45
     TAG_BOUNDED = 68
     TAG_ATOMIC = 69
+    TAG_EXEC_EACH = 71
     TAG_VALUE_GUARD = 2
 
 cdef enum:
     CONDITION_NX = 1
     CONDITION_XX = 2
+    CONDITION_GT = 3
+    CONDITION_LT = 4
     # Of SET with all its options, and of the commands that take lists.
     FEW_OPERANDS_MAX = 6
     OPERANDS_MAX = 65535
+    # As in `_commands/_direct.py`.
+    OFFSET_MAX = 9999
 
 # What the reply needs to know of a command beside its result.
 cdef enum Kind:
@@ -36,6 +47,7 @@ cdef enum Kind:
     TTL
     PTTL
     ATOMIC
+    TRANSACTION
 
 # The limit of a `Bounded`: a frame of the server, less request id and status.
 cdef int64_t REPLY_BYTES_MAX = FRAME_BYTES_MAX - 17
@@ -69,6 +81,15 @@ cdef inline int pack_key(Output* out, Argument key) except -1:
 cdef inline int begin_on_key(Output* out, uint8_t tag, size_t field_count, Argument key) except -1:
     begin(out, tag, field_count)
     return pack_key(out, key)
+
+
+cdef inline int begin_bounded(Output* out) except -1:
+    out.returns_data = True
+    return 0 if out.is_part else begin(out, TAG_BOUNDED, 2)
+
+
+cdef inline int end_bounded(Output* out) except -1:
+    return 0 if out.is_part else pack_int(out, REPLY_BYTES_MAX)
 
 
 cdef inline int pack_ttl(Output* out, int64_t ttl_ms) except -1:
@@ -149,12 +170,15 @@ cdef int take_unary(Output* out, Argument name, Argument key) except -1:
         begin_on_key(out, TAG_PERSIST, 1, key)
         return PLAIN
     if is_word(name, "GETDEL"):
-        begin(out, TAG_BOUNDED, 2)
+        begin_bounded(out)
         begin_on_key(out, TAG_GETDEL, 1, key)
-        pack_int(out, REPLY_BYTES_MAX)
+        end_bounded(out)
+        return PLAIN
+    if is_word(name, "STRLEN") and out.has_port_commands:
+        begin_on_key(out, TAG_STR_LEN, 1, key)
         return PLAIN
     if is_word(name, "TTL") or is_word(name, "PTTL"):
-        begin(out, TAG_READ, 1)
+        begin(out, TAG_STAT if out.is_part else TAG_READ, 1)
         pack_array(out, 1)
         pack_key(out, key)
         return TTL if name.size == 3 else PTTL
@@ -167,17 +191,8 @@ cdef int take_binary(Output* out, Argument name, Argument key, Argument operand)
         return pack_add(out, key, number) if parse_delta(operand, &number) else NOT_TAKEN
     if is_word(name, "DECRBY"):
         return pack_add(out, key, -number) if parse_delta(operand, &number) else NOT_TAKEN
-    if is_word(name, "EXPIRE"):
-        number = milliseconds(operand, 1000)
-        begin_on_key(out, TAG_EXPIRE, 2, key)
-        pack_int(out, number)
-        return PLAIN if number else NOT_TAKEN
-    if is_word(name, "PEXPIRE"):
-        return pack_atomic_expiry(out, TAG_EXPIRE, key, milliseconds(operand, 1))
-    if is_word(name, "EXPIREAT"):
-        return pack_atomic_expiry(out, TAG_EXPIRE_AT, key, milliseconds(operand, 1000))
-    if is_word(name, "PEXPIREAT"):
-        return pack_atomic_expiry(out, TAG_EXPIRE_AT, key, milliseconds(operand, 1))
+    if is_word(name, "APPEND"):
+        return pack_patch(out, TAG_APPEND, key, operand, 0)
     if is_word(name, "SETNX"):
         begin_on_key(out, TAG_SETNX, 2, key)
         pack(out, operand)
@@ -187,12 +202,17 @@ cdef int take_binary(Output* out, Argument name, Argument key, Argument operand)
     if is_word(name, "GETEX") and is_word(operand, "PERSIST"):
         return pack_getex(out, key, 0)
     if is_word(name, "DELIFEQ"):
-        return pack_delete_if_equal(out, key, operand)
-    return NOT_TAKEN
+        return NOT_TAKEN if out.is_part else pack_delete_if_equal(out, key, operand)
+    return take_expiry(out, name, key, operand, 0)
 
 
 cdef int take_ternary(Output* out, Argument name, Argument* operands) except -1:
-    cdef int64_t ttl_ms = 0
+    cdef int64_t ttl_ms = 0, offset = 0
+    cdef uint8_t condition
+    if is_word(name, "SETRANGE"):
+        if not parse_delta(operands[1], &offset) or not 0 <= offset <= OFFSET_MAX:
+            return NOT_TAKEN
+        return pack_patch(out, TAG_SET_RANGE, operands[0], operands[2], offset)
     if is_word(name, "GETEX"):
         ttl_ms = lifetime(operands[1], operands[2])
         return pack_getex(out, operands[0], ttl_ms) if ttl_ms else NOT_TAKEN
@@ -200,9 +220,51 @@ cdef int take_ternary(Output* out, Argument name, Argument* operands) except -1:
         ttl_ms = milliseconds(operands[1], 1000)
     elif is_word(name, "PSETEX"):
         ttl_ms = milliseconds(operands[1], 1)
+    elif out.has_port_commands and (condition := expire_condition(operands[2])):
+        return take_expiry(out, name, operands[0], operands[1], condition)
     if not ttl_ms:
         return NOT_TAKEN
     return pack_set(out, operands[0], operands[2], SetOptions(0, ttl_ms, False, False))
+
+
+cdef inline uint8_t expire_condition(Argument word) noexcept:
+    if is_word(word, "NX"):
+        return CONDITION_NX
+    if is_word(word, "XX"):
+        return CONDITION_XX
+    return CONDITION_GT if is_word(word, "GT") else CONDITION_LT if is_word(word, "LT") else 0
+
+
+cdef int take_expiry(
+    Output* out, Argument name, Argument key, Argument time, uint8_t condition
+) except -1:
+    cdef bint is_absolute = is_word(name, "EXPIREAT") or is_word(name, "PEXPIREAT")
+    cdef bint is_expire = is_word(name, "EXPIRE")
+    if not (is_absolute or is_expire or is_word(name, "PEXPIRE")):
+        return NOT_TAKEN
+    cdef int64_t ms = milliseconds(time, 1 if name.data[0] & 0xDF == c'P' else 1000)
+    if not ms:
+        return NOT_TAKEN
+    if condition:
+        begin_on_key(out, TAG_EXPIRE_IF, 4, key)
+        pack_int(out, ms)
+        pack_bool(out, is_absolute)
+        put_byte(out, condition)
+        return PLAIN
+    # A request of its own has only relative seconds; others need an ATOMIC without guards.
+    cdef bint is_atomic = not (is_expire or out.is_part)
+    if is_atomic:
+        begin_bounded(out)
+        begin(out, TAG_ATOMIC, 3)
+        pack_array(out, 0)
+        pack_array(out, 1)
+    begin_on_key(out, TAG_EXPIRE_AT if is_absolute else TAG_EXPIRE, 2, key)
+    pack_int(out, ms)
+    if not is_atomic:
+        return PLAIN
+    pack_nil(out)
+    end_bounded(out)
+    return ATOMIC
 
 
 cdef int take_set(Output* out, Argument* operands, size_t count) except -1:
@@ -232,7 +294,7 @@ cdef int take_set(Output* out, Argument* operands, size_t count) except -1:
 
 cdef int pack_set(Output* out, Argument key, Argument value, SetOptions options) except -1:
     if options.returns_previous:
-        begin(out, TAG_BOUNDED, 2)
+        begin_bounded(out)
     begin_on_key(out, TAG_SET, 3, key)
     pack(out, value)
     if options.condition or options.ttl_ms or options.keeps_ttl or options.returns_previous:
@@ -244,7 +306,7 @@ cdef int pack_set(Output* out, Argument key, Argument value, SetOptions options)
     # No version to compare, or no options at all.
     pack_nil(out)
     if options.returns_previous:
-        pack_int(out, REPLY_BYTES_MAX)
+        end_bounded(out)
         return PLAIN
     return SET_IF if options.condition else PLAIN
 
@@ -258,27 +320,24 @@ cdef int pack_add(Output* out, Argument key, int64_t delta) except -1:
 
 cdef int pack_getex(Output* out, Argument key, int64_t ttl_ms) except -1:
     """Pack a GETEX that sets a time to live or, with 0, drops it."""
-    begin(out, TAG_BOUNDED, 2)
+    begin_bounded(out)
     begin_on_key(out, TAG_GETEX, 3, key)
     pack_ttl(out, ttl_ms)
     pack_bool(out, ttl_ms == 0)
-    pack_int(out, REPLY_BYTES_MAX)
+    end_bounded(out)
     return PLAIN
 
 
-cdef int pack_atomic_expiry(Output* out, uint8_t tag, Argument key, int64_t ms) except -1:
-    """Pack an ATOMIC without guards: outside of one, a request has only seconds."""
-    if not ms:
+cdef int pack_patch(Output* out, uint8_t tag, Argument key, Argument value, int64_t at) except -1:
+    """Pack APPEND or SETRANGE."""
+    if not out.has_port_commands:
         return NOT_TAKEN
-    begin(out, TAG_BOUNDED, 2)
-    begin(out, TAG_ATOMIC, 3)
-    pack_array(out, 0)
-    pack_array(out, 1)
-    begin_on_key(out, tag, 2, key)
-    pack_int(out, ms)
-    pack_nil(out)
-    pack_int(out, REPLY_BYTES_MAX)
-    return ATOMIC
+    begin_on_key(out, tag, 3 if tag == TAG_APPEND else 4, key)
+    pack(out, value)
+    pack_int(out, out.value_bytes_max)
+    if tag == TAG_SET_RANGE:
+        pack_int(out, at)
+    return PLAIN
 
 
 cdef int pack_delete_if_equal(Output* out, Argument key, Argument value) except -1:

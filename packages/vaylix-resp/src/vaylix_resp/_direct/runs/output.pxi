@@ -11,6 +11,12 @@ cdef struct Output:
     const uint8_t* prefix
     size_t prefix_size
     size_t added_bytes
+    # What may be taken, and the limit of APPEND and SETRANGE.
+    bint has_port_commands
+    int64_t value_bytes_max
+    # Set within a transaction, which is bounded as a whole if a part `returns_data`.
+    bint is_part
+    bint returns_data
     uint8_t inline_data[INLINE_BYTES]
 
 

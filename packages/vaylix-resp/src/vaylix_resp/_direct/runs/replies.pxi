@@ -7,9 +7,11 @@ cdef enum:
     RESULT_VALUE = 2
     RESULT_BOOL = 3
     RESULT_COUNT = 4
+    RESULT_INTEGER = 5
     RESULT_VALUES = 6
     RESULT_SUM = 7
     RESULT_ITEMS = 8
+    RESULT_EXEC = 9
     RESULT_ATOMIC = 10
 
 
@@ -80,7 +82,7 @@ cdef int put_reply(Input* results, Output* out, uint8_t kind, int version) excep
         if kind != SET_IF:
             return put_number(out, c':', number)
         return put(out, b"+OK\r\n", 5) if number else put_null(out, version)
-    if result == RESULT_COUNT:
+    if result == RESULT_COUNT or result == RESULT_INTEGER:
         return put_number(out, c':', <int64_t>number_of(results, 8))
     if result == RESULT_SUM:
         put_number(out, c':', <int64_t>number_of(results, 8))

@@ -25,7 +25,8 @@ def _guard(guard: vtp.Guard) -> log.Guard:
     return log.RevisionGuard(guard.key, guard.revision, guard.expires_at_ms)
 
 
-def _part(part: vtp.AtomicPart) -> log.AtomicPart:
+def logged_part(part: vtp.AtomicPart) -> log.AtomicPart:
+    """Translate a command within ATOMIC."""
     if isinstance(part, vtp.ExpireMs):
         return (log.ExpireAt if part.is_absolute else log.Expire)(part.key, part.ms)
     record = data.COMMANDS[type(part)]
@@ -36,7 +37,8 @@ def _part(part: vtp.AtomicPart) -> log.AtomicPart:
 def _translate(command: vtp.Atomic) -> log.Atomic:
     """Translate ATOMIC; the digest needs the user, and is added once the request is admitted."""
     once = None if command.once is None else log.Once(command.once.key, command.once.ttl_ms, b"")
-    return log.Atomic(tuple(map(_guard, command.guards)), tuple(map(_part, command.commands)), once)
+    parts = tuple(map(logged_part, command.commands))
+    return log.Atomic(tuple(map(_guard, command.guards)), parts, once)
 
 
 def _fault(command: log.Atomic, once: log.Once) -> str | None:

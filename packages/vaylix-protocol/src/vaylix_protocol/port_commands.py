@@ -1,0 +1,68 @@
+"""Commands that the plugin of a wire protocol may give to a server, and that VTP2 cannot carry.
+
+Each extends the command of VTP2 whose permission and limits it has. They need state machine
+version 8: see `ServerStatus.has_port_commands` in vaylix-server.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from enum import IntEnum
+from typing import TYPE_CHECKING, ClassVar
+
+from vaylix_protocol._fields import BOOL, KEY, U16, U64, VALUE
+from vaylix_protocol.commands import Atomic, Exists, MGet, Persist, SetNx
+
+if TYPE_CHECKING:
+    from vaylix_protocol._spec import Spec
+
+__all__ = ["Append", "ExecEach", "ExpireCondition", "ExpireIf", "SetRange", "Stat", "StrLen"]
+
+
+class Append(SetNx, frozen=True, gc=False):
+    """Append to a value and keep its expiry. The reply is its size, or SRV-013 beyond the limit."""
+
+
+class SetRange(SetNx, frozen=True, gc=False):
+    """Do the same from `offset` on, which is below 65 536. Zeros fill a gap."""
+
+    spec: ClassVar[Spec] = replace(SetNx.spec, layout=(KEY, VALUE, U16))
+
+    offset: int
+
+
+class ExpireCondition(IntEnum):
+    """The key has no expiry (NX) or one (XX), or the new one is later (GT) or earlier (LT)."""
+
+    NX = 1
+    XX = 2
+    GT = 3
+    LT = 4
+
+
+class ExpireIf(Persist, frozen=True, gc=False):
+    """Do as `ExpireMs` if a condition holds."""
+
+    spec: ClassVar[Spec] = replace(Persist.spec, layout=(KEY, U64, BOOL, U16))
+
+    ms: int
+    is_absolute: bool
+    condition: ExpireCondition
+
+
+class Stat(MGet, frozen=True, gc=False):
+    """Read `Items` without values: a key that exists has b""."""
+
+
+class StrLen(Exists, frozen=True, gc=False):
+    """Read the size of a value; 0 if the key is absent."""
+
+
+class ExecEach(Atomic, frozen=True, gc=False, kw_only=True):
+    """Carry out commands in one step, also those above. It has no guards and no ONCE.
+
+    The reply is `ExecResults`, where a command that has failed has an `ErrorReply`. Each command
+    counts as a request, and is audited under its entry of `names`. It has no payload limit.
+    """
+
+    names: tuple[str, ...]

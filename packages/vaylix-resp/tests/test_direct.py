@@ -1,0 +1,166 @@
+"""A transaction of direct commands is one log command, and behaves like an evaluated one."""
+
+import json
+from collections import Counter
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.resp import Failure, login_with, serve_resp
+from vaylix_server.state.machine import StateMachine, describe_batch
+from vaylix_storage import commands as log
+
+TOO_LONG = (
+    "ERR string exceeds maximum allowed size: it would have 11 bytes, and may have 10; raise "
+    "--resp-max-value-bytes if it is set, else raise --max-value-bytes [SRV-013]"
+)
+
+
+async def at_once(client, *commands):
+    return await client.ask_all("MULTI", *commands, "EXEC")
+
+
+async def one_by_one(client, *commands):
+    return [await client.ask(command) for command in ("MULTI", *commands, "EXEC")]
+
+
+@pytest.fixture(params=["at once", "one by one", "evaluated"])
+def transact(request):
+    """Sends a transaction, and returns all replies. Only the first way can be native."""
+    if request.param == "evaluated":
+        request.getfixturevalue("before_version_8")
+    return one_by_one if request.param == "one by one" else at_once
+
+
+@pytest.fixture
+def logged(monkeypatch):
+    """The commands that servers log."""
+    commands, advance = [], StateMachine.advance
+
+    def noting(self, batch):
+        commands.extend(each for each in describe_batch(batch) if isinstance(each, log.Command))
+        advance(self, batch)
+
+    monkeypatch.setattr(StateMachine, "advance", noting)
+    return commands
+
+
+def events_in(path, event_type="command"):
+    events = map(json.loads, path.read_text().splitlines())
+    return [event for event in events if event.get("event_type") == event_type]
+
+
+@pytest.mark.parametrize("send", [at_once, one_by_one])
+async def test_a_transaction_is_one_log_command_in_any_database(tmp_path, logged, send):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("SELECT 3")
+        replies = await send(client, "INCRBY n 1", "EXPIRE n 60 NX", "TTL n")
+    assert replies == ["OK", *["QUEUED"] * 3, [1, 1, 60]]
+    key = b"@db3/n"
+    expire = log.ExpireIf(key, 60_000, False, log.ExpireCondition.NX)
+    assert logged == [log.ExecEach((log.Add(key, 1), expire, log.Stat((key,))))]
+
+
+@pytest.mark.usefixtures("before_version_8")
+async def test_nothing_of_version_8_is_logged_before_it_is_active(tmp_path, logged):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask_all("APPEND k a", "SETRANGE k 1 b", "EXPIRE k 9 NX") == [1, 2, 1]
+        assert (await at_once(client, "INCR n", "STRLEN k", "TYPE k"))[-1] == [1, 2, "string"]
+    assert {type(each.command) for each in logged} == {log.Atomic}
+
+
+async def test_a_watch_holds_for_a_transaction_that_arrives_at_once(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("WATCH n")
+        await client.ask("SET n 5")
+        await at_once(client, "INCR n")
+        assert (await at_once(client, "INCR n"))[-1] == [6]
+
+
+async def test_failing_commands_have_their_errors_and_are_counted(tmp_path, transact):
+    async with serve_resp(tmp_path, max_value_bytes=10) as server:
+        client, metrics = await server.login(), server.memory.server.services.metrics
+        before = metrics.requests
+        sent = ["APPEND k 0123456789", "INCR k", "APPEND k x", "INCR n"]
+        assert (await transact(client, *sent))[-1] == [
+            10,
+            Failure("ERR value is not an integer or out of range"),
+            Failure(TOO_LONG),
+            1,
+        ]
+        assert (metrics.requests - before, metrics.error_replies) == (6, 2)
+        assert await client.ask("SETRANGE k 10 x") == Failure(TOO_LONG)
+    # An exceeded quota is recorded even without --audit-commands.
+    events = events_in(tmp_path / "data" / "audit.log")
+    assert [(each["opcode"], each["error_code"]) for each in events] == [
+        ("APPEND", "SRV-013"),
+        ("SETRANGE", "SRV-013"),
+    ]
+
+
+async def test_a_command_beyond_a_grant_or_limit_aborts_the_transaction(tmp_path, transact):
+    async with serve_resp(tmp_path, max_value_bytes=64, max_transaction_queue_len=3) as server:
+        client = await login_with(server, write="own:*", read="own:*")
+        for refused, why in [
+            (["APPEND other x"], "NOPERM"),
+            (["TTL other"], "NOPERM"),
+            ([["APPEND", "own:2", "x" * 65]], "65 bytes in a value"),
+            (["INCR own:2"] * 2, "may have 2 commands"),
+        ]:
+            *_, error, end = await transact(client, "INCR own:1", *refused)
+            assert (why in error.text, end.word) == (True, "EXECABORT")
+        assert await client.ask("EXISTS own:1 own:2") == 0
+
+
+async def test_a_refused_transaction_keeps_its_place_and_database_in_a_pipeline(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await (await server.memory.login()).ask(vtp.Set(b"@db1/k", b"v")) == vtp.Ok()
+        await client.ask("SELECT 1")
+        assert await (await server.memory.login()).ask(vtp.MaintenanceOn()) == vtp.Ok()
+        writing, reading = ["MULTI", "DEL k", "GET k", "EXEC"], ["MULTI", "GET k", "EXEC"]
+        replies = await client.ask_all(*writing, *reading, "SELECT 0", *reading)
+    words = [reply.word if isinstance(reply, Failure) else reply for reply in replies]
+    assert words[:4] == ["OK", "READONLY", "QUEUED", "EXECABORT"]
+    assert words[4:] == ["OK", "QUEUED", [b"v"], "OK", "OK", "QUEUED", [None]]
+
+
+async def test_the_memory_limit_refuses_only_a_transaction_that_grows(tmp_path, transact):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("SET k v")
+        memory = server.memory.server.services.memory
+        memory.poll, memory.is_full = lambda: None, True
+        *_, error, end = await transact(client, "APPEND k v")
+        assert (error.word, end.word) == ("OOM", "EXECABORT")
+        assert (await transact(client, "EXPIRE k 9 NX", "DEL k"))[-1] == [1, 1]
+
+
+async def test_each_command_has_its_audit_record_in_order(tmp_path, transact):
+    path = tmp_path / "audit.log"
+    async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
+        client = await server.login()
+        await transact(client, "SETEX k 9 v", "INCR k", "GET none")
+        await client.ask_all(*["MULTI", "DECR n", "EXEC"] * 2)
+    assert [(each["opcode"], each["status"]) for each in events_in(path)[1:]] == [
+        *[("MULTI", "ok"), ("SETEX", "ok"), ("INCR", "error"), ("GET", "ok"), ("EXEC", "ok")],
+        *[("MULTI", "ok"), ("DECR", "ok"), ("EXEC", "ok")] * 2,
+    ]
+
+
+async def test_each_command_is_measured_once(tmp_path, transact):
+    async with serve_resp(tmp_path, http_bind="127.0.0.1:0") as server:
+        await transact(await server.login(), "APPEND k v", "EXPIRE k 9 NX", "APPEND k v")
+        histograms = server.memory.server.services.metrics.histograms.requests
+        counts = {name: sum(histogram.counts) for name, histogram in histograms.items()}
+    assert counts == Counter(["auth", "multi", "append", "expire", "append", "exec"])
+
+
+async def test_each_command_takes_a_token_of_the_rate_limit(tmp_path, transact):
+    async with serve_resp(tmp_path, requests_per_second=1, request_burst=40) as server:
+        client = await server.login()
+        assert (await transact(client, *["INCR n"] * 38))[-1] == list(range(1, 39))
+        assert "SRV-012" in (await client.ask_all(*["GET n"] * 20))[-1].text
