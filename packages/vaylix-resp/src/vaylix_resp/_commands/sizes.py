@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_resp._commands._table import COMMANDS
@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vaylix_resp._wire.values import Value
-    from vaylix_server import Settings
 
 # The server does not say which quota it is.
 _OVER_SOME_QUOTA: Final = error_of(error_reply(ErrorCode.QUOTA_EXCEEDED))
@@ -20,7 +19,18 @@ _OVER_SOME_QUOTA: Final = error_of(error_reply(ErrorCode.QUOTA_EXCEEDED))
 _ARGUMENTS_MAX: Final = 65_536
 
 
-def arguments_max(settings: Settings) -> int:
+class SizeLimits(Protocol):
+    """The server's settings of these names."""
+
+    @property
+    def max_keys_per_batch(self) -> int: ...
+    @property
+    def max_key_bytes(self) -> int: ...
+    @property
+    def max_value_bytes(self) -> int: ...
+
+
+def arguments_max(settings: SizeLimits) -> int:
     """Return how many arguments a command may have, with its name; the largest MSET fits."""
     return max(_ARGUMENTS_MAX, 1 + 2 * settings.max_keys_per_batch)
 
@@ -49,7 +59,7 @@ def too_large(what: str, count: int, limit: int, flag: str) -> ErrorReply:
     return over_quota(why)
 
 
-def explained(value: Value, arguments: Sequence[bytes], settings: Settings) -> Value:
+def explained(value: Value, arguments: Sequence[bytes], settings: SizeLimits) -> Value:
     """Return a reply as it is, unless it is a refusal by a quota that can be named."""
     if not isinstance(value, Error) or value != _OVER_SOME_QUOTA:
         return value
