@@ -1,5 +1,6 @@
 """The files of deploy/kubernetes are valid, and their containers do what the README says."""
 
+import json
 import os
 import re
 import secrets
@@ -135,14 +136,40 @@ def shell(pods, name, *commands):
     return finished.stdout
 
 
+def kubectl_lines(heading):
+    """Return the arguments of each `kubectl` in the blocks of a section of the README."""
+    section = README.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    return [shlex.split(line) for line in re.findall(r"(?m)^kubectl (.*)", section)]
+
+
 @pytest.mark.timeout(600)
 def test_an_upgrade_takes_the_keys_off_the_volumes_while_the_cluster_serves(pods):
     start(pods, RELEASED["template"]["spec"])
     shell(pods, "vaylix-0", "incr count")
     old_key = (pods.home / "vaylix-0/data/storage.key").read_bytes()
-    for name in reversed(ADDRESSES):
-        start(pods, NODE, [name])
-        shell(pods, name, "incr count")
+    # This loop is the controller of the StatefulSet.
+    partition, is_applied, outdated, rounds = 0, False, list(ADDRESSES), []
+    for words in kubectl_lines("Upgrade"):
+        match words:
+            case ["exec", name, "--", *command]:
+                finished = pods.exec(name, *command)
+                assert finished.returncode == 0 or "only followers" in finished.stderr
+            case ["patch", "statefulset", "vaylix", "-p", patch]:
+                patched = NODES | json.loads(patch)["spec"]
+                stateful_set = OBJECTS["StatefulSet vaylix"] | {"spec": patched}
+                kubernetes_validate.validate(stateful_set, "1.30", strict=True)
+                partition = patched["updateStrategy"]["rollingUpdate"]["partition"]
+            case ["apply", "-f", "vaylix.yaml"]:
+                assert "updateStrategy" not in NODES, "applying it would reset the partition"
+                is_applied = True
+            case _:
+                assert words == ["rollout", "status", "statefulset", "vaylix"]
+        if is_applied and outdated[partition:]:
+            rounds.append(outdated[partition:])
+            while outdated[partition:]:
+                start(pods, NODE, [name := outdated.pop()])
+                shell(pods, name, "incr count")
+    assert rounds == [["vaylix-2"], ["vaylix-1"], ["vaylix-0"]]
     # As if the init container had been killed before its last line.
     (pods.home / "vaylix-0/data/storage.key").write_bytes(old_key)
     start(pods, NODE, ["vaylix-0"])
@@ -225,12 +252,39 @@ def test_the_job_restores_a_cluster_that_has_lost_all_volumes(pods):
     for name in ADDRESSES:
         pods.start(name, NODE)
     eventually(lambda: fetch(pods, "vaylix-0", "/readyz"))
-    for name, command in re.findall(r"(?m)^kubectl exec (\S+) -- (.*)", README):
-        joined = pods.exec(name, *shlex.split(command))
-        assert joined.returncode == 0, joined.stderr
+    for verb, name, *words in kubectl_lines("Restore a cluster"):
+        if verb == "exec":
+            joined = pods.exec(name, *words[1:])
+            assert joined.returncode == 0, joined.stderr
     start(pods, NODE, ())
     assert as_application("vaylix-2", "incr", "shop/orders").stdout == "2\n"
     assert "SRV-017" in as_application("vaylix-2", "get", "other").stderr
     wait_for_upload(store)
     verified = run(VERIFY)
     assert verified.returncode == 0, verified.stderr
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_steps_for_a_lost_volume_bring_its_pod_back(pods):
+    turn_on_tls(pods)
+    tls = re.search(r"With TLS, add `(.*?)`", README)[1].split()
+    start(pods, NODE)
+    shell(pods, "vaylix-0", "set greeting hello")
+    for words in kubectl_lines("Replace a lost volume"):
+        match words:
+            case ["delete", "pvc", claim, "--wait=false"]:
+                pods.lose(claim.removeprefix("data-"))
+            case ["delete", "pod", name]:
+                pods.start(name, NODE)
+            case ["wait", "--for=condition=Ready", _, _]:
+                start(pods, NODE, ())
+            case ["wait", *_]:
+                eventually(lambda: "0.state=emptied" in shell(pods, "vaylix-1", "show cluster"))
+                assert not fetch(pods, "vaylix-0", "/readyz")
+            case _:
+                verb, name, _, program, *arguments = words
+                finished = pods.exec(name, program, *tls, *arguments)
+                assert (verb, finished.returncode) == ("exec", 0), finished.stderr
+    eventually(lambda: "failure_tolerance=1" in shell(pods, "vaylix-0", "show cluster"))
+    assert shell(pods, "vaylix-0", "get greeting").strip() == "hello"
