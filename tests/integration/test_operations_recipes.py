@@ -34,6 +34,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.backup_recipes import CONTINUOUS_BACKUP_SCENARIOS
 from support.cluster_recipes import CLUSTER_SCENARIOS, PASSWORD
+from support.production_recipe import go_into_production
 from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 from vaylix_storage import RealVfs
 from vaylix_storage.logical_backup import (
@@ -669,6 +670,7 @@ BACKUP_SCENARIOS: dict[str, Callable[[Recipe], None]] = {
 SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Install and run": run,
     "A configuration file": configure,
+    "The first start": go_into_production,
     "Settings": show_settings,
     "Permissions": grant,
     "Monitoring": monitor,
@@ -697,5 +699,6 @@ def test_a_recipe_does_what_the_page_says(
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
     # That recipe changes the whole machine, so tests/image runs it in a container.
+    # "The first start" runs all of it but the installation of the program.
     elsewhere = "Run as a systemd service"
     assert steps_by_section().keys() == {*SCENARIOS, elsewhere}
