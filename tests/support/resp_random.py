@@ -10,6 +10,7 @@ import hashlib
 import os
 import platform
 import random
+import re
 import time
 
 from support.resp import Failure, encoded, words_of
@@ -271,10 +272,15 @@ class Commands:
         return split(stream, [self.random.randrange(len(stream)) for _ in range(count)])
 
 
+def _message(failure):
+    """Leave out the code of Vaylix, which an error has only if its command was direct."""
+    return re.sub(r" \[ENG-\d+\]$", "", failure.text)
+
+
 def is_same(command, ours, theirs, *, with_messages=False):
     name = command[0].upper().decode()
     if isinstance(ours, Failure) and isinstance(theirs, Failure):
-        return ours == theirs if with_messages else ours.word == theirs.word
+        return _message(ours) == _message(theirs) if with_messages else ours.word == theirs.word
     if name in TOLERANCES and isinstance(ours, int) and isinstance(theirs, int) and theirs >= 0:
         return ours >= 0 and abs(ours - theirs) <= TOLERANCES[name]
     if name == "KEYS" and isinstance(ours, list) and isinstance(theirs, list):
