@@ -3,7 +3,8 @@
 Both sync each write on a majority before they answer it, both confirm each read with a majority,
 and neither asks for a token. All six nodes share machine and disk. wrk sends the load to the
 leader, or to a follower in the rows that say so. The delay of a blocking query counts from the
-moment when the write is sent, so it includes the commit.
+moment when the write is sent, so it includes the commit. In `watch-prefix`, 300 clients watch a
+prefix of 2000 keys; its rate is their number, divided by the delay of the last answer.
 
 The program moves into a network namespace with only loopback, so Consul reaches no other host.
 """
@@ -21,6 +22,7 @@ import sys
 import tempfile
 import time
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
@@ -31,7 +33,7 @@ from vaylix_server.testing import ClusterProcesses, free_ports
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-DEFAULT_ROWS = ("put-64", "get-64", "watch", "watch-follower")
+DEFAULT_ROWS = ("put-64", "get-64", "watch", "watch-follower", "watch-prefix")
 ROWS = (*DEFAULT_ROWS, "put-1", "get-1", "put-64-follower", "get-64-follower")
 FLAGS = ("--disable-auth", "--listen=consul=127.0.0.1:0")
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
@@ -39,6 +41,10 @@ KEYS = 1000
 TRANSACTION_KEYS = 50
 VALUE_BYTES = 64
 WATCHES = 40
+PREFIX_KEYS = 2000
+PREFIX_WATCHERS = 300
+# No reply says that a query has begun to block, and Consul first lists the prefix for each.
+PREFIX_SETTLE_SECONDS = 3
 TIMEOUT_SECONDS = 60
 
 
@@ -48,7 +54,7 @@ class Ports(NamedTuple):
 
 
 class Run(NamedTuple):
-    """One load on one cluster. Blocking queries have no rate."""
+    """One load on one cluster. Blocking queries of one client have no rate."""
 
     rate: float
     median_ms: float
@@ -78,6 +84,7 @@ def start_consul(directory: Path) -> Iterator[Ports]:
                 "retry_join": [f"127.0.0.1:{nodes[0]['serf_lan']}"],
                 "retry_interval": "1s",
                 "performance": {"raft_multiplier": 1},
+                "limits": {"http_max_conns_per_client": 2 * PREFIX_WATCHERS},
                 "disable_update_check": True,
             }
             home.with_suffix(".json").write_text(json.dumps(settings))
@@ -117,11 +124,11 @@ def start_vaylix(directory: Path, programs: Path) -> Iterator[Ports]:
         yield Ports(*(cluster.nodes[name].address_of("consul")[1] for name in names[:2]))
 
 
-def fill(port: int) -> None:
+def fill(port: int, prefix: str, count: int) -> None:
     fields = {"Verb": "set", "Value": b64encode(bytes(VALUE_BYTES)).decode()}
-    writes = [{"KV": {"Key": f"key/{number + 1}", **fields}} for number in range(KEYS)]
+    writes = [{"KV": {"Key": f"{prefix}{number + 1}", **fields}} for number in range(count)]
     with connect(port) as client:
-        for start in range(0, KEYS, TRANSACTION_KEYS):
+        for start in range(0, count, TRANSACTION_KEYS):
             client.request("PUT", "/v1/txn", json.dumps(writes[start : start + TRANSACTION_KEYS]))
             answer = client.getresponse()
             body = answer.read()
@@ -158,11 +165,39 @@ def time_watches(port: int) -> Run:
     return Run(0, statistics.median(delays), p99, errors)
 
 
+def time_prefix_watchers(port: int) -> Run:
+    listing, value = "/v1/kv/config/?recurse&consistent", os.urandom(VALUE_BYTES)
+
+    begin = time.perf_counter()
+
+    def receive(watcher: HTTPConnection) -> tuple[float, bool]:
+        body = watcher.getresponse().read()
+        # The changed key is the first one.
+        return 1000 * (time.perf_counter() - begin), b64encode(value) in body[:1000]
+
+    with ExitStack() as stack, ThreadPoolExecutor(PREFIX_WATCHERS) as pool:
+        writer, *watchers = [stack.enter_context(connect(port)) for _ in range(1 + PREFIX_WATCHERS)]
+        writer.request("GET", listing)
+        answer = writer.getresponse()
+        answer.read()
+        for watcher in watchers:
+            watcher.request("GET", f"{listing}&index={answer.getheader('X-Consul-Index')}")
+        outcomes = pool.map(receive, watchers)
+        time.sleep(PREFIX_SETTLE_SECONDS)
+        begin = time.perf_counter()
+        writer.request("PUT", "/v1/kv/config/1", value)
+        writer.getresponse().read()
+        delays, are_right = zip(*outcomes, strict=True)
+    p99 = statistics.quantiles(delays, n=100, method="inclusive")[-1]
+    rate = 1000 * len(delays) / max(delays)
+    return Run(rate, statistics.median(delays), p99, are_right.count(False))
+
+
 def measure(ports: Ports, row: str, seconds: int) -> Run:
     workload, *details = row.split("-")
     port = ports.follower if "follower" in details else ports.leader
     if workload == "watch":
-        return time_watches(port)
+        return time_prefix_watchers(port) if "prefix" in details else time_watches(port)
     return put_load(port, workload.upper(), int(details[0]), seconds)
 
 
@@ -212,7 +247,8 @@ def main() -> None:
         start_consul(Path(directory)) as consul,
     ):
         for ports in (vaylix, consul):
-            fill(ports.leader)
+            fill(ports.leader, "key/", KEYS)
+            fill(ports.leader, "config/", PREFIX_KEYS)
         print(
             "| load | Vaylix/s | Consul/s | ratio | range | median ms | Consul median ms "
             "| p99 ms | Consul p99 ms | errors | Consul errors |\n" + "| --- " * 11 + "|"
