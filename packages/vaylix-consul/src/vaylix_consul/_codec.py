@@ -21,7 +21,7 @@ import vaylix_protocol as vtp
 from vaylix_consul._core.access import login_of, refuse_browser, token_of
 from vaylix_consul._core.parser import Head, RequestParser, body_bytes_max
 from vaylix_consul._core.responses import CONTINUE, HttpError, Response
-from vaylix_consul._native_get import NativeGet, native_get
+from vaylix_consul._native_get import NativeGets
 from vaylix_consul._routes import OPEN_PATHS, route_of
 from vaylix_consul._runner import Runner
 from vaylix_consul._store import Store
@@ -68,18 +68,16 @@ class HttpCodec:
         # How much of a refused body is still to come.
         self._unwanted_bytes = 0
         self._is_at_end = False
-        # Whether a plain GET is in progress, and one that its run has not answered.
-        self._is_in_run = False
-        self._repeated: NativeGet | None = None
+        self._gets = NativeGets(service.context)
         # Whether the first request may use a spare connection slot, and whether it does.
         self._deserves_spare_slot: bool | None = None
         self._has_spare_slot = False
 
     @property
     def has_more(self) -> bool:
-        if self._is_busy:
-            return self._repeated is not None
-        return self._is_at_end or not self._parser.needs_input
+        if self._gets.is_open:
+            return self._gets.is_unanswered
+        return not self._is_busy and (self._is_at_end or not self._parser.needs_input)
 
     @property
     def buffered_bytes(self) -> int:
@@ -92,15 +90,21 @@ class HttpCodec:
         if self._unwanted_bytes:
             self._unwanted_bytes = max(0, self._unwanted_bytes - len(data))
             return [] if self._unwanted_bytes and not self._is_at_end else self._close()
+        gets = self._gets
+        is_idle = not (self._is_busy or gets.is_open or self._head or self._parser.buffer)
+        if is_idle and (
+            run := gets.run_of_similar(data) if self._client.is_authenticated else None
+        ):
+            return [run]
         self._parser.feed(data)
-        if (repeated := self._repeated) is not None:
-            self._repeated = None
-            return [Pause(partial(self._begin, repeated.head, b"", repeated.started))]
-        if self._is_busy:
+        if gets.is_unanswered:
+            self._is_busy = True
+            return [Pause(partial(self._begin, gets.take_unanswered(), b"", gets.started))]
+        if gets.is_open or self._is_busy:
             # The server reads on during a run, and not during a `Pause`.
-            return [Pause(self._after_run)] if self._is_in_run and data else []
+            return [Pause(self._after_run)] if gets.is_open and data else []
         try:
-            events = self._decode()
+            events = self._decode(data)
         except HttpError as error:
             self._client.record(_UNROUTED, error.refusal)
             return self._refuse(error)
@@ -110,7 +114,7 @@ class HttpCodec:
     def receive_eof(self) -> Sequence[CodecEvent]:
         is_idle = not (self._is_busy or self.has_more)
         self._is_at_end = True
-        if self._is_in_run:
+        if self._gets.is_open:
             return [Pause(self._after_run)]
         return self._close() if is_idle else []
 
@@ -126,7 +130,7 @@ class HttpCodec:
     def reject(self, refusal: ErrorReply) -> bytes:
         return HttpError.of(refusal).response.encode(keeps_alive=False)
 
-    def _decode(self) -> list[CodecEvent]:
+    def _decode(self, data: bytes) -> list[CodecEvent]:
         if (head := self._head) is None:
             if (head := self._parser.next_head()) is None:
                 return []
@@ -145,18 +149,14 @@ class HttpCodec:
         owes_continue, self._owes_continue = self._owes_continue, False
         if body is None:
             return [Answer(CONTINUE)] if owes_continue else []
-        self._head, self._is_busy = None, True
-        self._request_bytes += len(body)
+        self._head = None
         is_alone = not (body or self._parser.buffer or self._is_at_end)
-        if is_alone and (run := native_get(head, self._service.context, self._end_run)):
-            self._is_in_run = True
+        if is_alone and self._client.accepts_runs and (run := self._gets.run_of(head, data)):
+            self._request_bytes = 0
             return [run]
+        self._is_busy = True
+        self._request_bytes += len(body)
         return [Pause(partial(self._begin, head, body, monotonic()))]
-
-    def _end_run(self, repeated: NativeGet | None) -> None:
-        self._is_in_run, self._repeated = False, repeated
-        if repeated is None:
-            self._is_busy, self._request_bytes = False, 0
 
     def _after_run(self, resume: _Resume) -> None:
         resume(self.receive_data(b""))
@@ -170,6 +170,7 @@ class HttpCodec:
         if compare_digest(token, self._token) and self._client.is_authenticated:
             return []
         self._token, self._is_busy = token, True
+        self._gets.forget_headers()
         login = NamedRequest(
             bytes(16), login_of(token), vtp.NO_METADATA, 0, "AUTH", is_continuation=True
         )

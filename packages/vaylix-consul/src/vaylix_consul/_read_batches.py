@@ -1,5 +1,8 @@
 """Joins the small reads that one user makes in a turn of the loop into one READ.
 
+These are the reads ahead of writes, and of GETs that are not native. Without this a PUT costs a
+tenth more.
+
 Each request has been admitted by itself, and the READ begins after all of them, so it is
 linearizable for each. If it fails, each read is submitted alone, and gets its own outcome.
 """
