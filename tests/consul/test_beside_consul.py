@@ -258,3 +258,43 @@ def test_the_peers_of_a_cluster_are_its_voters(cluster):
         peers = Http(port).ask("GET", "/v1/status/peers").json()
         assert len(set(peers)) == len(cluster.http_ports)
         assert until(lambda: Http(port).ask("GET", "/v1/status/leader").json()) in peers  # noqa: B023
+
+
+@pytest.mark.parametrize("query", ["a/k?", "?recurse", "?keys", "?keys&separator=/"])
+def test_each_change_raises_the_index_as_on_consul(consul, vaylix, query):
+    for api in (consul, vaylix):
+        session = api.ask("PUT", "/v1/session/create", {"Behavior": "delete"}).json()["ID"]
+        root = f"/v1/kv/rising/{session}/"
+        api.ask("PUT", f"{root}other")
+        index = api.index(root + query)
+        for method, target in (
+            ("PUT", f"{root}a/k"),
+            ("PUT", f"{root}a/k?flags=1"),
+            ("DELETE", f"{root}a/k"),
+            ("PUT", f"{root}a/k?acquire={session}"),
+            ("PUT", f"/v1/session/destroy/{session}"),
+            ("PUT", f"{root}a/k"),
+            ("DELETE", f"{root}?recurse"),
+        ):
+            assert api.ask(method, target).json()
+            known, index = index, api.index(f"{root}{query}&index={index}")
+            assert index > known, (api, method, target)
+
+
+def test_the_end_of_a_session_raises_the_index_as_on_consul(consul, vaylix):
+    for api in (consul, vaylix):
+        session, _ = [api.ask("PUT", "/v1/session/create").json()["ID"] for _ in range(2)]
+        known = {each: api.index(f"/v1/session/{each}") for each in ("list", f"info/{session}")}
+        api.ask("PUT", f"/v1/session/destroy/{session}")
+        for each, index in known.items():
+            assert api.index(f"/v1/session/{each}?index={index}") > index
+
+
+@pytest.mark.parametrize("target", ["kv/none?", "kv/none/?recurse", "kv/none/?keys"])
+def test_what_is_absent_blocks_on_its_index_and_not_on_1_as_on_consul(consul, vaylix, target):
+    for api in (consul, vaylix):
+        api.ask("PUT", "/v1/kv/written")
+        index = api.index(f"/v1/{target}&index=1")
+        started = time.monotonic()
+        assert api.index(f"/v1/{target}&index={index}&wait=200ms") == index > 1
+        assert time.monotonic() - started > 0.19

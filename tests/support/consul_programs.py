@@ -54,12 +54,20 @@ class Http(NamedTuple):
 
     def ask(self, method, target, body=b""):
         """Send bytes as they are, and any other body as JSON."""
+        response, content = self._exchange(method, target, body)
+        return Reply(response.status, content, "X-Consul-Index" in response.headers)
+
+    def index(self, target):
+        """Return the index that a GET gets."""
+        return int(self._exchange("GET", target, b"")[0].headers["X-Consul-Index"])
+
+    def _exchange(self, method, target, body):
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         headers = {"X-Consul-Token": self.token} if self.token else {}
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS)) as connection:
             connection.request(method, target, data or None, headers)
             response = connection.getresponse()
-            return Reply(response.status, response.read(), "X-Consul-Index" in response.headers)
+            return response, response.read()
 
     def entry(self, key):
         """Return the fields of a key, which are none if it is absent."""

@@ -20,6 +20,8 @@ from vaylix_consul._runner import reply_to
 from vaylix_consul._service import TURN_BYTES
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.wire_protocols import (
+    Allowance,
+    AllowanceError,
     BoundedAtomic,
     BoundedRead,
     BoundedReadPrefix,
@@ -50,10 +52,6 @@ _DENIED: Final = ErrorCode.PERMISSION_DENIED.code
 _CONTENDED: Final = ErrorCode.DEADLINE_EXCEEDED.reply(
     "other clients kept changing the keys, and nothing was changed; try again"
 )
-
-
-class _AllowanceError(Exception):
-    """The request needs more memory than it has reserved."""
 
 
 class ConflictError(Exception):
@@ -92,7 +90,8 @@ class Store:
         # False once the client has sent more, or the connection is closing.
         self.may_wait = may_wait
         self._deadline = started + service.retry_seconds
-        self._level = self._left_bytes = self._reserved_bytes = 0
+        self._level = self._left_bytes = 0
+        self._reserved = Allowance(service.context.budget)
         # The keys of the last prefix that was listed, and the queue in which the request works.
         self._listed_count = 0
         self._queue: ListingQueue | None = None
@@ -136,14 +135,14 @@ class Store:
         """Return `work(self, *arguments)`; repeat it after a conflict, or with more memory."""
         while True:
             self._left_bytes = _ALLOWANCES[self._level]
-            if self._level and not self._reserved_bytes:
+            if self._level and not self._reserved.held_bytes:
                 await self._reserve()
             try:
                 return await work(self, *arguments)
             except ConflictError:
                 if monotonic() >= self._deadline:
                     raise HttpError.of(_CONTENDED) from None
-            except _AllowanceError:
+            except AllowanceError:
                 self.release()
                 self._level += 1
                 if self._level == len(_ALLOWANCES):
@@ -169,24 +168,22 @@ class Store:
             await queue.enter(self._listed_count)
             self._queue = queue
             self.require_client()
-        await self.context.budget.acquire(_COPIES * self._left_bytes)
-        self._reserved_bytes = _COPIES * self._left_bytes
+        await self._reserved.wait(_COPIES * self._left_bytes)
         await self.turns.take(self._left_bytes // 16)
 
     def charge(self, size_bytes: int) -> None:
         """Count memory against the allowance."""
         self._left_bytes -= size_bytes
         if self._left_bytes < 0:
-            raise _AllowanceError
+            raise AllowanceError
 
     def release(self) -> None:
         """Return the reserved memory, and let the next large listing work."""
         if self._queue is not None:
             self._queue.leave()
             self._queue = None
-        if self._reserved_bytes:
-            self.context.budget.release(self._reserved_bytes)
-            self._reserved_bytes = 0
+        if self._reserved.held_bytes:
+            self._reserved.release()
 
     async def read(self, names: tuple[bytes, ...]) -> View:
         """Read keys as of one moment."""
@@ -199,7 +196,7 @@ class Store:
             )
         while isinstance(reply := await reply_to(command), ErrorReply):
             if reply.code == ErrorCode.QUOTA_EXCEEDED.code:
-                raise _AllowanceError
+                raise AllowanceError
             await self._delay_retry(reply)
         assert isinstance(reply, vtp.Items)
         if self._level:
@@ -210,13 +207,13 @@ class Store:
         """Read a page that is as long as the server allows. The caller charges what it keeps."""
         # No bound holds for the first item of a page.
         if not self._level:
-            raise _AllowanceError
+            raise AllowanceError
         command = BoundedReadPrefix(prefix, after, count, bytes_max=_ALLOWANCES[self._level])
         while isinstance(page := await reply_to(command), ErrorReply):
             await self._delay_retry(page)
         assert isinstance(page, vtp.ItemPage)
         if page.has_more and len(page.items) < count and self._level + 1 < len(_ALLOWANCES):
-            raise _AllowanceError
+            raise AllowanceError
         return page
 
     async def read_prefix(self, prefix: bytes, *, with_values: bool = True) -> View:
@@ -256,7 +253,7 @@ class Store:
         assert isinstance(page, Listing)
         self._listed_count = vtp.PREFIX_KEYS_MAX if page.tag is None else page.tag.count
         if page.has_more and len(page.items) < vtp.PREFIX_KEYS_MAX:
-            raise _AllowanceError
+            raise AllowanceError
         return page
 
     async def slices(self, elements: Sequence[_T]) -> AsyncIterator[Sequence[_T]]:
