@@ -23,7 +23,7 @@ REDIS = [
     (["MULTI", "INCR queued", "EXEC"], [1]),
     (["WATCH watched", "MULTI", "INCR watched", "EXEC"], [1]),
     ([SCRIPT], 1),
-    (["APPEND evaluated abc"], 3),
+    (["INCRBYFLOAT evaluated 3"], b"3"),
     (["SELECT 1", "APPEND selected ab"], 2),
     (["SELECT 2", "FLUSHDB"], "OK"),
     (["SELECT 3", "DBSIZE"], 0),

@@ -53,6 +53,12 @@ async def test_the_queue_of_a_transaction_counts_until_it_ends(tmp_path):
         pytest.param(["MULTI", *[["SET", "k", VALUE]] * 30, "EXEC"], ["OK"] * 30, id="requests"),
         pytest.param([["MGET", *["k"] * 90]], [VALUE] * 90, id="replies"),
         pytest.param(["INCR n", ["MGET", *["k"] * 90]], [VALUE] * 90, id="replies behind writes"),
+        pytest.param(["MULTI", "DEL x", *["GET k"] * 80, "EXEC"], [0, *[VALUE] * 80], id="EXEC"),
+        pytest.param(
+            ["MULTI", "TYPE x", "DEL x", *["GET k"] * 80, "EXEC"],
+            ["none", 0, *[VALUE] * 80],
+            id="EXEC that is not native",
+        ),
     ],
 )
 async def test_clients_that_make_progress_are_slowed_and_not_closed(

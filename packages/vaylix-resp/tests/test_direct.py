@@ -1,13 +1,18 @@
 """A transaction of direct commands is one log command, and behaves like an evaluated one."""
 
+import asyncio
 import json
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
 import vaylix_protocol as vtp
-from support.resp import Failure, login_with, serve_resp
+from support.local_cluster import LocalCluster
+from support.resp import Failure, RespClient, RespServer, login_with, serve_resp
+from vaylix_server import Settings
 from vaylix_server.state.machine import StateMachine, describe_batch
+from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_storage import commands as log
 
 TOO_LONG = (
@@ -132,8 +137,7 @@ async def test_the_memory_limit_refuses_only_a_transaction_that_grows(tmp_path, 
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         await client.ask("SET k v")
-        memory = server.memory.server.services.memory
-        memory.poll, memory.is_full = lambda: None, True
+        server.memory.server.services.memory.is_full = True
         *_, error, end = await transact(client, "APPEND k v")
         assert (error.word, end.word) == ("OOM", "EXECABORT")
         assert (await transact(client, "EXPIRE k 9 NX", "DEL k"))[-1] == [1, 1]
@@ -164,3 +168,62 @@ async def test_each_command_takes_a_token_of_the_rate_limit(tmp_path, transact):
         client = await server.login()
         assert (await transact(client, *["INCR n"] * 38))[-1] == list(range(1, 39))
         assert "SRV-012" in (await client.ask_all(*["GET n"] * 20))[-1].text
+
+
+async def test_a_slow_transaction_is_one_record_that_counts_its_commands(tmp_path, transact):
+    async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
+        client = await server.login()
+        await client.ask("SETRANGE k 4000000 x")
+        # Each of them copies the value.
+        await transact(client, *["APPEND k x"] * 16)
+    slow = [each["details"] for each in events_in(tmp_path / "data" / "audit.log", "slow_command")]
+    assert [each["commands"] for each in slow if each["opcode"] == "EXEC"] == ["17"]
+
+
+MIXED = ("APPEND k ab", "SETRANGE k 3 d", "INCR k", "EXPIRE k 60 NX", "TTL k", "STRLEN k", "GET k")
+MIXED_REPLIES = [2, 4, Failure("ERR value is not an integer or out of range"), 1, 60, 4, b"ab\0d"]
+
+
+async def test_a_data_engine_carries_out_the_new_commands(tmp_path):
+    engine = MemoryEngine()
+    settings = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="x")
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[engine]) as memory:
+        client = await RespServer(memory).login()
+        with closing(client.writer):
+            assert (await at_once(client, *MIXED))[-1] == MIXED_REPLIES
+            alone = [
+                ("STRLEN k", 4),
+                ("TYPE k", "string"),
+                ("EXPIRE k 99 GT", 1),
+                ("APPEND k e", 5),
+            ]
+            for command, reply in alone:
+                assert await client.ask(command) == reply
+    assert engine.entries[b"k"].value == b"ab\0de"
+
+
+async def test_a_follower_forwards_a_transaction_and_returns_its_results(tmp_path):
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, follower, _ = await cluster.roles()
+        address = follower.server.listener_of("resp").address.split(":")
+        client = RespClient(*await asyncio.open_connection(*address))
+        with closing(client.writer):
+            for send in (at_once, one_by_one):
+                await client.ask("DEL k")
+                assert (await send(client, *MIXED))[-1] == MIXED_REPLIES
+                assert (await send(client, "APPEND k e", "TTL none"))[-1] == [5, -2]
+                assert (await send(client, "STRLEN k", "EXISTS k"))[-1] == [5, 1]
+        assert await leader.client.ask(vtp.Get(b"k")) == vtp.Value(b"ab\0de")
+
+
+async def test_an_append_in_place_ends_a_wait(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, waiter = await server.login(), await server.memory.login()
+        await client.ask("SET k v")
+        (item,) = (await waiter.ask(vtp.Read((b"k",)))).items
+        selector = vtp.Selector(b"k", is_prefix=False, tag=vtp.Tag(item.revision, 1))
+        waiting = asyncio.create_task(waiter.ask(vtp.Wait(vtp.WAIT_MS_MAX, (selector,))))
+        await client.ask("SET other v")
+        assert not waiting.done()
+        assert await client.ask("APPEND k w") == 2
+        assert type(await waiting) is vtp.Changed

@@ -62,7 +62,7 @@ async def test_watch_evaluated_commands_and_scripts_work_in_front_of_a_data_engi
 
 
 @pytest.mark.parametrize(
-    "commands", [["INCR n"], ["APPEND n 1"], [SCRIPT], ["MULTI", "INCR n", "EXEC"]]
+    "commands", [["INCR n"], ["INCRBYFLOAT n 1"], [SCRIPT], ["MULTI", "INCR n", "EXEC"]]
 )
 async def test_a_commit_that_a_data_engine_leaves_open_is_reported_and_not_repeated(
     tmp_path, commands
@@ -162,7 +162,7 @@ async def add_beside_increments(client, rivals, monkeypatch):
         return count
 
     async def add():
-        mixed = ["MULTI", "INCR n", "EXPIRE n 1000 NX", "EXEC"]
+        mixed = ["MULTI", "INCR n", "GETRANGE n 0 1", "EXEC"]
         for commands in [["INCRBYFLOAT n 1"], [SCRIPT], mixed, ["MULTI", "INCR n", "EXEC"]] * 3:
             submitted.clear()
             assert isinstance((await client.ask_all(*commands))[-1], bytes | int | list)
@@ -220,7 +220,7 @@ class HangingEngine(MemoryEngine):
 @pytest.mark.long
 async def test_the_port_answers_by_its_own_timeout_when_a_data_engine_hangs(tmp_path):
     async with two_clients_of(HangingEngine(), tmp_path) as (first, second):
-        for reply in await asyncio.gather(first.ask("INCR n"), second.ask("APPEND m 1")):
+        for reply in await asyncio.gather(first.ask("INCR n"), second.ask("INCRBYFLOAT m 1")):
             assert "no answer in time; the outcome is unknown" in str(reply)
 
 
