@@ -18,9 +18,9 @@ from vaylix_server.commands.actions import Read, Submit
 from vaylix_server.commands.translate import bounded, bounded_page, reply_bytes_max_of, reply_of
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import Run
-from vaylix_storage import CommandFailure, FailureCode
+from vaylix_storage import AtomicResult, CommandFailure, FailureCode
 from vaylix_storage import commands as log
-from vaylix_storage.operations import returns_data
+from vaylix_storage.operations import is_write, returns_data
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -75,24 +75,35 @@ class Submission:
         self._command: Command | None = None
         self._attempts = 0
 
-    def start(self) -> None:
-        """Submit the command, as soon as there is no backpressure."""
+    def start(self, admitted: Command | None = None) -> None:
+        """Submit the command, as soon as there is no backpressure.
+
+        `admitted` is its log command, if that has passed all checks in this callback of the loop.
+        """
         if self._caller.path.is_full:
-            self._caller.path.when_capacity(self._submit)
+            self._caller.path.when_capacity(self._decide)
+        elif admitted is None:
+            self._decide()
+        elif is_write(admitted):
+            self._submit(Submit(admitted, self._request.payload_bytes))
         else:
-            self._submit()
+            self._submit(Read(admitted))
 
     def _has_same_rights(self) -> bool:
         self._caller.refresh_rights()
         return self._caller.rights is self._rights
 
-    def _submit(self) -> None:
-        caller, request, path = self._caller, self._request, self._caller.path
-        action = self._dispatcher.decide_internal(request, reads_freely=self._has_same_rights())
-        if not isinstance(action, (Read, Submit)):
+    def _decide(self) -> None:
+        reads_freely = self._has_same_rights()
+        action = self._dispatcher.decide_internal(self._request, reads_freely=reads_freely)
+        if isinstance(action, (Read, Submit)):
+            self._submit(action)
+        else:
             assert isinstance(action, ErrorReply)
             self._finish(action)
-            return
+
+    def _submit(self, action: Read | Submit) -> None:
+        caller, request, path = self._caller, self._request, self._caller.path
         self._command = command = _partial(action.command, self._terms)
         self._attempts += 1
         if isinstance(action, Read) and path.read_gate.is_open:
@@ -131,7 +142,10 @@ class Submission:
 
     def _answer(self, outcome: Outcome) -> None:
         assert self._command is not None
-        if self._terms.bytes_max is not None and _is_large_conflict(self._command, outcome):
+        is_large = self._terms.bytes_max is not None and _is_large_conflict(self._command, outcome)
+        if is_large or _is_conflict(outcome):
+            self._caller.services.metrics.atomic_conflicts += 1
+        if is_large:
             now_ms = self._caller.services.direct_path.read_time_ms()
             self._finish(vtp.AtomicResult(now_ms, False, 0, (), (), False))  # noqa: FBT003
         elif not isinstance(outcome, ErrorReply):
@@ -155,6 +169,10 @@ def _partial(command: Command, terms: Terms) -> Command:
     if not isinstance(command, log.Read) or terms.value_count is None or terms.bytes_max is None:
         return command
     return log.PartialRead(command.keys, terms.value_count, terms.bytes_max)
+
+
+def _is_conflict(outcome: Outcome) -> bool:
+    return isinstance(outcome, AtomicResult) and not (outcome.succeeded or outcome.is_repeat)
 
 
 def _is_large_conflict(command: Command, failure: Outcome) -> bool:

@@ -18,10 +18,11 @@ from vaylix_protocol import ErrorReply, InvalidPayload, Request, error_reply
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.submission import Submission, Terms
-from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
+from vaylix_server.connections.checked_requests import NO_ID, checked_command
+from vaylix_server.connections.codec_admission import CodecAdmission
 from vaylix_server.connections.codec_listing import CodecListing
+from vaylix_server.connections.codec_records import CodecRecords
 from vaylix_server.connections.codec_wait import CodecWait
-from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix, ListPrefix
@@ -35,11 +36,13 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.wire_protocols import Submittable
     from vaylix_server.write.read_barrier import Confirmation
+    from vaylix_storage.commands import Command
 
 
 # A client that has closed its sending side may wait for its replies, or may have left. After a
 # `Pause` this long it counts as gone. Not Final: tests lower it.
 HALF_CLOSED_SECONDS = 0.25
+_ON_NAMED_KEYS: Final = (vtp.Read, vtp.Atomic)
 _UNCONFIRMED: Final = not_executed(
     "this node cannot confirm that its users are current; try again, or use another node"
 )
@@ -53,10 +56,10 @@ class CodecClient:
         self._services = caller.services
         self._protocol = protocol
         self._dispatcher = Dispatcher(caller)
-        self._latency = Latency(caller.services, self._dispatcher.audit)
-        # When the current `Pause` began, and the commands that are answered at its end.
-        self._paused_at: float | None = None
-        self._recorded: list[str] = []
+        self._admission = CodecAdmission(caller)
+        self._records = CodecRecords(caller, self._dispatcher)
+        # See `Client`.
+        self.record = self._records.record
         # The rights under which `refusal` has admitted the commands that are in progress.
         self._admitted_rights: Rights | None = None
         # Why this node could not confirm, for the current `Pause`, that it is current.
@@ -89,7 +92,8 @@ class CodecClient:
     @property
     def is_connected(self) -> bool:
         """See `Client`."""
-        if self._paused_at is None or monotonic() - self._paused_at < HALF_CLOSED_SECONDS:
+        paused_at = self._records.paused_at
+        if paused_at is None or monotonic() - paused_at < HALF_CLOSED_SECONDS:
             return self.has_session
         return self.has_session and self._caller.presence() is Presence.CONNECTED
 
@@ -113,7 +117,11 @@ class CodecClient:
 
     def refusal(self, command: vtp.Command) -> ErrorReply | None:
         """See `Client`."""
-        caller, request = self._caller, _request_of(command)
+        caller, audit = self._caller, self._dispatcher.audit
+        if (audit is None or audit.refusal() is None) and self._admission.admit(command):
+            self._admitted_rights = caller.rights
+            return None
+        request = _request_of(command)
         if isinstance(request, ErrorReply):
             return request
         caller.refresh_rights()
@@ -134,15 +142,15 @@ class CodecClient:
         listing = command if type(command) is ListPrefix else None
         command, value_count, bytes_max = _with_bounds(command)
         is_wait = type(command) is vtp.Wait
-        if is_wait and self._paused_at is None:
+        if is_wait and self._records.paused_at is None:
             raise TypeError("a Wait can be submitted only during a Pause")
 
         def answer(reply: Reply) -> None:
-            if is_wait and self._paused_at is not None:
+            if is_wait and self._records.paused_at is not None:
                 # Its duration is no latency, and does not count towards the reply timeout.
-                self._paused_at, self._doubt = monotonic(), None
+                self._records.paused_at, self._doubt = monotonic(), None
                 self._caller.restart_reply_timeout()
-            if isinstance(reply, vtp.AtomicResult) and self._paused_at is not None:
+            if isinstance(reply, vtp.AtomicResult) and self._records.paused_at is not None:
                 is_repeated = not reply.succeeded
                 self._reservation_id = is_repeated * (self._reservation_id or randbits(62) + 1)
             try:
@@ -150,7 +158,7 @@ class CodecClient:
             except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
                 self.fail(error)
 
-        request = _UNCONFIRMED if self._caller.has_unconfirmed_login else _request_of(command)
+        request, admitted = self._submitted_request(command)
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
         elif listing is not None:
@@ -163,16 +171,18 @@ class CodecClient:
             if isinstance(command, vtp.ReadPrefix):
                 _start_in_turn(submission, command.prefix, PrefixTurns(self._caller))
             else:
-                submission.start()
+                submission.start(admitted)
 
-    def record(self, name: str, refusal: ErrorReply | None = None) -> None:
-        """See `Client`."""
-        self._caller.last_name = name = checked_name(name)
-        self._dispatcher.record(name, refusal)
-        if self._paused_at is None:
-            self._latency.note_named(monotonic(), [name])
-        else:
-            self._recorded.append(name)
+    def _submitted_request(
+        self, command: vtp.Command
+    ) -> tuple[Request | ErrorReply, Command | None]:
+        """Return the request, and its log command if that has passed all checks already."""
+        if self._caller.has_unconfirmed_login:
+            return _UNCONFIRMED, None
+        admitted = self._admission.admit(command) if type(command) in _ON_NAMED_KEYS else None
+        if admitted is None:
+            return _request_of(command), None
+        return Request(NO_ID, command, vtp.NO_METADATA, admitted[1]), admitted[0]
 
     def _confirm_login_soon(self) -> None:
         """Let a later command pass, also if the codec asks outside of a `Pause`."""
@@ -205,7 +215,7 @@ class CodecClient:
     def when_current(self, begin: Callable[[], None], *, needs_data: bool) -> None:
         """Call `begin`, at once or later, when `refusal` can be believed."""
         caller, rights = self._caller, self._caller.rights
-        self._paused_at = monotonic()
+        self._records.paused_at = monotonic()
 
         def confirmed(failure: ErrorReply | None) -> None:
             self._doubt = failure
@@ -225,10 +235,8 @@ class CodecClient:
 
     def end_pause(self) -> None:
         """Measure the commands of a `Pause`, and forget what held for them."""
-        if self._paused_at is not None and self._recorded:
-            self._latency.note_named(self._paused_at, self._recorded)
-            self._recorded = []
-        self._doubt = self._admitted_rights = self._paused_at = None
+        self._records.end_pause()
+        self._doubt = self._admitted_rights = None
         self._reservation_id = 0
         self.wait.interrupt()
 

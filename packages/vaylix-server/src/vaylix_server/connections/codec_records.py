@@ -1,0 +1,48 @@
+"""Counts, audits and measures the commands that the codec of a plugin has answered itself."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from vaylix_server.connections.checked_requests import checked_name
+from vaylix_server.connections.latency import Latency
+
+if TYPE_CHECKING:
+    from vaylix_protocol import ErrorReply
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.commands.dispatcher import Dispatcher
+
+
+_monotonic: Final = time.monotonic
+
+
+class CodecRecords:
+    """The records of one connection. It is apart from `CodecClient` so that it can be compiled."""
+
+    def __init__(self, caller: Caller, dispatcher: Dispatcher) -> None:
+        self._caller = caller
+        self._dispatcher = dispatcher
+        self._latency = Latency(caller.services, dispatcher.audit)
+        # When the current `Pause` began, and the commands that are answered at its end.
+        self.paused_at: float | None = None
+        self._names: list[str] = []
+        self._checked_name = ""
+
+    def record(self, name: object, refusal: ErrorReply | None = None) -> None:
+        """See `Client`."""
+        if type(name) is not str or not name or name != self._checked_name:
+            self._checked_name = checked_name(name)
+        self._caller.last_name = checked = self._checked_name
+        self._dispatcher.record(checked, refusal)
+        if self.paused_at is None:
+            self._latency.note_named(_monotonic(), [checked])
+        else:
+            self._names.append(checked)
+
+    def end_pause(self) -> None:
+        """Measure the commands of a `Pause`."""
+        if self.paused_at is not None and self._names:
+            self._latency.note_named(self.paused_at, self._names)
+            self._names = []
+        self.paused_at = None
