@@ -46,6 +46,47 @@ async def test_a_pipeline_beyond_a_bound_takes_another_batch(
         assert batch_count(server) == before + 3
 
 
+LOCK = (
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
+)
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_the_commands_of_locks_share_the_sync_of_the_script_before_them(tmp_path, version):
+    commands = [
+        *("SET a me NX PX 100000", "set a you nx", ["EVAL", LOCK, 1, "a", "you"], "GET a"),
+        *("EXPIRE a 1000", "PEXPIRE b 5", ["EVAL", LOCK, 1, "a", "me"], "GET a", "DEL a"),
+        *("SET a 1 EX 0", "SET a 1 NX XX", ["SET", b"\xff", 1, "GET"], ["DEL", b"\xff"]),
+    ]
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all(["HELLO", version], "SELECT 2")
+        expected = [await client.ask(command) for command in commands]
+        before = batch_count(server)
+        assert await client.ask_all(SCRIPT, *commands) == [1, *expected]
+        assert batch_count(server) == before + 1
+
+
+async def test_a_command_behind_a_script_is_refused_and_audited_as_it_is_alone(tmp_path):
+    path = tmp_path / "audit.log"
+    settings = {"audit_log_path": path, "audit_commands": True, "max_value_bytes": 100}
+    commands = ["SET own:1 x", "GET own:1", "DEL other", f"SET own:{'k' * 20} x"]
+    commands += [f"SET own:1 {'v' * 101}"]
+    async with serve_resp(tmp_path, max_key_bytes=20, **settings) as server:
+        client = await login_with(server, write="own:*")
+        expected = [await client.ask(command) for command in commands]
+        for command, reply in zip(commands, expected, strict=True):
+            assert await client.ask_all(["EVAL", "return 1", 0], command) == [1, reply]
+    events = [json.loads(line) for line in path.read_text().splitlines()]
+    records = [
+        (one["opcode"], one["error_code"])
+        for one in events
+        if one["event_type"] == "command" and one["opcode"] in ("SET", "GET", "DEL")
+    ]
+    assert len(records) == 2 * len(commands)
+    assert records[: len(commands)] == records[len(commands) :]
+
+
 async def test_other_commands_keep_their_place_among_evaluated_ones(tmp_path):
     async with serve_resp(tmp_path, max_keys_per_batch=2) as server:
         client = await server.login()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -17,8 +18,16 @@ import vaylix_protocol as vtp
 from vaylix_resp._commands import Excerpt
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs.job import ABANDONED
-from vaylix_resp._scripts import cache, runner
-from vaylix_resp._scripts.messages import OUTCOME_BYTES_MAX, TOKENS_MAX, Outcome, Write
+from vaylix_resp._scripts import batches, cache, runner
+from vaylix_resp._scripts.messages import (
+    CALLS_MAX,
+    LIST_LENGTH_MAX,
+    OUTCOME_BYTES_MAX,
+    TOKENS_MAX,
+    Outcome,
+    Tokens,
+    Write,
+)
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._wire.values import Error, encode
@@ -32,11 +41,22 @@ class User:
     is_connected = is_authenticated = True
 
     def __init__(self, *refused: type) -> None:
-        self._refused = refused
-        self.username = str(refused)
+        self.refused = refused
 
     def refusal(self, command):
-        return DENIED if isinstance(command, self._refused) else None
+        return DENIED if isinstance(command, self.refused) else None
+
+
+async def run_all(scripts, excerpt, pairs):
+    replies = []
+    while rest := pairs[len(replies) :]:
+        replies += await scripts.run(excerpt, rest)
+    return replies
+
+
+def entries_of(excerpt):
+    current = excerpt.entries.current
+    return {key: entry and (entry.value, entry.expires_at_ms) for key, entry in current.items()}
 
 
 class Trial:
@@ -50,11 +70,13 @@ class Trial:
     async def run(self, *sources, users=None, name=b"EVAL"):
         steps = [script_step(self.scripts, [name, s.encode(), b"1", b"k"], 1) for s in sources]
         pairs = list(zip(users or [User()] * len(steps), steps, strict=True))
-        return await self.scripts.run(self.excerpt, pairs)
+        for user, step in pairs:
+            step.needs_checks = bool(user.refused)
+        return await run_all(self.scripts, self.excerpt, pairs)
 
     @property
     def values(self):
-        return [item.value for item in self.excerpt.items()]
+        return [entry and entry[0] for entry in entries_of(self.excerpt).values()]
 
     async def pid(self):
         await self.run("return 1")
@@ -101,12 +123,29 @@ async def test_a_script_that_leaves_the_sandbox_changes_nothing_and_its_batch_go
                 "local s = ('x'):rep(2^20) local t = {} for i = 1, 17 do t[i] = s end return t",
                 "larger",
             ),
-            (
-                "local t = {} for i = 1, 200 do t[i] = KEYS[1] redis.call('mget', unpack(t)) end",
-                "too many different commands",
-            ),
         ]
     )
+
+
+async def test_the_commands_that_a_script_reports_for_their_checks_are_bounded():
+    source = "local t = {} for i = 1, 200 do t[i] = KEYS[1] redis.call('mget', unpack(t)) end"
+    async with new_trial() as trial:
+        (error,) = await trial.run(WRITE + source, users=[User(vtp.Rename)])
+        assert ("too many different commands" in error.text, trial.values[0]) == (True, b"0")
+
+
+async def test_a_script_reaches_no_key_that_only_another_of_its_batch_has_declared():
+    async with new_trial() as trial:
+        read = b"return redis.call('get', 'other')"
+        steps = [
+            script_step(trial.scripts, [b"EVAL", read, b"1", key], 1)
+            for key in (b"other", b"k", b"other")
+        ]
+        for step in steps:
+            step.needs_checks = False
+        pairs = [(User(), step) for step in steps]
+        first, error, last = await run_all(trial.scripts, trial.excerpt, pairs)
+        assert (first, "pass it in KEYS" in error.text, last) == (b"secret", True, b"secret")
 
 
 @pytest.mark.long
@@ -193,14 +232,82 @@ async def test_a_slow_batch_lets_others_run_and_drops_the_scripts_of_clients_tha
         assert (await trial.run(INCR), await slow) == ([2], [1, ABANDONED, 3])
 
 
-async def test_a_batch_asks_once_for_the_permission_of_each_command(monkeypatch):
+async def test_scripts_that_need_no_checks_share_one_message_and_cause_no_question(monkeypatch):
     monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
-    asked = []
     user = User()
-    user.refusal = asked.append
+    user.refusal = pytest.fail
     async with new_trial() as trial:
-        assert await trial.run(*[INCR] * 50, users=[user] * 50) == list(range(1, 51))
-    assert [type(command) for command in asked] == [vtp.Add, vtp.Set]
+        step = script_step(trial.scripts, [b"EVAL", INCR.encode(), b"1", b"k"], 1)
+        step.needs_checks = False
+        replies = await trial.scripts.run(trial.excerpt, [(user, step)] * (CALLS_MAX + 1))
+    assert replies == list(range(1, CALLS_MAX + 1))
+
+
+ROUNDS = 40
+NUMBERS = (
+    *(
+        "0",
+        "1",
+        "-1",
+        "7",
+        "100",
+        "-0.0",
+        "1.5",
+        "0/0",
+        "1e12",
+        "1e12 - 1",
+        "-1e12",
+        "2^53",
+        "2^63",
+    ),
+    *("12345.125", "315000000.1234567", "1e-9", "'0'", "'5'", "'-5'", "'-0'", "'007'", "'+1'"),
+    *("' 1'", "'1 '", "'1e3'", "'0x10'", "'1.0'", "''", "'-'", "'1\\0'", "'999999999999'"),
+    *("'-99999999999'", "'9007199254740993'", "'9223372036854775807'"),
+)
+VALUES = (*NUMBERS, "'text'", "('x'):rep(256)", "('x'):rep(257)", "true", "nil", "{}")
+OPTIONS = ("'NX'", "'nx'", "'Nx'", "'XX'", "'GET'", "'KEEPTTL'", "nil")
+UNITS = ("'EX'", "'px'", "'PX'", "'Ex'", "'PXAT'", "'NX'")
+
+
+def random_call(choose):
+    number, option, time = choose(NUMBERS), choose(OPTIONS), (choose(UNITS), choose(NUMBERS))
+    options = choose([(), (option,), time, (option, *time), (*time, option), (*time, *time)])
+    name, *operands = choose(
+        [
+            *[("SET", choose(VALUES), *options)] * 3,
+            *[(name,) for name in ("GET", "PTTL", "DEL", "INCR", "PERSIST", "TIME")],
+            *[(name, number) for name in ("INCRBY", "EXPIRE", "PEXPIRE", "PEXPIREAT", "APPEND")],
+        ]
+    )
+    key = [] if name == "TIME" else [choose(["KEYS[1]"] * 6 + ["KEYS[2]", "7"])]
+    words = [repr(choose([name, name.lower()])), *key, *operands]
+    words = choose([*[words] * 10, words[:-1], [*words, option]])
+    return f"redis.{choose(['pcall'] * 9 + ['call'])}({', '.join(words)})"
+
+
+@pytest.mark.parametrize("value_bytes_max", [3, 256, 1000])
+async def test_short_forms_of_commands_do_what_the_table_does(monkeypatch, value_bytes_max):
+    """A script that needs checks calls the table for every command."""
+    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
+    choose = random.Random(value_bytes_max).choice
+    items = [vtp.Item(b"k", b"1", 1, 2**62), vtp.Item(b"7", None, 0, 0)]
+    async with new_trial() as trial:
+        for _ in range(ROUNDS):
+            commands, results = [], []
+            for _ in range(8):
+                start = choose(["", "", "", "redis.setresp(3)"])
+                calls = ", ".join(f"{{{random_call(choose)}}}" for _ in range(4))
+                keys = choose([[b"k", b"7"], [b"7", b"k"], [b"7", b"7"]])
+                name = choose([b"EVAL"] * 7 + [b"EVAL_RO"])
+                commands.append([name, f"{start} return {{{calls}}}".encode(), b"2", *keys])
+            for needs_checks in (False, True):
+                excerpt = Excerpt(items, 1_700_000_000_123, value_bytes_max)
+                steps = [script_step(trial.scripts, command, 2) for command in commands]
+                for step in steps:
+                    step.needs_checks = needs_checks
+                replies = await run_all(trial.scripts, excerpt, [(User(), step) for step in steps])
+                results.append((replies, entries_of(excerpt)))
+            assert results[0] == results[1], commands
 
 
 @pytest.mark.parametrize(
@@ -217,8 +324,7 @@ async def test_a_batch_asks_once_for_the_permission_of_each_command(monkeypatch)
 async def test_a_batch_leaves_a_key_as_its_scripts_would_in_turn(calls, value, expires_at_ms):
     async with new_trial() as trial:
         await trial.run(*[f"local K = KEYS[1] redis.call({call})" for call in calls])
-        (item,) = trial.excerpt.items([b"k"])
-    assert (item.value, item.expires_at_ms) == (value, expires_at_ms)
+    assert (entries_of(trial.excerpt)[b"k"] or (None, 0)) == (value, expires_at_ms)
 
 
 def answer_with(monkeypatch, outcome):
@@ -237,13 +343,22 @@ def answer_with(monkeypatch, outcome):
         async def close(self):
             return True
 
+        def position(self):
+            return 2**63
+
         wait_until_ready = close
 
     monkeypatch.setattr(runner, "WorkerProcess", FalseWorker)
     return batches
 
 
-ONE = [(b":", 1)]
+ONE = [1]
+# It may do all that these scripts ask for, and is asked.
+CHECKED = User(vtp.Rename)
+
+
+def reply_with(*tokens):
+    return Outcome([Tokens(list(tokens))])
 
 
 @pytest.mark.parametrize(
@@ -254,18 +369,23 @@ ONE = [(b":", 1)]
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"x", -1),))),
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", None, 2**63),))),
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", bytes(101)),))),
-        (b"EVAL", User(), Outcome(ONE, commands=((b"GET",),))),
-        (b"EVAL", User(), Outcome(ONE, commands=((b"GET", b"other"),))),
-        (b"EVAL", User(), Outcome(ONE, commands=((b"MGET", *[b"k"] * 20_000),))),
+        (b"EVAL", CHECKED, Outcome(ONE, commands=((b"GET",),))),
+        (b"EVAL", CHECKED, Outcome(ONE, commands=((b"GET", b"other"),))),
+        (b"EVAL", CHECKED, Outcome(ONE, commands=((b"MGET", *[b"k"] * 20_000),))),
         (b"EVAL", User(vtp.Set), Outcome(ONE, writes=(Write(b"k", b"x"),))),
         (b"EVAL", User(vtp.Del), Outcome(ONE, writes=(Write(b"k", is_deleted=True),))),
         (b"EVAL", User(vtp.Persist), Outcome(ONE, writes=(Write(b"k", None, 1),))),
         (b"EVAL_RO", User(), Outcome(ONE, writes=(Write(b"k", b"x"),))),
-        (b"EVAL", User(), Outcome([(b":", 1), (b":", 2)])),
-        (b"EVAL", User(), Outcome([(b":", b"1")])),
-        (b"EVAL", User(), Outcome([(b"*", 2), (b":", 2)])),
-        (b"EVAL", User(), Outcome([(b"*", -1)])),
-        (b"EVAL", User(), Outcome([(b"+", bytes(2**20 + 1))])),
+        (b"EVAL", User(), reply_with((b":", 1), (b":", 2))),
+        (b"EVAL", User(), reply_with((b":", b"1"))),
+        (b"EVAL", User(), reply_with((b"*", 2), (b":", 2))),
+        (b"EVAL", User(), reply_with((b"*", -1))),
+        (b"EVAL", User(), reply_with((b"+", bytes(2**20 + 1)))),
+        (b"EVAL", User(), reply_with()),
+        (b"EVAL", User(), Outcome([1, 2])),
+        (b"EVAL", User(), Outcome([1.5])),
+        (b"EVAL", User(), Outcome([[[1]]])),
+        (b"EVAL", User(), Outcome([[1] * (LIST_LENGTH_MAX + 1)])),
         (b"EVAL", User(), Outcome([])),
         (b"EVAL", User(), "no outcome"),
     ],
@@ -281,44 +401,56 @@ async def test_the_server_does_not_trust_the_worker(monkeypatch, name, user, out
 KEYS = [b"%d" % number for number in range(100)]
 
 
+async def test_the_worker_cannot_write_for_a_script_that_it_has_not_answered(monkeypatch):
+    answer_with(monkeypatch, Outcome(ONE, writes=(Write(b"other", b"x"),)))
+    async with new_trial() as trial:
+        steps = [script_step(trial.scripts, [b"EVAL", b"", b"1", k], 1) for k in (b"k", b"other")]
+        for step in steps:
+            step.needs_checks = False
+        await run_all(trial.scripts, trial.excerpt, [(User(), step) for step in steps])
+        assert trial.values == [b"0", b"secret"]
+
+
 @pytest.mark.parametrize(
-    ("count", "outcome"),
+    "outcome",
     [
-        (1, Outcome([(b"*", 100), *ONE * 100])),
-        (1, Outcome(ONE, commands=tuple((b"GET", key) for key in KEYS))),
-        (1, Outcome(ONE, writes=tuple(Write(key, b"x") for key in KEYS))),
-        (100, Outcome(ONE)),
+        reply_with((b"*", 100), *[(b":", 1)] * 100),
+        Outcome(ONE, commands=tuple((b"GET", key) for key in KEYS)),
+        Outcome(ONE, writes=tuple(Write(key, b"x") for key in KEYS)),
     ],
-    ids=["elements", "commands", "writes", "scripts"],
+    ids=["elements", "commands", "writes"],
 )
-async def test_the_loop_can_serve_others_after_each_part_of_an_outcome(monkeypatch, count, outcome):
+async def test_the_loop_can_serve_others_after_each_check_of_an_outcome(monkeypatch, outcome):
     monkeypatch.setattr(_evaluation, "TURN_SECONDS", 0)
     answer_with(monkeypatch, outcome)
     scripts = Scripts(lambda _: None)
     excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in KEYS], 1)
     step = script_step(scripts, [b"EVAL", b"", b"100", *KEYS], len(KEYS))
-    task = asyncio.create_task(scripts.run(excerpt, [(User(), step)] * count))
+    task = asyncio.create_task(scripts.run(excerpt, [(User(), step)]))
     turns = 0
     while not task.done():
         await asyncio.sleep(0)
         turns += 1
     assert not isinstance(task.result()[0], Error)
-    # A write is authorized first, and then applied.
-    assert turns > 100 + len(outcome.writes)
+    assert turns > 100
 
 
 async def test_scripts_with_large_arguments_reach_the_worker_in_separate_batches(monkeypatch):
-    batches = answer_with(monkeypatch, Outcome(ONE))
+    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
     async with new_trial() as trial:
-        assert await trial.run(*["-" * (runner.BATCH_BYTES_MAX // 2)] * 5) == [1] * 5
-    assert len(batches) == 3
+        argument = bytes(batches.BATCH_BYTES_MAX // 2 - 100)
+        step = script_step(trial.scripts, [b"EVAL", b"return 1", b"0", argument], 1)
+        step.needs_checks = False
+        assert await trial.scripts.run(trial.excerpt, [(User(), step)] * 3) == [1, 1]
 
 
-async def test_the_runner_stops_after_the_script_with_which_the_replies_are_too_large():
-    mib = runner.RESULT_BYTES_MAX // 2**21
-    large = f"redis.call('incr', KEYS[1]) return ('x'):rep(2^10):rep({mib} * 2^10)"
+async def test_a_batch_ends_behind_the_script_with_which_its_replies_are_large(monkeypatch):
+    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
+    large = b"redis.call('incr', KEYS[1]) return ('x'):rep(2^10):rep(1025)"
     async with new_trial() as trial:
-        assert len(await trial.run(large, large, INCR, INCR)) == 2
+        step = script_step(trial.scripts, [b"EVAL", large, b"1", b"k"], 1)
+        step.needs_checks = False
+        assert len(await trial.scripts.run(trial.excerpt, [(User(), step)] * 3)) == 2
         assert await trial.run(INCR) == [3]
 
 
@@ -331,7 +463,7 @@ async def test_a_script_whose_writes_exceed_a_message_changes_nothing():
     (error,) = await scripts.run(excerpt, [(User(), step)])
     await scripts.stop()
     assert "writes too much" in error.text
-    assert {item.value for item in excerpt.items()} == {None}
+    assert set(entries_of(excerpt).values()) == {None}
 
 
 async def test_the_worker_has_no_variables_or_descriptors_of_the_server(monkeypatch, tmp_path):

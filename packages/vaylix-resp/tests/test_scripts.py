@@ -8,9 +8,10 @@ import json
 
 import pytest
 
-from support.resp import Failure, serve_resp, serve_valkey
+from support.resp import Failure, login_with, serve_resp, serve_valkey
 from vaylix_protocol import ErrorCode, Ok
 from vaylix_protocol.grammar import parse_command
+from vaylix_resp._scripts.runner import Scripts
 
 INCR = "return redis.call('incr', KEYS[1])"
 INCR_SHA = hashlib.sha1(INCR.encode()).hexdigest()
@@ -143,7 +144,7 @@ async def test_scripts_pass_numbers_to_commands_in_the_notation_of_valkey(tmp_pa
             for power in range(-18, 10)
         ),
         *(1 / 3, 1 / 3000, 0.1 + 0.2, 2**62, 2**62 + 1024, 2**70, 2**80, 1e19, 1e100, 5e-324),
-        *("inf", "-inf"),
+        *("inf", "-inf", 12345.125, 315000000.1234567, 10000.0000001, 1e14 + 0.5),
     ]
     async with serve_valkey() as valkey, serve_resp(tmp_path) as server:
         command = ["EVAL", source, 0, *map(str, numbers)]
@@ -160,6 +161,21 @@ async def test_scripts_of_many_clients_on_one_key_each_run_once(tmp_path):
         assert sorted(count for each in replies for count in each) == list(range(1, 201))
 
 
+async def test_jobs_of_several_queues_on_busy_keys_all_succeed(tmp_path):
+    both = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
+    commands = [["EVAL", both, 2, "a", "b"], "INCRBYFLOAT a 1", ["EVAL", INCR, 1, "b"]]
+
+    async def repeat(client, command):
+        for _ in range(10):
+            assert not isinstance(await client.ask(command), Failure)
+
+    async with serve_resp(tmp_path, replication_ack_timeout_ms=100_000) as server:
+        ann = await login_with(server, read="*", write="*")
+        clients = [ann, await server.login(), await server.login()]
+        await asyncio.gather(*map(repeat, clients, commands))
+        assert await ann.ask("MGET a b") == [b"20", b"20"]
+
+
 async def test_an_endless_script_delays_no_request_for_another_key(tmp_path):
     async with serve_resp(tmp_path) as server:
         looping, other = await server.login(), await server.login()
@@ -168,6 +184,34 @@ async def test_an_endless_script_delays_no_request_for_another_key(tmp_path):
         assert await other.ask_all("APPEND b x", "GET a") == [1, None]
         assert "more than 1 s" in (await looping.receive()).text
         assert await looping.ask(["EVAL", INCR, 1, "a"]) == 1
+
+
+async def test_scripts_that_break_a_limit_fail_no_other_script_of_their_batch(tmp_path):
+    write = "redis.call('incr', KEYS[1]) "
+    sources = [write + "x = 1", write + "local s = 'x' while true do s = s .. s end"]
+    async with serve_resp(tmp_path) as server:
+        sources = [INCR, sources[0], INCR, sources[1], INCR]
+        clients = [await server.login() for _ in sources]
+        asked = [each.ask(["EVAL", s, 1, "n"]) for each, s in zip(clients, sources, strict=True)]
+        replies = await asyncio.gather(*asked)
+        assert sorted(replies[::2]) == [1, 2, 3]
+        assert "readonly table" in replies[1].text
+        assert await clients[0].ask("GET n") == b"3"
+
+
+async def test_a_script_that_is_evaluated_again_counts_as_a_conflict(tmp_path, monkeypatch):
+    run = Scripts.run
+
+    async def disturbed(*arguments):
+        monkeypatch.undo()
+        await other.ask("SET n 5")
+        return await run(*arguments)
+
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        monkeypatch.setattr(Scripts, "run", disturbed)
+        assert await client.ask(["EVAL", INCR, 1, "n"]) == 6
+        assert server.memory.server.services.metrics.atomic_conflicts == 1
 
 
 async def test_a_script_has_the_permissions_of_its_user(tmp_path):

@@ -34,7 +34,7 @@ def transaction(steps, watched=()):
 
 
 class Client:
-    is_connected = True
+    is_connected = accepts_runs = True
 
     def __init__(self, bench, username):
         self.bench, self.username = bench, username
@@ -166,9 +166,11 @@ async def test_no_job_of_a_batch_is_answered_before_the_commit(tmp_path):
 
 async def test_each_user_gets_a_batch_of_its_own(tmp_path):
     async with bench_in(tmp_path) as bench:
-        answers = [bench.submit("APPEND k x", user) for user in ["ann", "bob", "eve"] * 5]
-        assert sorted(await asyncio.gather(*answers)) == list(range(1, 16))
+        users = ["ann", "bob", "eve"] * 5
+        await asyncio.gather(*[bench.submit(f"APPEND {user} x", user) for user in users])
         assert bench.count(vtp.Atomic) == 3
+        answers = [bench.submit("APPEND k x", user) for user in users]
+        assert sorted(await asyncio.gather(*answers)) == list(range(1, 16))
 
 
 @pytest.mark.parametrize(
@@ -301,7 +303,7 @@ async def test_scripts_of_a_batch_reach_their_runner_together_and_in_turn(tmp_pa
         jobs = [Job([runner.script("INCR n")]) for _ in range(3)]
         jobs += [transaction([runner.script("INCR n"), call("INCR n"), runner.script("INCR n")])]
         assert await asyncio.gather(*map(bench.submit, jobs)) == [1, 2, 3, [4, 5, 6]]
-        assert runner.batches == [4, 1]
+        assert runner.batches == [3, 1, 1]
 
 
 async def test_scripts_of_a_user_for_different_keys_share_a_batch_unless_only_one_writes(tmp_path):
@@ -316,30 +318,74 @@ async def test_scripts_of_a_user_for_different_keys_share_a_batch_unless_only_on
         assert (sorted(runner.batches), bench.count(vtp.Atomic)) == ([1, 2, 4], 3)
 
 
-async def test_a_slow_job_delays_only_jobs_that_write_and_name_its_keys(tmp_path):
+async def test_a_slow_script_delays_only_the_scripts_of_its_user(tmp_path):
     async with bench_in(tmp_path) as bench:
-        runner = Runner()
+        runner, other = Runner(), Runner()
+        other.goes_on.set()
         slow = bench.submit(Job([runner.script("INCR a")]))
         await runner.began.wait()
-        delayed = bench.submit("COPY a b REPLACE")
-        assert await bench.submit("APPEND b xx") == 2
-        assert await bench.submit("STRLEN a") == 0
+        delayed = bench.submit(Job([other.script("INCR b")]))
+        assert await bench.submit("APPEND a 4") == 1
+        assert await bench.submit(transaction(["APPEND a 1", "STRLEN a"])) == [2, 2]
+        assert await bench.submit(Job([other.script("INCR b")]), "bob") == 1
         runner.goes_on.set()
-        assert (await slow, await delayed) == (1, 1)
+        assert (await slow, await delayed) == (42, 2)
 
 
-async def test_a_job_for_two_busy_keys_does_not_starve_and_never_conflicts(tmp_path):
+async def test_a_job_that_only_reads_waits_for_no_commit(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        answer = bench.submit("APPEND k x")
+        await waits.wait()
+        assert await bench.submit("STRLEN k") == 0
+        goes_on.set()
+        assert await answer == 1
+
+
+class SlowRunner(Runner):
+    """Its scripts on the key `slow` use up the time of their batch."""
+
+    async def run(self, excerpt, scripts):
+        replies = []
+        for _, script in scripts:
+            replies.append(evaluated(excerpt, script.arguments))
+            if script.keys == [b"slow"]:
+                script.is_slow = True
+                break
+        return replies
+
+
+async def test_a_batch_ends_behind_a_slow_script_and_leaves_its_other_jobs_to_the_next(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        script, answers = SlowRunner().script, []
+        slow = Job([script("INCR a"), script("INCR slow"), script("INCR slow")])
+        bench.service.submit(Client(bench, "ann"), slow, answers.append)
+        assert await bench.submit(Job([script("INCR a")])) == 2
+        assert (answers, bench.count(vtp.Atomic)) == ([[1, 1]], 2)
+
+
+async def test_a_slow_script_that_keeps_conflicting_lets_the_others_of_its_queue_pass(tmp_path):
     async with bench_in(tmp_path) as bench:
 
-        async def keep_busy(key, user):
-            while not answer.done():
-                await bench.submit(f"INCR {key}", user)
+        async def interfere(_):
+            if not last.done():
+                await bench.ask(vtp.Set(b"slow", b"5"))
 
-        first = [bench.submit("INCR a", "ann"), bench.submit("INCR b", "bob")]
-        answer = bench.submit(transaction(["INCRBYFLOAT a 1", "INCRBYFLOAT b 1"]), "eve")
-        await asyncio.gather(*first, *map(keep_busy, "aabb", ["ann", "bob"] * 2))
-        assert bench.count(vtp.Atomic) == bench.count(vtp.Read)
-        assert not bench.service._holders
+        bench.before, script = interfere, SlowRunner().script
+        first, slow, last = [bench.submit(Job([script(f"INCR {k}")])) for k in ("a", "slow", "a")]
+        assert await asyncio.gather(first, slow, last) == [1, 6, 2]
+
+
+async def test_a_client_whose_time_is_up_at_the_server_fails_no_other_of_its_batch(tmp_path):
+    async with bench_in(tmp_path) as bench:
+
+        async def refuse_once(_):
+            bench.before = None
+            return error_reply(ErrorCode.DEADLINE_EXCEEDED)
+
+        bench.before = refuse_once
+        error, length = await asyncio.gather(*[bench.submit(f"APPEND {key} x") for key in "ab"])
+        assert ("TRN-016" in error.text, length) == (True, 1)
 
 
 async def test_a_batch_is_bounded_in_steps_and_in_keys(tmp_path, monkeypatch):
@@ -436,11 +482,22 @@ async def test_a_transaction_takes_no_effect_without_a_script_that_was_skipped(t
         assert await asyncio.gather(skipped, bench.submit("APPEND k b")) == [ABANDONED, 1]
 
 
-async def test_a_transaction_of_direct_commands_is_one_atomic_without_guards(tmp_path):
+def spoil_the_first_commit(bench):
+    async def conflict(command):
+        if isinstance(command, vtp.Atomic):
+            bench.before = None
+            return vtp.AtomicResult(1, False, 0, (), (), False)
+        return None
+
+    bench.before = conflict
+
+
+async def test_a_transaction_of_direct_commands_conflicts_at_most_once(tmp_path):
     async with bench_in(tmp_path) as bench:
+        spoil_the_first_commit(bench)
         job = transaction(["INCR n", "PEXPIRE n 100000", "GET n", "SET k v NX", "DEL k x"])
         assert await bench.submit(job) == [1, 1, b"1", OK, 1]
-        (atomic,) = bench.submitted
+        _, _, atomic = bench.submitted
         assert atomic.guards == ()
 
 
@@ -454,10 +511,11 @@ async def test_a_transaction_of_direct_commands_is_one_atomic_without_guards(tmp
         (["GET a", "APPEND b x"], [None, 1], [b"a", b"b"]),
     ],
 )
-async def test_a_mixed_transaction_guards_only_keys_that_it_must_evaluate(
+async def test_after_a_conflict_a_transaction_guards_only_keys_that_it_must_evaluate(
     tmp_path, commands, replies, guarded
 ):
     async with bench_in(tmp_path) as bench:
+        spoil_the_first_commit(bench)
         values = await bench.submit(transaction(commands))
         assert [Error if isinstance(value, Error) else value for value in values] == replies
         assert sorted(guard.key for guard in bench.submitted[-1].guards) == guarded
@@ -498,7 +556,7 @@ async def test_stopping_ends_a_running_job_and_begins_none_that_waits(tmp_path):
         runner = Runner()
         bench.submit(Job([runner.script("INCR n")]))
         await runner.began.wait()
-        bench.submit("INCR n")
+        bench.submit(Job([runner.script("INCR n")]))
         await bench.service.stop()
         assert (await bench.item(b"n")).value is None
         assert len(bench.submitted) == 1

@@ -194,6 +194,16 @@ async def test_transactions_of_ten_thousand_commands_work_with_the_defaults(tmp_
         assert await executed(f"DEL {key}" for key in keys) == [1] * 10_000
 
 
+async def test_a_transaction_with_watch_may_add_to_more_keys_than_it_could_guard(tmp_path):
+    count = 2 * vtp.GUARDS_MAX
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        additions = [f"INCR {key}" for key in range(count)]
+        sent = ["SET 0 x", "WATCH w", "MULTI", *additions, "INCRBYFLOAT f 1", "EXEC"]
+        failed, *sums = (await client.ask_all(*sent))[-1]
+        assert (failed.word, sums) == ("ERR", [*[1] * (count - 1), b"1"])
+
+
 @pytest.mark.usefixtures("before_version_8")
 async def test_a_transaction_is_bounded_in_the_keys_that_it_names(tmp_path, monkeypatch):
     monkeypatch.setattr(_transaction, "KEYS_MAX", 4)

@@ -266,7 +266,11 @@ class Client(Protocol):
 
     @property
     def accepts_runs(self) -> bool:
-        """Whether a `RequestRun` would be quicker than its requests. It is correct either way."""
+        """Whether a `RequestRun` would be quicker than its requests. It is correct either way.
+
+        If so, the connection has no checks of its own, such as a rate limit: `refusal` depends
+        only on its user.
+        """
 
     def has_user(self, username: str) -> bool:
         """Return whether this node knows a user."""

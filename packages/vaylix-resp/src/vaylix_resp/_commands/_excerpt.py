@@ -24,47 +24,30 @@ class Excerpt:
         self.now_ms = now_ms
         self.value_bytes_max = value_bytes_max
         self._stored = {item.key: item for item in items}
-        current = {
-            key: None if item.value is None else Entry(item.value, item.expires_at_ms)
-            for key, item in self._stored.items()
-        }
-        self._entries = Entries(current, now_ms, value_bytes_max)
+        current: dict[bytes, Entry | None] = {}
+        for key, item in self._stored.items():
+            value = item.value
+            current[key] = None if value is None else Entry(value, item.expires_at_ms)
+        self.entries = Entries(current, now_ms, value_bytes_max)
 
     @property
     def written_bytes(self) -> int:
         """The size of the values that the commands have stored."""
-        return self._entries.written_bytes
+        return self.entries.written_bytes
 
     def evaluate(self, command: DataCommand, arguments: Sequence[bytes]) -> Value:
         """Return the reply to a command on keys of the excerpt. An `Error` has changed nothing."""
         try:
-            return command.evaluate(self._entries, arguments)
+            return command.evaluate(self.entries, arguments)
         except Error as error:
             return error.with_traceback(None)
 
-    def items(self, keys: Iterable[bytes] | None = None) -> list[vtp.Item]:
-        """Return some or all keys as the commands have left them, for another `Excerpt`.
-
-        This counts as no read, and the revisions are the stored ones.
-        """
-        items = []
-        for key in self._stored if keys is None else keys:
-            entry = self._entries.current[key]
-            value, expires_at_ms = (entry.value, entry.expires_at_ms) if entry else (None, 0)
-            items.append(vtp.Item(key, value, self._stored[key].revision, expires_at_ms))
-        return items
-
-    def observe(self, keys: Iterable[bytes]) -> None:
-        """Guard keys on which a result depends although no command has read them here."""
-        for key in keys:
-            self._entries.get(key)
-
     def holds(self, guard: vtp.RevisionGuard) -> bool:
         """Return whether a watched key is unchanged, in the store and by the commands so far."""
-        self.observe((guard.key,))
+        self.entries.get(guard.key)
         item = self._stored[guard.key]
         return (
-            guard.key not in self._entries.changed
+            guard.key not in self.entries.changed
             and item.revision == guard.revision
             and item.expires_at_ms == guard.expires_at_ms
         )
@@ -74,7 +57,7 @@ class Excerpt:
         return tuple(
             vtp.RevisionGuard(key, item.revision, item.expires_at_ms)
             for key, item in self._stored.items()
-            if key in self._entries.observed
+            if key in self.entries.observed
         )
 
     def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
@@ -82,7 +65,7 @@ class Excerpt:
 
         A key whose expiry is all that changed is not written, and so keeps revision and version.
         """
-        entries = self._entries
+        entries = self.entries
         deleted: list[bytes] = []
         pairs: list[tuple[bytes, bytes]] = []
         parts: list[vtp.AtomicPart] = []

@@ -10,8 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from vaylix_resp._commands import COMMANDS
 from vaylix_resp._commands.sizes import explained
-from vaylix_resp._jobs.job import Call, Fixed, Job, Script
+from vaylix_resp._jobs.job import Fixed, Job
 from vaylix_resp._wire.values import Error, encode
 from vaylix_server.wire_protocols import Answer, Pause
 
@@ -59,13 +60,18 @@ class Pipeline:
             and self._script_count < SCRIPTS_MAX
         )
 
+    @property
+    def has_script(self) -> bool:
+        """Whether a script is among its commands."""
+        return self._script_count > 0
+
     def begin(self, step: Step) -> Pause:
         """Return the event that carries out a step, and all that are added before it begins."""
         self._job = job = Job((step,))
         self._script_count = int(job.has_script)
         return Pause(partial(self._submit, job, job.steps), needs_data=True)
 
-    def add(self, step: Step) -> bool:
+    def add(self, step: Step, *, is_script: bool = False) -> bool:
         """Append a step, unless its keys are too many; return whether it was appended."""
         job = self._job
         assert job is not None
@@ -73,7 +79,7 @@ class Pipeline:
         if job.key_count + key_count > self._service.shared_keys_max:
             return False
         job.add(step)
-        self._script_count += isinstance(step, Script)
+        self._script_count += is_script
         return True
 
     def _submit(
@@ -90,7 +96,7 @@ class Pipeline:
     ) -> None:
         version, encoded = self._connection.version, []
         for step, reply in zip(steps, replies, strict=False):
-            if isinstance(reply, Error) and isinstance(step, Call):
+            if isinstance(reply, Error) and not isinstance(step, Fixed) and _is_command(step):
                 reply = explained(reply, step.arguments, self._connection.settings)  # noqa: PLW2901
             encoded.append(encode(reply, version))
         events: list[CodecEvent] = [Answer(b"".join(encoded))]
@@ -100,3 +106,7 @@ class Pipeline:
         else:
             self._job = None
         resume(events)
+
+
+def _is_command(step: Step) -> bool:
+    return step.name.encode() in COMMANDS

@@ -26,7 +26,7 @@ from vaylix_resp._keyless import (
     known_name,
     unknown_command,
 )
-from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
+from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, command_step, script_step
 from vaylix_resp._wire.values import OK, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
@@ -47,6 +47,10 @@ Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
 
 # A longer command is not worth preparing twice, which happens if it does not fit.
 _JOINING_WORDS_MAX: Final = 256
+_SMALL_BYTES_MAX: Final = 1024
+# Locks send these between their scripts. As direct commands each would need a sync of its own.
+# Counters are not among them: they stay direct, so that they never conflict.
+_BETWEEN_SCRIPTS: Final = frozenset((b"GET", b"SET", b"DEL", b"EXPIRE", b"PEXPIRE"))
 _NOT_LOGGED_IN: Final = vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED)
 
 
@@ -63,6 +67,8 @@ class Router:
         self._scripts = scripts
         self._arguments_max = arguments_max(connection.settings)
         self._size_max = connection.settings.max_request_payload_bytes
+        # A command of this size cannot exceed the limit of values.
+        self._small_size_max = min(_SMALL_BYTES_MAX, connection.settings.max_value_bytes)
         self.pipeline = Pipeline(connection, jobs)
         self._step_of = partial(_step_of, connection, scripts)
         self.transaction = Transaction(connection, jobs, self._step_of)
@@ -89,25 +95,30 @@ class Router:
         router = Router(connection, self._outstanding, self._jobs, self._scripts)
         return _route_all(router, iter(commands_in(message)))
 
-    def join(self, arguments: list[bytes]) -> bool:
+    def join(self, words: list[bytes]) -> bool:
         """Add a command to the open pipeline. If that returns False, `route` it after the `Pause`.
 
-        Only evaluated commands and scripts join. `route` words all errors.
+        Evaluated commands and scripts join, and behind a script a few direct commands. `route`
+        words all errors.
         """
-        if len(arguments) > _JOINING_WORDS_MAX or payload_bytes(arguments) > self._size_max:
+        size, name, pipeline = payload_bytes(words), words[0].upper(), self.pipeline
+        if len(words) > _JOINING_WORDS_MAX or size > self._size_max:
             return False
         try:
-            arguments = with_stored_keys(self._connection.database, arguments)
+            arguments = with_stored_keys(self._connection.database, words)
+            if name in SCRIPT_COMMANDS:
+                return name != b"SCRIPT" and pipeline.add(self._step_of(arguments), is_script=True)
             command = find_command(arguments)
-            if command is not None:
-                return self._direct(arguments) is None and self.pipeline.add(
-                    Call(command, arguments)
-                )
-            name = arguments[0].upper()
-            is_eval = name in SCRIPT_COMMANDS and name != b"SCRIPT"
-            return is_eval and self.pipeline.add(self._step_of(arguments))
         except Error:
             return False
+        if command is None:
+            return False
+        if pipeline.has_script and name in _BETWEEN_SCRIPTS and size <= self._small_size_max:
+            keys = command.keys(arguments)
+            if len(keys) == 1:
+                step = command_step(self._scripts, words, keys[0], is_write=command.is_write)
+                return pipeline.add(step)
+        return self._direct(arguments) is None and pipeline.add(Call(command, arguments))
 
     def _route(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent]:
         size, size_max = payload_bytes(arguments), self._size_max

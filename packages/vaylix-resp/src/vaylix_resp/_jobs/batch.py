@@ -3,13 +3,11 @@
 The ATOMIC guards revision and expiry of all that was read, so the jobs take effect at the commit as
 if nothing lay between it and the read. Without writes they take effect at the read.
 
-- A transaction that is alone in its batch passes the commands that the server knows on to the
-  ATOMIC. Their keys are neither read nor guarded; see `Job.partition`.
-- One such command, INCR, can fail. The server then undoes all, while Redis keeps the others. So the
-  next attempt finds the failing commands on a copy, and later attempts evaluate those.
-- After a conflict nothing has changed, and the jobs are evaluated again until the timeout.
+- After a conflict nothing has changed, and the jobs are evaluated again until their timeout.
 - After any other error they are not: its outcome may be unknown.
-- Jobs that are refused together are split, so that each is refused only for its own size or rights.
+- A batch may shrink, and leave jobs unanswered for the next one. It is halved when its jobs are
+  refused together, so that each is refused only for its own size or rights. It is also halved after
+  a conflict that a slow script may have caused.
 """
 
 from __future__ import annotations
@@ -25,12 +23,14 @@ from vaylix_resp._commands import Excerpt
 from vaylix_resp._commands.sizes import over_quota
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs.evaluation import Evaluation, FailedError, Turn, too_much_written
-from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES
+from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES, Call, Script
 from vaylix_resp._jobs.pending import allows_all
+from vaylix_resp._jobs.unguarded import unguarded_calls
 from vaylix_resp._wire.values import error_of
 from vaylix_server.wire_protocols import Allowance, AllowanceError, BoundedAtomic, BoundedRead
 
 if TYPE_CHECKING:
+    from collections import deque
     from collections.abc import Iterator, Sequence
 
     from vaylix_resp._direct.translation import DirectPart
@@ -71,142 +71,139 @@ class Limits:
         )
 
 
-async def carry_out(jobs: Sequence[Pending], limits: Limits, budget: MemoryBudget) -> None:
-    """Answer jobs of one user, none of them before it has taken effect."""
-    allowance, turn = Allowance(budget), Turn()
+def take_jobs(queue: deque[Pending], steps_max: int, keys_max: int) -> list[Pending]:
+    """Remove the jobs of the next batch: the first, and as many more as the bounds allow."""
+    jobs: list[Pending] = []
+    keys: set[bytes] = set()
+    step_count = 0
+    while queue:
+        pending: Pending = queue[0]
+        step_count += len(pending.job.steps)
+        keys.update(pending.job.keys)
+        if jobs and (step_count > steps_max or len(keys) > keys_max):
+            break
+        jobs.append(queue.popleft())
+    return jobs
+
+
+async def carry_out(jobs: list[Pending], limits: Limits, budget: MemoryBudget) -> None:
+    """Answer jobs of one user, none of them before it has taken effect. Some may be left.
+
+    A lone job is left only if it is slow and has conflicted.
+    """
+    allowance = Allowance(budget)
     try:
-        await _Attempts(jobs, limits, allowance, turn).run()
-    except FailedError as failure:
-        refusal = failure.reply
-    else:
-        return
+        await _Attempts(jobs, limits, allowance).run()
     finally:
         allowance.release()
-    jobs = [pending for pending in jobs if not pending.is_answered]
-    if refusal.code in _OF_SOME_JOB and len(jobs) > 1:
-        await carry_out(jobs[: len(jobs) // 2], limits, budget)
-        await carry_out(jobs[len(jobs) // 2 :], limits, budget)
-    elif refusal.code in _OF_SOME_JOB and jobs[0].shorten():
-        await carry_out(jobs, limits, budget)
-    else:
-        for pending in jobs:
-            await turn.work_through(pending.fail(error_of(refusal)))
 
 
 class _Attempts:
     """The attempts of one batch. Only the items of a conflict outlive an attempt."""
 
-    def __init__(
-        self, jobs: Sequence[Pending], limits: Limits, allowance: Allowance, turn: Turn
-    ) -> None:
+    def __init__(self, jobs: list[Pending], limits: Limits, allowance: Allowance) -> None:
         self._jobs = jobs
         self._limits = limits
         self._allowance = allowance
-        self._turn = turn
+        self._turn = Turn()
         self._returned_bytes_max = _RETURNED_BYTES_FIRST
         self._conflict: vtp.AtomicResult | None = None
-        self._has_incr_failed = False
-        self._deadline: float | None = None
+        # See `unguarded`. The keys on which commands fail are None while they are to be found.
+        self._is_unguarded = False
+        self._failed_keys: set[bytes] | None = set()
 
     async def run(self) -> None:
-        """Answer all jobs, or raise FailedError."""
-        while True:
+        """Go on until the batch has no job left."""
+        while self._jobs:
             await self._allowance.wait(2 * self._returned_bytes_max)
             try:
-                if await self._attempt():
-                    return
+                await self._attempt()
             except AllowanceError:
                 self._conflict = None
+            except FailedError as failure:
+                await self._turn.work_through(self._after_failure(failure.reply))
+            self._jobs = [pending for pending in self._jobs if not pending.is_answered]
 
-    async def _attempt(self) -> bool:
-        """Return whether all jobs are answered. Otherwise nothing has changed."""
+    async def _attempt(self) -> None:
+        """Answer the jobs, or change nothing."""
         await self._turn.work_through(self._authorize())
-        jobs = self._jobs = [pending for pending in self._jobs if not pending.is_answered]
-        if not jobs:
-            return True
-        parts, keys = self._partition()
-        excerpt, read_bytes = await self._read(keys)
+        if not self._jobs:
+            return
+        parts: dict[Call, DirectPart] = {}
+        if self._is_unguarded and self._failed_keys is not None:
+            parts = unguarded_calls([pending.job for pending in self._jobs], self._failed_keys)
+        excerpt, read_bytes = await self._read(parts)
 
         def cover(size_bytes: int) -> None:
             # Replies and writes are copied once more when they are encoded.
             self._allowance.cover(read_bytes + 2 * size_bytes)
 
         evaluation = Evaluation(excerpt, self._turn, cover)
-        replies = await evaluation.run(jobs, parts)
-        if await self._drop_abandoned(replies):
-            return False
-        if self._has_incr_failed and replies[0] is not None:
-            jobs[0].job.evaluate_failed(replies[0])
-            self._has_incr_failed = False
-            return False
-        if parts and replies[0] is not None:
+        replies = await evaluation.run(self._jobs, parts)
+        self._jobs, self._failed_keys = self._jobs[: len(replies)], evaluation.failed_keys
+        if evaluation.has_abandoned and await self._drop_abandoned(replies):
+            return
+        if parts:
             cover(evaluation.reply_bytes + excerpt.written_bytes + self._returned_bytes_max)
-            results = await self._commit(excerpt, [part for part, _ in parts.values()])
-            if results is not None:
-                await self._turn.work_through(_fill_in(replies[0], parts, results))
-        else:
-            results = await self._commit(excerpt, [])
-        if results is None:
-            return False
-        for pending, values in zip(jobs, replies, strict=True):
-            await self._turn.work_through(pending.succeed(values))
-        return True
+        results = await self._commit(excerpt, [parts[each[0]][0] for each in evaluation.skipped])
+        if results is not None:
+            await self._turn.work_through(_fill_in(evaluation, parts, results))
+            await self._turn.work_through(self._answer(replies))
+        elif evaluation.is_slow:
+            self._jobs, self._conflict = self._jobs[: len(self._jobs) // 2], None
 
     def _authorize(self) -> Iterator[None]:
-        """Check again: connections, logins and rights may have ended while the jobs waited."""
+        """Drop the jobs that are refused; connections, logins and rights may have ended."""
         live: list[Pending] = []
+        keys: set[bytes] = set()
+        may_write, has_logins = False, True
         for pending in self._jobs:
-            if pending.is_answered:
-                continue
-            pending.has_begun = True
             if pending.client.is_connected:
                 live.append(pending)
+                keys.update(pending.job.keys)
+                may_write |= pending.job.may_write
+                has_logins &= pending.client.username == pending.username
             else:
                 yield from pending.fail(ABANDONED)
-        if len(live) > 1 or (live and len(live[0].job.steps) > 1):
-            keys = _union([pending.job.keys for pending in live])
-            may_write = any(pending.job.may_write for pending in live)
-            if (
-                all(pending.client.username == pending.username for pending in live)
-                and len(keys) <= self._limits.keys_max
-                and allows_all(live[0].client, keys, may_write=may_write)
-            ):
-                yield
-                return
+        is_allowed = (
+            bool(live)
+            and has_logins
+            and len(keys) <= self._limits.keys_max
+            and allows_all(live[0].client, keys, may_write=may_write)
+        )
         for pending in live:
-            yield from pending.authorize()
+            if not is_allowed:
+                yield from pending.authorize()
+            for step in pending.job.steps:
+                if isinstance(step, Script):
+                    step.needs_checks = not is_allowed
+        self._jobs = [pending for pending in live if not pending.is_answered]
 
-    def _partition(self) -> tuple[dict[int, DirectPart], set[bytes]]:
-        if len(self._jobs) == 1 and not self._has_incr_failed:
-            return self._jobs[0].job.partition()
-        return {}, _union([pending.job.keys for pending in self._jobs])
-
-    async def _read(self, keys: set[bytes]) -> tuple[Excerpt, int]:
+    async def _read(self, skipped: dict[Call, DirectPart]) -> tuple[Excerpt, int]:
         """Return a copy of the keys, and the memory that it takes."""
-        jobs, limits = [pending.job for pending in self._jobs], self._limits
-        conflict, self._conflict = self._conflict, None
+        limits, conflict, self._conflict = self._limits, self._conflict, None
+        value_keys, read_keys, written_keys = _keys_of(self._jobs, skipped)
         # Only a script can ask for the time without a key.
-        if not keys and not any(job.has_script for job in jobs):
+        if not (read_keys or written_keys or any(each.job.has_script for each in self._jobs)):
             return Excerpt((), 0), 0
-        read_keys = keys & _union([job.read_keys for job in jobs])
         if len(read_keys) > limits.keys_max:
             why = f"the request reads {len(read_keys)} keys, and may read {limits.keys_max}"
             raise FailedError(over_quota(f"{why}; send less, or raise --max-keys-per-batch"))
-        self._allowance.cover(self._returned_bytes_max + ENTRY_BYTES * len(keys))
+        size = ENTRY_BYTES * (len(read_keys) + len(written_keys))
+        self._allowance.cover(self._returned_bytes_max + size)
         # A conflict brings the present items, which saves a round trip.
         stored: vtp.Reply | None = conflict
         if conflict is None or not conflict.items or read_keys - {i.key for i in conflict.items}:
-            value_keys = read_keys & _union([job.value_keys for job in jobs])
             # Some key must be read in any case, for the time of the cluster.
-            named = (*value_keys, *(read_keys - value_keys)) or (min(keys, default=b"-"),)
+            named = (*value_keys, *(read_keys - value_keys)) or (min(written_keys, default=b"-"),)
             stored = await self._submit(
                 BoundedRead(named, len(value_keys), self._returned_bytes_max)
             )
         assert isinstance(stored, vtp.Items | vtp.AtomicResult)
         items = [item for item in stored.items if item.key in read_keys]
-        size = sum([len(item.value or b"") for item in items]) + ENTRY_BYTES * len(keys)
+        size += sum([len(item.value or b"") for item in items])
         # What is only overwritten counts as absent, and gets no guard.
-        items += [vtp.Item(key, None, 0, 0) for key in keys - read_keys]
+        items += [vtp.Item(key, None, 0, 0) for key in written_keys]
         await self._turn.end_if_over()
         return Excerpt(items, stored.now_ms, limits.value_bytes_max), size
 
@@ -214,8 +211,7 @@ class _Attempts:
         """Answer jobs that would take effect without one of their scripts; return whether any."""
         has_dropped = False
         for pending, values in zip(self._jobs, replies, strict=True):
-            job = pending.job
-            is_partial = job.has_script and values and (job.is_exec or len(values) > 1)
+            is_partial = values and (pending.job.is_exec or len(values) > 1)
             if is_partial and any(value is ABANDONED for value in values or ()):
                 await self._turn.work_through(pending.fail(ABANDONED))
                 has_dropped = True
@@ -231,34 +227,60 @@ class _Attempts:
             return ()
         bytes_max = self._returned_bytes_max + _RESULT_BYTES * (len(parts) + len(writes))
         atomic = BoundedAtomic(excerpt.guards(), (*parts, *writes), bytes_max=bytes_max)
-        size = sum(len(guard.key) for guard in atomic.guards) + sum(map(_size_of, writes))
-        _check(atomic, size + (self._jobs[0].job.size_bytes if parts else 0), self._limits)
+        size = sum([len(guard.key) for guard in atomic.guards]) + sum(map(_size_of, writes))
+        if parts:
+            size += sum([pending.job.size_bytes for pending in self._jobs])
+        _check(atomic, size, self._limits)
         await self._turn.end_if_over()
         try:
             reply = await self._submit(atomic)
         except FailedError as failure:
             if not parts or failure.reply.code not in _OF_INCR:
                 raise
-            self._has_incr_failed = True
+            self._is_unguarded, self._failed_keys = False, None
         else:
             assert isinstance(reply, vtp.AtomicResult)
             if reply.succeeded:
                 return reply.results
-            self._conflict = reply
-        now = asyncio.get_running_loop().time()
-        self._deadline = self._deadline or now + self._limits.timeout_seconds
-        if now >= self._deadline:
-            await self._give_up(atomic.guards)
+            self._conflict, self._is_unguarded = reply, True
+        await self._turn.work_through(self._time_out(atomic.guards))
         return None
 
-    async def _give_up(self, guards: Sequence[vtp.Guard]) -> None:
-        """Answer the jobs whose keys have caused the last conflict; the others may go on."""
+    def _answer(self, replies: list[list[Value] | None]) -> Iterator[None]:
+        for index, pending in enumerate(self._jobs):
+            yield from pending.succeed(replies[index])
+
+    def _time_out(self, guards: Sequence[vtp.Guard]) -> Iterator[None]:
+        """Answer the jobs whose keys have caused conflicts for too long; the others may go on."""
         items = () if self._conflict is None else self._conflict.items
         present = {vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms) for item in items}
         changed = {guard.key for guard in guards if guard not in present}
         contended = [each for each in self._jobs if not changed.isdisjoint(each.job.keys)]
+        now = asyncio.get_running_loop().time()
         for pending in contended or self._jobs:
-            await self._turn.work_through(pending.fail(error_of(_contended(self._limits))))
+            pending.deadline = pending.deadline or now + self._limits.timeout_seconds
+            if now >= pending.deadline:
+                yield from pending.fail(error_of(_contended(self._limits)))
+
+    def _after_failure(self, refusal: ErrorReply) -> Iterator[None]:
+        """Prepare a smaller attempt, or answer the jobs that the refusal concerns."""
+        jobs, code = self._jobs, refusal.code
+        if code in _OF_SOME_JOB and len(jobs) > 1:
+            self._jobs = jobs[: len(jobs) // 2]
+        elif code in _OF_SOME_JOB and jobs[0].shorten():
+            pass
+        elif code in _TOO_LARGE and self._may_drop_guards():
+            self._is_unguarded = True
+        else:
+            # The server applies the time limit of the client that submits.
+            for pending in jobs[:1] if code == ErrorCode.DEADLINE_EXCEEDED.code else jobs:
+                yield from pending.fail(error_of(refusal))
+        self._returned_bytes_max = _RETURNED_BYTES_FIRST
+
+    def _may_drop_guards(self) -> bool:
+        job = self._jobs[0].job
+        is_possible = job.is_exec and job.may_write and not job.has_script
+        return is_possible and not self._is_unguarded and self._failed_keys is not None
 
     async def _submit(self, command: BoundedRead | BoundedAtomic) -> vtp.Reply:
         future: asyncio.Future[vtp.Reply] = asyncio.get_running_loop().create_future()
@@ -286,15 +308,33 @@ def _returns_data(part: vtp.AtomicPart) -> bool:
     return isinstance(part, vtp.Get | vtp.MGet | vtp.GetDel | vtp.GetEx)
 
 
-def _union(sets: list[set[bytes]]) -> set[bytes]:
-    return sets[0] if len(sets) == 1 else set().union(*sets)
+def _keys_of(
+    jobs: list[Pending], skipped: dict[Call, DirectPart]
+) -> tuple[set[bytes], set[bytes], set[bytes]]:
+    """Return the keys whose values matter; all whose entries matter; those only overwritten."""
+    value_keys: set[bytes] = set()
+    read_keys: set[bytes] = set()
+    written_keys: set[bytes] = set()
+    for pending in jobs:
+        if pending.job.watched:
+            read_keys.update(pending.job.watched)
+        for step in pending.job.steps:
+            if isinstance(step, Script):
+                for key in step.keys:
+                    value_keys.add(key)
+            elif isinstance(step, Call) and step not in skipped:
+                overwrites = step.command.overwrites(step.arguments)
+                (written_keys if overwrites else read_keys).update(step.keys)
+                value_keys.update(step.command.value_keys(step.arguments))
+    read_keys |= value_keys
+    return value_keys, read_keys, written_keys - read_keys
 
 
 def _fill_in(
-    values: list[Value], parts: dict[int, DirectPart], results: Sequence[vtp.Reply]
+    evaluation: Evaluation, parts: dict[Call, DirectPart], results: Sequence[vtp.Reply]
 ) -> Iterator[None]:
-    for (index, (_, shape)), result in zip(parts.items(), results, strict=False):
-        values[index] = shape(result)
+    for (call, values, index), result in zip(evaluation.skipped, results, strict=False):
+        values[index] = parts[call][1](result)
         yield
 
 

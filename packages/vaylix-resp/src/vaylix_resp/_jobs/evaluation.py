@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands.sizes import over_quota
-from vaylix_resp._jobs.job import Call, Script, reply_bytes
+from vaylix_resp._jobs.job import ABANDONED, Call, Script, reply_bytes
+from vaylix_resp._wire.values import Error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator, Sequence
+    from collections.abc import Callable, Container, Iterator
 
     from vaylix_protocol import ErrorReply
     from vaylix_resp._commands import Excerpt
+    from vaylix_resp._jobs.job import Fixed
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 WRITTEN_BYTES_MAX = 15 * 1024 * 1024
 REPLY_BYTES_MAX = 16 * 1024 * 1024
 TURN_SECONDS = 0.005
+_COVERED_AHEAD_BYTES: Final = 4096
 
 
 class FailedError(Exception):
@@ -56,63 +59,104 @@ class Turn:
 
 
 class Evaluation:
-    """One pass over the jobs of a batch. `cover` gets the size of its writes and replies."""
+    """One pass over the jobs of a batch. `cover` gets the size of its writes and replies.
+
+    It ends behind a slow script, so that the jobs before it need not wait for further ones.
+    """
 
     def __init__(self, excerpt: Excerpt, turn: Turn, cover: Callable[[int], None]) -> None:
         self._excerpt = excerpt
         self._turn = turn
         self._cover = cover
-        self.reply_bytes = 0
-        # Consecutive scripts go to their runner together; each with the list for its reply.
-        self._scripts: list[tuple[Client, Script, list[Value]]] = []
+        self.reply_bytes = self._covered_bytes = 0
+        self.is_slow = self.has_abandoned = False
+        # Calls that were left out, each with the list and the index for its reply.
+        self.skipped: list[tuple[Call, list[Value], int]] = []
+        # The keys of calls that have failed.
+        self.failed_keys: set[bytes] = set()
+        # Consecutive scripts go to their runner together; beside them the lists for their replies.
+        self._scripts: list[tuple[Client, Script]] = []
+        self._lists: list[list[Value]] = []
 
-    async def run(
-        self, jobs: Sequence[Pending], skipped: Container[int]
-    ) -> list[list[Value] | None]:
-        """Return the replies to the steps of each job; None where a watched key has changed.
+    async def run(self, jobs: list[Pending], skipped: Container[Call]) -> list[list[Value] | None]:
+        """Return the replies to the steps of the first jobs; None where a watched key has changed.
 
-        Steps with an index in `skipped` get the null. Raises FailedError beyond a limit.
+        The last job may lack some, unless it is a transaction. Raises FailedError beyond a limit.
         """
         replies: list[list[Value] | None] = []
         for pending in jobs:
-            if watched := pending.job.watched:
+            job = pending.job
+            if job.is_exec and self._scripts:
                 await self._run_scripts()
-                if not all(map(self._excerpt.holds, watched.values())):
-                    replies.append(None)
-                    continue
-            replies.append(await self._run_steps(pending, skipped))
+            if self.is_slow:
+                break
+            if job.watched and not all(map(self._excerpt.holds, job.watched.values())):
+                replies.append(None)
+                continue
+            values: list[Value] = []
+            replies.append(values)
+            if job.is_exec or not self._defers_all(pending, values):
+                await self._run_steps(pending, values, skipped)
         await self._run_scripts()
+        while replies[-1] == [] and jobs[len(replies) - 1].job.steps:
+            replies.pop()
         return replies
 
-    async def _run_steps(self, pending: Pending, skipped: Container[int]) -> list[Value]:
-        """Return the replies of a job. `_run_scripts` adds those of the scripts at its end."""
-        values: list[Value] = []
-        for index, step in enumerate(pending.job.steps):
+    def _defers_all(self, pending: Pending, values: list[Value]) -> bool:
+        """Let a job of nothing but scripts wait for `_run_scripts`; return whether it is one."""
+        scripts = [step for step in pending.job.steps if isinstance(step, Script)]
+        if len(scripts) < len(pending.job.steps):
+            return False
+        for script in scripts:
+            self._defer(pending.client, script, values)
+        return True
+
+    def _defer(self, client: Client, script: Script, values: list[Value]) -> None:
+        self._scripts.append((client, script))
+        self._lists.append(values)
+
+    async def _run_steps(
+        self, pending: Pending, values: list[Value], skipped: Container[Call]
+    ) -> None:
+        is_exec = pending.job.is_exec
+        for step in pending.job.steps:
             if isinstance(step, Script):
-                self._scripts.append((pending.client, step, values))
-                if pending.job.is_exec:
+                self._defer(pending.client, step, values)
+                if is_exec:
                     await self._run_scripts()
                 continue
             if self._scripts:
                 await self._run_scripts()
-            if index in skipped:
-                values.append(None)
-            elif isinstance(step, Call):
-                self._add(values, self._excerpt.evaluate(step.command, step.arguments))
-            else:
-                self._add(values, step.value)
+            if self.is_slow and not is_exec:
+                return
+            self._add(values, self._evaluate(step, values, skipped))
             if monotonic() >= self._turn.ends_at:
                 await self._turn.end_if_over()
-        return values
+
+    def _evaluate(self, step: Call | Fixed, values: list[Value], skipped: Container[Call]) -> Value:
+        if not isinstance(step, Call):
+            return step.value
+        if step in skipped:
+            self.skipped.append((step, values, len(values)))
+            return None
+        value = self._excerpt.evaluate(step.command, step.arguments)
+        if isinstance(value, Error):
+            self.failed_keys.update(step.keys)
+        return value
 
     async def _run_scripts(self) -> None:
-        while scripts := self._scripts:
-            calls = [(client, script) for client, script, _ in scripts]
-            results = await scripts[0][1].runner.run(self._excerpt, calls)
+        """Run the scripts that wait; drop those behind a slow one."""
+        scripts, lists, self._scripts, self._lists = self._scripts, self._lists, [], []
+        while scripts:
+            results = await scripts[0][1].runner.run(self._excerpt, scripts)
             self._turn.begin()
-            self._scripts = scripts[len(results) :]
-            for (_, _, values), result in zip(scripts, results, strict=False):
-                self._add(values, result)
+            for index, result in enumerate(results):
+                self.has_abandoned |= result is ABANDONED
+                self._add(lists[index], result)
+            if results and (last := scripts[len(results) - 1][1]).is_slow:
+                self.is_slow, last.is_slow = True, False
+                return
+            scripts, lists = scripts[len(results) :], lists[len(results) :]
 
     def _add(self, values: list[Value], value: Value) -> None:
         """Add a reply. Checking the sizes only at the end could take gigabytes."""
@@ -124,7 +168,9 @@ class Evaluation:
             raise FailedError(over_quota(why))
         if written > WRITTEN_BYTES_MAX:
             raise FailedError(too_much_written(written))
-        self._cover(self.reply_bytes + written)
+        if self.reply_bytes + written > self._covered_bytes:
+            self._covered_bytes = self.reply_bytes + written + _COVERED_AHEAD_BYTES
+            self._cover(self._covered_bytes)
 
 
 def too_much_written(size_bytes: int) -> ErrorReply:

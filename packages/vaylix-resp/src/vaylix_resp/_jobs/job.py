@@ -5,15 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from vaylix_resp._direct.translation import direct_part
 from vaylix_resp._wire.values import Encoded, Error
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     import vaylix_protocol as vtp
     from vaylix_resp._commands import DataCommand, Excerpt
-    from vaylix_resp._direct.translation import DirectPart
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
 
@@ -56,8 +54,8 @@ class Script:
         name: str,
         runner: ScriptRunner,
         source: bytes,
-        keys: Sequence[bytes],
-        arguments: Sequence[bytes],
+        keys: list[bytes],
+        arguments: list[bytes],
         is_read_only: bool = False,
     ) -> None:
         self.name = name
@@ -66,18 +64,23 @@ class Script:
         self.keys = keys
         self.arguments = arguments
         self.is_read_only = is_read_only
-        # Set by the runner for a script that has passed a limit, so that no conflict repeats it.
+        self.size_bytes = len(source) + _bytes_in(keys) + _bytes_in(arguments)
+        # False while its user may do anything with its keys.
+        self.needs_checks = True
+        # Set by the runner for a script that has ended the worker, so that no conflict repeats it.
         self.failure: Error | None = None
+        # Set by the runner for a script with which its batch has used up its time.
+        self.is_slow = False
 
 
 class ScriptRunner(Protocol):
     """Evaluates scripts outside of the event loop."""
 
-    async def run(self, excerpt: Excerpt, scripts: Sequence[tuple[Client, Script]]) -> list[Value]:
-        """Evaluate scripts in turn, and return the replies of those that it got to: at least one.
+    async def run(self, excerpt: Excerpt, scripts: list[tuple[Client, Script]]) -> list[Value]:
+        """Evaluate scripts in turn, and return the replies of those that it got to.
 
-        Their reads and writes must reach `excerpt`, by `evaluate` or `observe`. After a conflict
-        the same scripts come again with another excerpt. Calls for other keys may overlap.
+        There are none only if a script has got its `failure`. Their reads and writes must reach
+        `excerpt`. After a conflict they come again with another excerpt. Calls may overlap.
         """
 
 
@@ -85,24 +88,17 @@ Step: TypeAlias = Call | Fixed | Script
 
 
 class Job:
-    """MULTI to EXEC if `is_exec`; otherwise consecutive commands, each with a reply of its own.
-
-    `add` collects what the service must know, so that a long transaction costs no further pass.
-    """
+    """MULTI to EXEC if `is_exec`; otherwise consecutive commands, each with a reply of its own."""
 
     __slots__ = (
-        "_direct",
-        "_evaluated_keys",
         "_word_count",
         "has_script",
         "is_exec",
         "key_count",
         "keys",
         "may_write",
-        "read_keys",
         "size_bytes",
         "steps",
-        "value_keys",
         "watched",
     )
 
@@ -113,13 +109,7 @@ class Job:
         # `key_count` counts a key as often as commands name it.
         self.size_bytes = self.key_count = self._word_count = 0
         self.may_write = self.has_script = False
-        # All that it names; those whose entries matter; those whose values matter.
         self.keys: set[bytes] = set()
-        self.read_keys: set[bytes] = set()
-        self.value_keys: set[bytes] = set()
-        # Of a transaction: the steps that the server knows, by index, and the keys of all others.
-        self._direct: dict[int, DirectPart] = {}
-        self._evaluated_keys: set[bytes] = set()
         for step in steps:
             self.add(step)
 
@@ -130,70 +120,28 @@ class Job:
         overhead = _JOB_BYTES + ENTRY_BYTES * entry_count + _WORD_BYTES * self._word_count
         return self.size_bytes + overhead
 
-    @property
-    def is_direct(self) -> bool:
-        """Whether it writes, and the server carries out all its commands without a guard."""
-        return self.is_exec and self.may_write and not (self._evaluated_keys or self.has_script)
-
     def add(self, step: Step) -> None:
         """Append a step."""
         self.steps.append(step)
         self.size_bytes += size_of(step)
-        if isinstance(step, Call):
-            command, arguments, keys = step.command, step.arguments, step.keys
-            self._word_count += len(arguments)
-            self.key_count += len(keys)
-            self.keys.update(keys)
-            if not command.overwrites(arguments):
-                self.read_keys.update(keys)
-                self.value_keys.update(command.value_keys(arguments))
-            self.may_write |= command.is_write
-            if self.is_exec and (part := direct_part(arguments)) is not None:
-                self._direct[len(self.steps) - 1] = part
-            elif self.is_exec:
-                self._evaluated_keys.update(keys)
-        elif isinstance(step, Script):
+        if isinstance(step, Script):
             self._word_count += len(step.keys) + len(step.arguments)
             self.key_count += len(step.keys)
-            self.keys.update(step.keys)
-            self.read_keys.update(step.keys)
-            self.value_keys.update(step.keys)
+            for key in step.keys:
+                self.keys.add(key)
             self.may_write |= not step.is_read_only
             self.has_script = True
+        elif isinstance(step, Call):
+            self._word_count += len(step.arguments)
+            self.key_count += len(step.keys)
+            self.keys.update(step.keys)
+            self.may_write |= step.command.is_write
 
     def watch(self, guard: vtp.RevisionGuard) -> None:
         """Let the transaction depend on a guard, unless its key is watched already."""
         if self.watched.setdefault(guard.key, guard) is guard:
             self.size_bytes += len(guard.key)
-            for keys in (self.keys, self.read_keys, self._evaluated_keys):
-                keys.add(guard.key)
-
-    def partition(self) -> tuple[dict[int, DirectPart], set[bytes]]:
-        """Return the steps that the server can carry out, by index, and the keys of the others.
-
-        No key belongs to both kinds, so their order does not matter. The server gets steps only if
-        one of them writes: reads alone are cheaper on the copy, where they cannot conflict.
-        """
-        if self.is_direct:
-            return self._direct, set()
-        if self.has_script or not (self.may_write and self._direct):
-            return {}, self.keys
-        calls = {i: step for i in self._direct if isinstance(step := self.steps[i], Call)}
-        keys = self._evaluated_keys.copy()
-        for index, call in list(calls.items()):
-            if not keys.isdisjoint(call.keys):
-                keys.update(calls.pop(index).keys)
-        writes = any(call.command.is_write for call in calls.values())
-        # Commands on several keys can form a chain, which is not worth following.
-        if writes and all(keys.isdisjoint(call.keys) for call in calls.values()):
-            return {index: self._direct[index] for index in calls}, keys
-        return {}, self.keys
-
-    def evaluate_failed(self, values: Sequence[Value]) -> None:
-        """Keep the keys of the steps with an error among `values` out of the server's share."""
-        for step, value in zip(self.steps, values, strict=True):
-            if isinstance(value, Error) and isinstance(step, Call):
-                self._evaluated_keys.update(step.keys)
+            self.keys.add(guard.key)
 
 
 def size_of(step: Step) -> int:
@@ -201,7 +149,7 @@ def size_of(step: Step) -> int:
     if isinstance(step, Call):
         return _bytes_in(step.arguments)
     if isinstance(step, Script):
-        return len(step.source) + _bytes_in(step.keys) + _bytes_in(step.arguments)
+        return step.size_bytes
     return reply_bytes(step.value)
 
 
@@ -222,6 +170,9 @@ def reply_bytes(value: Value) -> int:
     return 0
 
 
-def _bytes_in(words: Sequence[bytes]) -> int:
+def _bytes_in(words: list[bytes]) -> int:
     # Many empty arguments take memory, too.
-    return sum(map(len, words)) + 8 * len(words)
+    size = 8 * len(words)
+    for word in words:
+        size += len(word)
+    return size

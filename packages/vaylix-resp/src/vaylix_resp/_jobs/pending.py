@@ -25,13 +25,14 @@ class Pending:
     `done` gets the reply to EXEC, or those to the first commands of any other job: at least one.
     """
 
-    __slots__ = ("_done", "client", "has_begun", "job", "username")
+    __slots__ = ("_done", "client", "deadline", "job", "username")
 
     def __init__(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
         self.client = client
         self.username = client.username
         self.job = job
-        self.has_begun = False
+        # The time of the loop at which conflicts end it; set at its first.
+        self.deadline = 0.0
         self._done: Callable[[list[Value]], None] | None = done
 
     @property
@@ -76,13 +77,13 @@ class Pending:
         self._answer([error], refusal)
 
     def succeed(self, values: list[Value] | None) -> Iterator[None]:
-        """Answer with the reply of each step; None if a watched key has changed."""
+        """Answer with the replies of the first steps; None if a watched key has changed."""
         if values is None:
             self._answer([NULL_ARRAY], None)
             return
-        record = self.client.record
-        for step, value in zip(self.job.steps, values, strict=True):
-            record(step.name, audited(value))
+        record, steps = self.client.record, self.job.steps
+        for index, value in enumerate(values):
+            record(steps[index].name, audited(value))
             yield
         self._answer([values] if self.job.is_exec else values, None)
 
@@ -137,11 +138,7 @@ def allows_all(client: Client, keys: Collection[bytes], *, may_write: bool) -> b
     longest = max(keys, key=len)
     if client.refusal(vtp.Set(longest, b"") if may_write else vtp.Get(longest)) is not None:
         return False
-    # No key asks for the right to all keys, which is quicker to check than each.
-    return _grants(client, (), may_write) or _grants(client, tuple(keys), may_write)
-
-
-def _grants(client: Client, keys: tuple[bytes, ...], may_write: bool) -> bool:  # noqa: FBT001
-    if client.refusal(vtp.MGet(keys)) is not None:
+    named = tuple(keys)
+    if client.refusal(vtp.MGet(named)) is not None:
         return False
-    return not may_write or client.refusal(vtp.Del(keys)) is None
+    return not may_write or client.refusal(vtp.Del(named)) is None

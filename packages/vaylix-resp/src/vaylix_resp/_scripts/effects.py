@@ -1,14 +1,14 @@
 """Checks the commands and writes that the worker reports, and applies the writes.
 
-The worker is not trusted. A script's writes count only if all are to its declared keys, and its
-user may make them and call all its commands.
+The worker is not trusted. Writes count only if all are to keys that a script which may write has
+declared, and the user may make them and call all commands.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_resp._commands import COMMANDS, find_command
+from vaylix_resp._commands import find_command
 from vaylix_resp._scripts.messages import command_words_max
 from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._wire.values import Error, error_of
@@ -21,59 +21,52 @@ if TYPE_CHECKING:
     from vaylix_server.wire_protocols import Client
 
 
-class Effects:
-    """The effects of one batch of scripts on an excerpt."""
-
-    def __init__(self, excerpt: Excerpt, turn: Turn) -> None:
-        self._excerpt = excerpt
-        self._turn = turn
-        # By user. On a hot key, most scripts of a batch call the same commands.
-        self._allowed: dict[str | None, set[Arguments]] = {}
-        # For each key its last new value or deletion, and the later changes of its expiry.
-        self._writes: dict[bytes, tuple[Write, ...]] = {}
-
-    async def accept(self, client: Client, script: Script, outcome: Outcome) -> Error | None:
-        """Keep all writes for `apply`; or none, and return why or raise InvalidResultError."""
-        declared = set(script.keys)
-        words = sum(map(len, outcome.commands))
-        writes_max = 0 if script.is_read_only else len(declared)
-        if words > command_words_max(len(script.keys)) or len(outcome.writes) > writes_max:
+def check_writes(excerpt: Excerpt, scripts: list[Script], outcome: Outcome) -> None:
+    """Raise InvalidResultError unless these scripts can have made the writes."""
+    unwritten: set[bytes] = set()
+    for script in scripts:
+        if not script.is_read_only:
+            for key in script.keys:
+                unwritten.add(key)
+    for write in outcome.writes:
+        key, value = write.key, write.value
+        if key not in unwritten or (value is not None and len(value) > excerpt.value_bytes_max):
             raise InvalidResultError
-        needed = [*outcome.commands]
-        for write in outcome.writes:
-            if write.key not in declared or len(write.value or b"") > self._excerpt.value_bytes_max:
-                raise InvalidResultError
-            needed.append(_command_of(write) if write.value is None else (b"SET", write.key, b""))
-        allowed = self._allowed.setdefault(client.username, set())
-        for arguments in needed:
-            if arguments not in allowed:
-                if (refusal := _refusal(client, declared, arguments)) is not None:
-                    return refusal
-                allowed.add(arguments)
-                await self._turn.end_if_over()
-        for write in outcome.writes:
-            replaces = write.value is not None or write.is_deleted
-            earlier = () if replaces else self._writes.get(write.key, ())
-            self._writes[write.key] = (*earlier, write)
-        return None
+        unwritten.remove(key)
 
-    async def apply(self) -> None:
-        """Carry out the accepted writes. A hot key is written once for all scripts."""
-        for writes in self._writes.values():
-            for arguments in map(_command_of, writes):
-                reply = self._excerpt.evaluate(COMMANDS[arguments[0]], arguments)
-                assert not isinstance(reply, Error)
-            await self._turn.end_if_over()
+
+async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Turn) -> Error | None:
+    """Return why the user may not do what one script has done; may raise InvalidResultError."""
+    if sum(map(len, outcome.commands)) > command_words_max(len(script.keys)):
+        raise InvalidResultError
+    declared = set(script.keys)
+    for arguments in (*outcome.commands, *map(_command_of, outcome.writes)):
+        if (refusal := _refusal(client, declared, arguments)) is not None:
+            return refusal
+        await turn.end_if_over()
+    return None
+
+
+def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
+    """Carry out writes that were checked. A hot key is written once for all scripts."""
+    entries = excerpt.entries
+    for write in outcome.writes:
+        key, value, expires_at_ms = write.key, write.value, write.expires_at_ms
+        if value is not None:
+            entries.put(key, value, expires_at_ms)
+        elif write.is_deleted:
+            entries.delete(key)
+        elif not expires_at_ms:
+            entries.persist(key)
+        elif entries.get(key) is not None:
+            entries.expire(key, expires_at_ms)
 
 
 def _command_of(write: Write) -> Arguments:
-    """Return the command that makes a write. It fails only for a value that is too large."""
-    key, value, expiry = write.key, write.value, write.expires_at_ms
-    if value is not None:
-        return (b"SET", key, value, b"PXAT", b"%d" % expiry) if expiry else (b"SET", key, value)
-    if write.is_deleted:
-        return b"DEL", key
-    return (b"PEXPIREAT", key, b"%d" % expiry) if expiry else (b"PERSIST", key)
+    """Return a command that needs the same permission as a write."""
+    if write.value is not None:
+        return b"SET", write.key, b""
+    return b"DEL" if write.is_deleted else b"PERSIST", write.key
 
 
 def _refusal(client: Client, declared: set[bytes], arguments: Arguments) -> Error | None:

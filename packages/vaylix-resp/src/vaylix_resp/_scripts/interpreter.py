@@ -12,17 +12,22 @@ from lupa import lua51  # type: ignore[import-untyped]
 
 from vaylix_resp._keyless import REDIS_VERSION
 from vaylix_resp._scripts.cache import digest_of
+from vaylix_resp._scripts.entries import LUA_VALUE_BYTES_MAX, NEW_EXPIRY, NEW_VALUE, LuaEntries
 from vaylix_resp._scripts.messages import (
     LINE_BYTES_MAX,
+    LIST_LENGTH_MAX,
     MEMORY_BYTES_MAX,
     REPLY_BYTES_MAX,
     TOKENS_MAX,
     Token,
+    Tokens,
 )
 from vaylix_resp._wire.values import Error, Status, Value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from vaylix_resp._scripts.messages import Batch, Reply
 
 # Lua 5.1 does not collect garbage when memory runs out, so a script must not inherit much.
 _INHERITED_BYTES_MAX: Final = 8 * 1024**2
@@ -39,7 +44,7 @@ def _no_attributes(*_: object) -> NoReturn:
 
 
 class Interpreter:
-    """Runs scripts in turn; `call` carries out a command for the current one."""
+    """Runs scripts in turn; `call` carries out a command that has no short form."""
 
     def __init__(self, call: Callable[[list[bytes]], Value]) -> None:
         self._call = call
@@ -52,53 +57,87 @@ class Interpreter:
             attribute_filter=_no_attributes,
             max_memory=MEMORY_BYTES_MAX,
         )
-        home = files(__package__)
-        self._compile, self._run = self._lua.execute(
+        home = files("vaylix_resp._scripts")
+        self._commands = self._lua.execute(
+            (home / "commands.lua").read_bytes(),
+            *(_number_text, LUA_VALUE_BYTES_MAX, NEW_EXPIRY, NEW_VALUE),
+            name="@commands",
+        )
+        self._compile, self._load, self._run = self._lua.execute(
             (home / "sandbox.lua").read_bytes(),
             self._host_call,
             _number_text,
             digest_of,
             lambda: int.from_bytes(os.urandom(4)) >> 1,
+            self._commands,
             self._lua.execute((home / "cjson.lua").read_bytes(), name="@cjson"),
             TOKENS_MAX,
+            LIST_LENGTH_MAX,
             REDIS_VERSION.encode(),
             name="@sandbox",
         )
         self._functions: dict[bytes, object] = {}
 
+    @property
+    def has_written(self) -> bool:
+        """Whether a short form has changed a key in the last run."""
+        return bool(self._commands[b"has_written"]())
+
+    def load(self, batch: Batch) -> LuaEntries:
+        """Prepare for the calls of a batch; raises MemoryError."""
+        self._load()
+        self._collect_garbage()
+        table = self._lua.table_from
+        entries = LuaEntries(batch, table)
+        is_short = not batch.reports_commands and batch.value_bytes_max >= LUA_VALUE_BYTES_MAX
+        self._load(table(batch.operands), is_short, *entries.state)
+        return entries
+
     def compile(self, source: bytes) -> object:
         """Return the function of a script; raises `Error` for its syntax, and MemoryError."""
-        # This also bounds the table of functions.
-        if self._lua.get_memory_used() > _INHERITED_BYTES_MAX:
-            self._functions.clear()
-            self._lua.gccollect()
+        self._collect_garbage()
         function = self._functions.get(source)
         if function is None:
-            function = self._compile(source)
+            function = self._compile(b"--" + source if source.startswith(b"#!") else source)
             if isinstance(function, tuple):
                 reason = function[1].decode(errors="replace")
                 raise Error(f"ERR Error compiling script (new function): {reason}")
             self._functions[source] = function
         return function
 
-    def run(self, function: object, keys: list[bytes], arguments: list[bytes]) -> list[Token]:
-        """Return a script's reply; raises the `Error` that ended it, LimitError or MemoryError."""
-        table = self._lua.table_from
-        kind, result = self._run(function, table(keys), table(arguments) if arguments else None)
-        if kind == b"integer":
-            return [(b":", _integer(result))]
-        if kind == b"string":
+    def run(self, function: object, at: int) -> Reply:
+        """Return the reply of the call at an index of `Batch.operands`.
+
+        Raises the `Error` that ended it, LimitError or MemoryError.
+        """
+        result = self._run(function, at)
+        if isinstance(result, int) or result is None:
+            return result
+        if isinstance(result, bytes):
             _check_reply(len(result))
-            return [(b"$", result)]
+            return result
+        if isinstance(result, float):
+            return _integer(result)
+        kind = result[0]
+        if kind == b"list":
+            return [_integer(each) if isinstance(each, float) else each for each in result[1:]]
         if kind == b"tokens":
-            return _tokens(result)
+            return Tokens(_tokens(result[1]))
         if kind == b"memory":
             raise MemoryError
-        text = result[:4096].decode(errors="replace")
+        text = result[1][:4096].decode(errors="replace")
         raise Error(text) if kind == b"error" else LimitError(text)
+
+    def _collect_garbage(self) -> None:
+        # This also bounds the table of functions.
+        if self._lua.get_memory_used() > _INHERITED_BYTES_MAX:
+            self._functions.clear()
+            self._lua.gccollect()
 
     def _host_call(self, *arguments: bytes) -> tuple[bytes, object]:
         try:
+            # The command may write into tables of Lua.
+            self._check_memory(0)
             return self._for_lua(self._call(list(arguments)))
         except LimitError as error:
             return b"violation", str(error).encode()
@@ -132,7 +171,14 @@ def _number_text(number: float) -> bytes:
         return b"%d" % number
     if not math.isfinite(number):
         return b"%f" % number
-    shortest = Decimal(repr(float(number))).normalize()
+    text = repr(float(number))
+    # Rate limiters store times with a fraction, and Decimal is slow.
+    if 1e4 <= number < 1e15:
+        whole, _, fraction = text.partition(".")
+        if len(fraction) >= 7:
+            text = f"{whole[0]}.{whole[1:]}{fraction}e+{len(whole) - 1}"
+        return text.encode()
+    shortest = Decimal(text).normalize()
     places, magnitude = len(shortest.as_tuple().digits), shortest.adjusted()
     decimals = places - 1 - magnitude
     is_plain = -8 < decimals < 7 or (decimals > 0 and abs(magnitude) < 4)

@@ -1,14 +1,14 @@
 """What server and worker send to each other, in MessagePack behind a length, and the limits.
 
 The worker begins with one byte: whether its system calls are filtered. Then it answers each `Batch`
-with an `Outcome` for each call, as soon as it has one: if a script kills the worker, the server
-knows which it was, and the earlier ones keep their results. All keys are stored keys.
+with one `Outcome`. Meanwhile it keeps the position of the running call in a file that both share:
+if a script ends the worker, the server knows which it was. All keys are stored keys.
 """
 
 from __future__ import annotations
 
 import struct
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -16,26 +16,22 @@ SECONDS_MAX: Final = 1.0
 MEMORY_BYTES_MAX: Final = 64 * 1024**2
 REPLY_BYTES_MAX: Final = 16 * 1024**2
 TOKENS_MAX: Final = 50_000
+# A longer list is sent as tokens.
+LIST_LENGTH_MAX: Final = 16
+CALLS_MAX: Final = 1024
 # Of a status, an error or a number in a reply. Unlike a string, the server must search it.
 LINE_BYTES_MAX: Final = 1024**2
 # The writes must fit into a log entry, and so are no larger than the reply.
 OUTCOME_BYTES_MAX: Final = 2 * REPLY_BYTES_MAX + 2 * 1024**2
 
 HEADER: Final = struct.Struct("<Q")
+POSITION_BYTES: Final = 8
+# The exit status of a worker whose script has run out of memory.
+OUT_OF_MEMORY: Final = 3
 
 # The first byte of an element in RESP3, and its content or its number of elements.
 Token: TypeAlias = tuple[bytes, int | bytes]
 Arguments: TypeAlias = Annotated[tuple[bytes, ...], msgspec.Meta(min_length=1)]
-
-
-class Call(msgspec.Struct, array_like=True, gc=False):
-    """One run of the script at an index of `Batch.sources`."""
-
-    source: int
-    keys: list[bytes]
-    arguments: list[bytes]
-    is_read_only: bool
-    compile_only: bool
 
 
 class Batch(msgspec.Struct, array_like=True):
@@ -45,14 +41,22 @@ class Batch(msgspec.Struct, array_like=True):
     value_bytes_max: int
     # After this time the worker begins no further call.
     seconds_max: float
-    # Key, value, and Unix time of the expiry or 0.
-    entries: list[tuple[bytes, bytes | None, int]]
+    # The entries. An expiry is a Unix time, or 0.
+    keys: list[bytes]
+    values: list[bytes | None]
+    expiries: list[int]
     sources: list[bytes]
-    calls: list[Call]
+    # For each call: the index of its source; whether it only reads; the counts of its keys and
+    # arguments; the numbers of its keys, from 1; its arguments. One list is quickest for Lua.
+    operands: list[Any]
+    call_count: int
+    # These two hold for a batch of one call: SCRIPT LOAD, and a script that needs checks.
+    compiles_only: bool
+    reports_commands: bool
 
 
 class Write(msgspec.Struct, array_like=True, gc=False):
-    """What a script has left of a key. Without a value or a deletion, only the expiry is new."""
+    """What scripts have left of a key. Without a value or a deletion, only the expiry is new."""
 
     key: bytes
     value: bytes | None = None
@@ -61,19 +65,36 @@ class Write(msgspec.Struct, array_like=True, gc=False):
     is_deleted: bool = False
 
 
-class Outcome(msgspec.Struct, array_like=True, gc=False):
-    """The reply of a script, the commands that it has called, and their effect."""
+class Tokens(msgspec.Struct, gc=False):
+    """A reply that has no shorter form."""
 
-    reply: Annotated[list[Token], msgspec.Meta(max_length=TOKENS_MAX)]
+    tokens: Annotated[list[Token], msgspec.Meta(max_length=TOKENS_MAX)]
+    # These two are set for an error.
+    has_written: bool = False
+    is_compiled: bool = True
+
+
+# True is the status OK.
+Reply: TypeAlias = (
+    int
+    | bytes
+    | bool
+    | Annotated[list[int | bytes], msgspec.Meta(max_length=LIST_LENGTH_MAX)]
+    | Tokens
+    | None
+)
+
+
+class Outcome(msgspec.Struct, array_like=True, gc=False):
+    """The replies of the first calls, and their effect. The worker drops the other calls."""
+
+    replies: Annotated[list[Reply], msgspec.Meta(min_length=1, max_length=CALLS_MAX)]
     # For authorization: with keys and options, but without values.
     commands: tuple[Arguments, ...] = ()
     # At most one for each key.
     writes: tuple[Write, ...] = ()
-    is_compiled: bool = True
-    # The batch has used up its time, and the worker drops the remaining calls.
-    ends_batch: bool = False
-    # The worker has run out of memory, and ends.
-    is_last: bool = False
+    # The calls have used up `Batch.seconds_max`.
+    is_slow: bool = False
 
 
 def command_words_max(key_count: int) -> int:

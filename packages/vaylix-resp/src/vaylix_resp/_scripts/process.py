@@ -8,10 +8,19 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from contextlib import suppress
-from typing import Final
+from typing import IO, Final
 
-from vaylix_resp._scripts.messages import HEADER, OUTCOME_BYTES_MAX, SECONDS_MAX, frame
+from vaylix_resp._scripts.messages import (
+    HEADER,
+    MEMORY_BYTES_MAX,
+    OUT_OF_MEMORY,
+    OUTCOME_BYTES_MAX,
+    POSITION_BYTES,
+    SECONDS_MAX,
+    frame,
+)
 
 _START_SECONDS_MAX: Final = 30.0
 # The worker's own timer ends a script. This ends a worker whose timer has not.
@@ -26,6 +35,10 @@ _MAIN: Final = (
 _KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
 _TOO_SLOW: Final = f"the script ran for more than {SECONDS_MAX:g} s"
 _CRASHED: Final = "the process for scripts ended, probably for lack of memory or stack"
+_BY_EXIT_STATUS: Final[dict[int | None, str]] = {
+    -signal.SIGALRM: _TOO_SLOW,
+    OUT_OF_MEMORY: f"the script needs more than {MEMORY_BYTES_MAX >> 20} MiB of memory",
+}
 
 
 class WorkerError(Exception):
@@ -40,12 +53,13 @@ class InvalidResultError(WorkerError):
 
 
 class WorkerProcess:
-    """One worker. Its standard input is a socket, and it has no other link to the server.
+    """One worker. Its only links to the server are a socket, and a file with one number.
 
     After a `WorkerError` or a cancellation it can only be closed.
     """
 
     def __init__(self) -> None:
+        self._position_file = _new_position_file()
         self._socket, other_end = socket.socketpair()
         self._socket.setblocking(False)  # noqa: FBT003
         self._received = bytearray()
@@ -55,7 +69,7 @@ class WorkerProcess:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                 [sys.executable, "-I", "-c", _MAIN, *map(os.path.abspath, sys.path)],
                 stdin=other_end.fileno(),
-                stdout=subprocess.DEVNULL,
+                stdout=self._position_file,
                 stderr=subprocess.DEVNULL,
                 cwd="/",
                 env={name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ},
@@ -63,6 +77,7 @@ class WorkerProcess:
             )
         except OSError:
             self._socket.close()
+            self._position_file.close()
             raise
         finally:
             other_end.close()
@@ -71,6 +86,13 @@ class WorkerProcess:
     def is_running(self) -> bool:
         """Whether the process has not ended."""
         return self._process.poll() is None
+
+    def position(self) -> int:
+        """Return which call of its batch the worker claims to run, or has run at its end."""
+        # Not mapped here: a worker that shortens the file could then end this process.
+        return int.from_bytes(
+            os.pread(self._position_file.fileno(), POSITION_BYTES, 0), sys.byteorder
+        )
 
     async def wait_until_ready(self) -> bool:
         """Return whether the worker has filtered its system calls."""
@@ -89,12 +111,15 @@ class WorkerProcess:
             raise WorkerError("the process for scripts takes no input") from None
 
     async def receive(self) -> bytearray:
-        """Return the outcome of the next script."""
-        message = self._take()
-        return await self._receive(_IDLE_SECONDS_MAX) if message is None else message
+        """Return the outcome of the batch."""
+        return await self._receive(_IDLE_SECONDS_MAX)
 
     async def close(self) -> None:
         """Kill the process and wait for its end."""
+        self._position_file.close()
+        await self._end()
+
+    async def _end(self) -> None:
         # Root may lack the capability to signal another user. The worker then ends by itself.
         with suppress(PermissionError):
             self._process.kill()
@@ -143,9 +168,8 @@ class WorkerProcess:
             except OSError:
                 data = b""
             if not data:
-                await self.close()
-                is_timeout = self._process.returncode == -signal.SIGALRM
-                raise WorkerError(_TOO_SLOW if is_timeout else _CRASHED)
+                await self._end()
+                raise WorkerError(_BY_EXIT_STATUS.get(self._process.returncode, _CRASHED))
             self._received += data
             return
 
@@ -158,3 +182,13 @@ class WorkerProcess:
         finally:
             timer.cancel()
             self._loop.remove_reader(self._socket.fileno())
+
+
+def _new_position_file() -> IO[bytes]:
+    # Some builds of Python lack the first, and some containers a writable directory.
+    if hasattr(os, "memfd_create"):
+        file: IO[bytes] = os.fdopen(os.memfd_create("position"), "r+b")
+    else:
+        file = tempfile.TemporaryFile()  # noqa: SIM115 - `WorkerProcess` closes it.
+    file.truncate(POSITION_BYTES)
+    return file

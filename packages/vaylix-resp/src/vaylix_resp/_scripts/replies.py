@@ -20,8 +20,6 @@ async def reply_of(tokens: list[Token], turn: Turn) -> Value:
     """Return the reply; raises InvalidResultError unless the tokens are exactly one."""
     if len(tokens) == 1:
         kind, content = tokens[0]
-        if kind == (b":" if isinstance(content, int) else b"$"):
-            return content
         if kind == b"-" and isinstance(content, bytes):
             return Error(_line(content).decode(errors="replace"))
     missing = 1

@@ -7,17 +7,16 @@ from typing import TYPE_CHECKING, Final
 from vaylix_resp._commands import parse_integer
 from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._jobs.job import Fixed, Script
+from vaylix_resp._scripts.batches import LOAD
 from vaylix_resp._scripts.cache import SCRIPTS_MAX, digest_of
-from vaylix_resp._scripts.runner import LOAD
 from vaylix_resp._wire.values import OK, Error, error_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from vaylix_resp._scripts.runner import Scripts
 
 # The least number of arguments, with the name.
 SCRIPT_COMMANDS: Final = {b"EVAL": 3, b"EVALSHA": 3, b"EVAL_RO": 3, b"EVALSHA_RO": 3, b"SCRIPT": 2}
+_COMMAND: Final = b"return redis.pcall(unpack(ARGV))"
 _FLAGS: Final = {
     b"no-writes",
     b"allow-oom",
@@ -27,7 +26,7 @@ _FLAGS: Final = {
 }
 
 
-def script_step(scripts: Scripts, arguments: Sequence[bytes], keys_max: int) -> Script | Fixed:
+def script_step(scripts: Scripts, arguments: list[bytes], keys_max: int) -> Script | Fixed:
     """Return the step of one of `SCRIPT_COMMANDS`; raises `Error` for its number of arguments.
 
     Any other error is the step's reply, since Redis reports it only when it runs the command.
@@ -45,7 +44,19 @@ def script_step(scripts: Scripts, arguments: Sequence[bytes], keys_max: int) -> 
         return Fixed(name.decode(), error.with_traceback(None))
 
 
-def _evaluate(scripts: Scripts, name: str, arguments: Sequence[bytes], keys_max: int) -> Script:
+def command_step(scripts: Scripts, words: list[bytes], key: bytes, *, is_write: bool) -> Script:
+    """Return a command on one stored key as a script, so that it shares a message with others."""
+    return Script(
+        name=words[0].upper().decode(),
+        runner=scripts,
+        source=_COMMAND,
+        keys=[key],
+        arguments=words,
+        is_read_only=not is_write,
+    )
+
+
+def _evaluate(scripts: Scripts, name: str, arguments: list[bytes], keys_max: int) -> Script:
     count = parse_integer(arguments[2])
     if count > len(arguments) - 3:
         raise Error("ERR Number of keys can't be greater than number of args")
@@ -72,13 +83,13 @@ def _evaluate(scripts: Scripts, name: str, arguments: Sequence[bytes], keys_max:
     )
 
 
-def _manage(scripts: Scripts, arguments: Sequence[bytes]) -> Script | Fixed:
+def _manage(scripts: Scripts, arguments: list[bytes]) -> Script | Fixed:
     match [arguments[1].upper(), *arguments[2 : SCRIPTS_MAX + 3]]:
         case [b"LOAD", source]:
             _flags(source)
             # At once, for an EVALSHA in the same transaction. It is dropped unless it compiles.
             scripts.cache.add(digest_of(source), source)
-            return Script(name=LOAD, runner=scripts, source=source, keys=(), arguments=())
+            return Script(name=LOAD, runner=scripts, source=source, keys=[], arguments=[])
         case [b"EXISTS", *digests] if digests:
             if len(digests) > SCRIPTS_MAX:
                 raise Error(f"ERR SCRIPT EXISTS takes at most {SCRIPTS_MAX} digests; send less")

@@ -3,13 +3,14 @@
 -- Each run has its own globals and its own read-only views of the libraries, so that even rawset
 -- leaves nothing behind. Functions of the host stay in upvalues, which no script can reach.
 
-local host_call, host_number, host_sha1, host_seed, cjson, MAX_TOKENS, REDIS_VERSION = ...
+local host_call, host_number, host_sha1, host_seed, commands, cjson = ...
+local MAX_TOKENS, MAX_LIST_LENGTH, REDIS_VERSION = select(7, ...)
 
 local error, type, rawget, select, pcall, next = error, type, rawget, select, pcall, next
 local setmetatable, setfenv, tostring, unpack = setmetatable, setfenv, tostring, unpack
 
 -- The state of the current run.
-local version, is_seeded, is_violated
+local globals, version, is_seeded, is_violated
 
 -- No script may catch this error: it can strike within a function of the host, and damage that.
 local NO_MEMORY = "not enough memory"
@@ -49,7 +50,7 @@ local function to_lua(kind, value)
   return { [kind] = value }
 end
 
-local function protected_call(...)
+local function call_host(...)
   local arguments, count = { ... }, select("#", ...)
   if count == 0 then
     return { err = "ERR Please specify at least one argument for this call" }
@@ -73,14 +74,23 @@ end
 local major, minor, patch = REDIS_VERSION:match("(%d+)%.(%d+)%.(%d+)")
 
 local redis = {
-  pcall = protected_call,
   REDIS_VERSION = REDIS_VERSION, REDIS_VERSION_NUM = major * 0x10000 + minor * 0x100 + patch,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
 }
 
+local call_short = commands.call
+
+function redis.pcall(...)
+  local reply = call_short(select("#", ...), ...)
+  if reply ~= nil then return reply end
+  return call_host(...)
+end
+
 function redis.call(...)
-  local reply = protected_call(...)
+  local reply = call_short(select("#", ...), ...)
+  if reply ~= nil then return reply end
+  reply = call_host(...)
   if error_text(reply) then error(reply) end
   return reply
 end
@@ -112,6 +122,7 @@ function redis.setresp(wanted)
   wanted = tonumber(wanted)
   if wanted ~= 2 and wanted ~= 3 then error({ err = "ERR RESP version must be 2 or 3." }) end
   version = wanted
+  commands.leave_to_host()
 end
 
 -- The text is dropped: a script may run several times, and must not copy values into a plain log.
@@ -183,17 +194,19 @@ for name, library in next, libraries do
   views[name] = { __index = library, __newindex = refuse_change, __metatable = false }
 end
 
-local globals_metatable = { __newindex = refuse_change, __metatable = false }
+-- A global that is no function gets its value when a run first uses it.
+setmetatable(functions, {
+  __index = function(_, name)
+    local value = name == "_G" and globals or views[name] and setmetatable({}, views[name])
+    if not value then
+      violation("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'")
+    end
+    rawset(globals, name, value)
+    return value
+  end,
+})
 
-function globals_metatable.__index(globals, name)
-  local value = functions[name] or views[name] and setmetatable({}, views[name])
-  if name == "_G" then value = globals end
-  if not value then
-    violation("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'")
-  end
-  rawset(globals, name, value)
-  return value
-end
+local globals_metatable = { __index = functions, __newindex = refuse_change, __metatable = false }
 
 -- A result as tokens: the first byte of each line of RESP3, and its content.
 
@@ -273,25 +286,35 @@ local function compile(source)
   return loadstring(source, "@user_script")
 end
 
--- The usual replies need no table of tokens.
+-- The usual replies need no table of tokens; see `run`.
 local function evaluate(script)
   local result = script()
   local kind = type(result)
-  if kind == "number" then return "integer", result end
-  if kind == "string" then return "string", result end
+  if kind == "number" or kind == "string" then return result end
+  if kind == "table" then
+    local count = 0
+    for index, element in next, result do
+      count, kind = count + 1, type(element)
+      if index ~= count or count > MAX_LIST_LENGTH
+        or kind ~= "number" and (kind ~= "string" or #element > 256) then
+        if rawget(result, "ok") == "OK" and rawget(result, "err") == nil then return true end
+        return "tokens", flatten(result)
+      end
+    end
+    if count > 0 then return "list", unpack(result, 1, count) end
+  elseif result == nil or result == false and version == 2 then
+    return nil
+  end
   return "tokens", flatten(result)
 end
 
 local NO_GLOBALS = {}
 
--- Returns "integer", "string" or "tokens" and the reply; or "error", "violation" or "memory" and a
--- message. An empty list of arguments may be nil.
-local function run(script, keys, arguments)
-  version, is_seeded, is_violated = 2, false, false
-  setfenv(script, setmetatable({ KEYS = keys, ARGV = arguments or {} }, globals_metatable))
-  local succeeded, result, reply = pcall(evaluate, script)
+local function ended(script, succeeded, ...)
   setfenv(script, NO_GLOBALS)
-  if succeeded then return result, reply end
+  globals = nil
+  if succeeded then return ... end
+  local result = ...
   if result == NO_MEMORY then return "memory", result end
   local message = error_text(result)
   if not message then
@@ -302,4 +325,36 @@ local function run(script, keys, arguments)
   return "error", message
 end
 
-return compile, run
+local function slice(list, first, last)
+  if last - first < 1000 then return { unpack(list, first, last) } end
+  local part = {}
+  for at = first, last do part[at - first + 1] = list[at] end
+  return part
+end
+
+-- Those of `messages.Batch`, and whether commands may take their short forms.
+local operands, is_short
+
+local function load(...)
+  operands, is_short = ...
+  commands.load(select(3, ...))
+end
+
+local begin, redis_view = commands.begin, views.redis
+
+-- Runs the call whose operands begin behind the first `at`. Returns a number, a string, nil, or
+-- true for OK. Any other result has its kind in front: "list" and the elements, "tokens" and their
+-- table, or "error", "violation" or "memory" and a message.
+local function run(script, at)
+  version, is_seeded, is_violated = 2, false, false
+  local last_key = at + 4 + operands[at + 3]
+  globals = setmetatable({
+    KEYS = begin(is_short, operands[at + 2], operands, at + 5, last_key),
+    ARGV = slice(operands, last_key + 1, last_key + operands[at + 4]),
+    redis = setmetatable({}, redis_view),
+  }, globals_metatable)
+  setfenv(script, globals)
+  return ended(script, pcall(evaluate, script))
+end
+
+return compile, load, run

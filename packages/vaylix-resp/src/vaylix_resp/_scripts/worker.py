@@ -3,132 +3,151 @@
 from __future__ import annotations
 
 import codecs
+import mmap
 import os
 import signal
-import time
-from typing import TYPE_CHECKING, Final
+from time import monotonic
+from typing import Final
 
 import msgspec
 
-from vaylix_resp._commands import Entries, Entry, find_command
-from vaylix_resp._commands.databases import client_key, database_of, with_stored_keys
+from vaylix_resp._commands import find_command
+from vaylix_resp._commands.databases import database_of, with_stored_keys
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.confinement import confine
+from vaylix_resp._scripts.entries import LuaEntries, name_of
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
 from vaylix_resp._scripts.messages import (
     HEADER,
-    MEMORY_BYTES_MAX,
+    OUT_OF_MEMORY,
     OUTCOME_BYTES_MAX,
+    POSITION_BYTES,
     SECONDS_MAX,
     Batch,
-    Call,
     Outcome,
-    Token,
-    Write,
+    Reply,
+    Tokens,
     command_words_max,
     frame,
 )
 from vaylix_resp._wire.values import Error, Status, Value
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 _SOCKET: Final = 0
+_POSITION_FILE: Final = 1
 # The options on which the permissions of a command depend.
 _OPTIONS: Final = (b"IFEQ",)
+# The timer is set again only after this time, so a script may get this much more than its limit.
+_TIMER_SLACK_SECONDS: Final = 0.002
+# A batch begins no further call once its replies and writes have about this size.
+_RESULT_BYTES_MAX: Final = 2 * 1024**2
+_TOKEN_BYTES: Final = 64
+_ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
-class Worker:
-    """Runs the calls of batches. The server checks again whatever is checked here."""
+class _Calls:
+    """One pass over the calls of a batch. The server checks again whatever is checked here."""
 
-    def __init__(self) -> None:
-        self._interpreter = Interpreter(self._command)
-        # Of the current call.
-        self._entries = Entries({}, 0, 0)
-        self._database = 0
-        self._is_read_only = False
-        self._commands: set[tuple[bytes, ...]] = set()
-        self._words_left = 0
+    def __init__(self, interpreter: Interpreter, batch: Batch) -> None:
+        self._interpreter = interpreter
+        self._batch = batch
+        self._entries: LuaEntries = interpreter.load(batch)
+        self.replies: list[Reply] = []
+        self.commands: set[tuple[bytes, ...]] = set()
+        self._words_left = command_words_max(len(batch.keys))
+        self._reply_bytes = 0
+        # Of the current call: its index in the operands; the numbers of its keys, once they are
+        # needed; whether a command of the table has changed a key.
+        self._at = 0
+        self._declared: dict[bytes, int] | None = None
+        self._has_written = False
 
-    def run(self, batch: Batch) -> Iterator[Outcome]:
-        """Yield the outcome of each call, until one ends the batch."""
-        deadline = time.monotonic() + batch.seconds_max
-        current = {
-            key: None if value is None else Entry(value, expiry)
-            for key, value, expiry in batch.entries
-        }
-        for call in batch.calls:
-            own = {key: current[key] for key in call.keys}
-            self._entries = Entries(own, batch.now_ms, batch.value_bytes_max)
-            # Its default action ends the process, also inside a C function or a pcall.
-            signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX)
-            try:
-                outcome = self._run(batch.sources[call.source], call)
-            except MemoryError:
-                text = f"ERR the script needs more than {MEMORY_BYTES_MAX >> 20} MiB of memory"
-                outcome = Outcome(_error(text), is_last=True)
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            if outcome.writes:
-                current.update(own)
-            outcome.ends_batch = time.monotonic() >= deadline
-            yield outcome
-            if outcome.ends_batch:
-                return
+    def run(self, count: int, position: memoryview) -> Outcome:
+        """Return the outcome of up to `count` calls; raises LimitError and MemoryError."""
+        operands, replies = self._batch.operands, self.replies
+        now = monotonic()
+        deadline, armed_at, is_slow = now + self._batch.seconds_max, 0.0, False
+        for index in range(count):
+            position[0] = index
+            if now > armed_at + _TIMER_SLACK_SECONDS:
+                # Its default action ends the process, also inside a C function or a pcall.
+                signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX + _TIMER_SLACK_SECONDS)
+                armed_at = now
+            at, self._declared, self._has_written = self._at, None, False
+            replies.append(self._call(self._batch.sources[operands[at]]))
+            self._at = at + 4 + operands[at + 2] + operands[at + 3]
+            now = monotonic()
+            is_slow = now >= deadline
+            if is_slow or self._reply_bytes + self._entries.written_bytes > _RESULT_BYTES_MAX:
+                break
+        return Outcome(replies, tuple(self.commands), tuple(self._entries.writes()), is_slow)
 
-    def _run(self, source: bytes, call: Call) -> Outcome:
+    def _call(self, source: bytes) -> Reply:
         try:
-            function = self._interpreter.compile(_without_shebang(source))
+            function = self._interpreter.compile(source)
         except Error as error:
-            return Outcome(_error(error.text), is_compiled=False)
-        if call.compile_only:
-            return Outcome([(b"_", 0)])
-        self._commands, self._words_left = set(), command_words_max(len(call.keys))
-        self._is_read_only = call.is_read_only
-        # A script without keys can use none, so its database does not matter.
-        self._database = database_of(call.keys[0]) if call.keys else 0
-        names = list(map(_name_of, call.keys))
+            return _error(error.text, is_compiled=False)
+        if self._batch.compiles_only:
+            return None
         try:
-            reply = self._interpreter.run(function, names, call.arguments)
+            reply = self._interpreter.run(function, self._at)
         except LimitError as error:
-            return Outcome(_error(f"{error}{_origin(source)}"), tuple(self._commands))
+            raise LimitError(f"{error}{_origin(source)}") from None
         except Error as error:
             # As in Redis, what it has written before its error stays.
             reply = _error(error.text + _origin(source))
-        return Outcome(reply, tuple(self._commands), self._writes())
+        if isinstance(reply, bytes):
+            self._reply_bytes += len(reply)
+        elif isinstance(reply, Tokens):
+            reply.has_written = self._has_written or self._interpreter.has_written
+            for _, content in reply.tokens:
+                self._reply_bytes += _TOKEN_BYTES + (
+                    0 if isinstance(content, int) else len(content)
+                )
+        return reply
 
-    def _command(self, given: list[bytes]) -> Value:
+    def command(self, given: list[bytes]) -> Value:
+        """Carry out a command of the current call by the table."""
+        batch, at, declared = self._batch, self._at, self._declared
+        if declared is None:
+            numbers = batch.operands[at + 4 : at + 4 + batch.operands[at + 2]]
+            self._declared = declared = {batch.keys[number - 1]: number for number in numbers}
         try:
-            arguments = with_stored_keys(self._database, given)
+            # A script without keys can use none, so its database does not matter.
+            arguments = with_stored_keys(database_of(next(iter(declared), b"")), given)
             command = find_command(arguments)
             if command is None:
                 return self._command_without_keys(arguments)
-            for key in command.keys(arguments):
-                if key not in self._entries.current:
-                    name = _quoted(_name_of(key))
+            keys = command.keys(arguments)
+            for key in keys:
+                if key not in declared:
+                    name = _quoted(name_of(key))
                     raise LimitError(f"ERR key '{name}' was not declared; pass it in KEYS")
-            if self._is_read_only and command.is_write:
+            if batch.operands[at + 1] and command.is_write:
                 return Error("ERR Write commands are not allowed from read-only scripts.")
-            self._note(arguments)
-            return command.evaluate(self._entries, arguments)
+            if batch.reports_commands:
+                self._note(arguments, declared)
+            entries = self._entries.copy(keys, declared)
+            reply = command.evaluate(entries, arguments)
         except Error as error:
             return error.with_traceback(None)
+        self._entries.update(entries, declared)
+        self._has_written |= bool(entries.changed)
+        return reply
 
-    def _note(self, arguments: list[bytes]) -> None:
+    def _note(self, arguments: list[bytes], keys: dict[bytes, int]) -> None:
         """Keep what the server needs to authorize a command."""
-        keys = self._entries.current
         kept = [word if word in keys or _is_option(word) else b"" for word in arguments[1:]]
         called = (arguments[0].upper(), *kept)
-        if called not in self._commands:
+        if called not in self.commands:
             self._words_left -= len(called)
             if self._words_left < 0:
                 raise LimitError("ERR the script calls too many different commands")
-            self._commands.add(called)
+            self.commands.add(called)
 
     def _command_without_keys(self, arguments: list[bytes]) -> Value:
         match [arguments[0].upper(), *arguments[1:]]:
             case [b"TIME"]:
-                seconds, ms = divmod(self._entries.now_ms, 1000)
-                return [b"%d" % seconds, b"%d" % (ms * 1000)]
+                return [*self._entries.time]
             case [b"PING"]:
                 return Status("PONG")
             case [b"PING" | b"ECHO", text]:
@@ -138,31 +157,44 @@ class Worker:
             "scripts have the commands on named keys, TIME, PING and ECHO"
         )
 
-    def _writes(self) -> tuple[Write, ...]:
-        entries, writes = self._entries, []
-        for key in entries.changed:
-            entry = entries.current[key]
-            if entry is None:
-                writes.append(Write(key, is_deleted=True))
-            else:
-                value = entry.value if key in entries.replaced else None
-                writes.append(Write(key, value, entry.expires_at_ms))
-        return tuple(writes)
 
+class Worker:
+    """Answers batches. `position` is the shared number that names the running call."""
 
-def _name_of(stored: bytes) -> bytes:
-    """Return the client's name of a key."""
-    name = client_key(stored)
-    assert name is not None
-    return name
+    def __init__(self, position: memoryview) -> None:
+        self._position = position
+        self._interpreter = Interpreter(self._command)
+        self._calls: _Calls | None = None
+
+    def answer(self, batch: Batch) -> bytes:
+        """Return the message with the outcome of a batch; raises MemoryError."""
+        count = batch.call_count
+        try:
+            while True:
+                self._calls = None
+                self._calls = calls = _Calls(self._interpreter, batch)
+                try:
+                    message = _ENCODE(calls.run(count, self._position))
+                    if len(message) <= OUTCOME_BYTES_MAX:
+                        return message
+                    count, text = len(calls.replies) - 1, "ERR the script writes too much"
+                except LimitError as error:
+                    count, text = len(calls.replies), str(error)
+                # The writes of this call must not count. So the calls before it run again without
+                # it, and it is the first of the next batch.
+                if not count:
+                    return _ENCODE(Outcome([_error(text)], tuple(calls.commands)))
+        finally:
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            self._calls = None
+
+    def _command(self, given: list[bytes]) -> Value:
+        assert self._calls is not None
+        return self._calls.command(given)
 
 
 def _is_option(word: bytes) -> bool:
     return word[:8].upper() in _OPTIONS
-
-
-def _without_shebang(source: bytes) -> bytes:
-    return b"--" + source if source.startswith(b"#!") else source
 
 
 def _quoted(name: bytes) -> str:
@@ -173,31 +205,27 @@ def _origin(source: bytes) -> str:
     return f" script: {digest_of(source).decode()}"
 
 
-def _error(text: str) -> list[Token]:
-    return [(b"-", text.encode(errors="replace"))]
+def _error(text: str, *, is_compiled: bool = True) -> Tokens:
+    return Tokens([(b"-", text.encode(errors="replace"))], is_compiled=is_compiled)
 
 
 def main() -> None:
-    """Serve the socket that is the standard input."""
+    """Serve the socket that is the standard input. The standard output is the shared file."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     # For `client_key`. A confined process cannot import the codec.
     codecs.lookup("unicode_escape")
-    worker = Worker()
-    decode, encode = msgspec.msgpack.Decoder(Batch).decode, msgspec.msgpack.Encoder().encode
+    position = memoryview(mmap.mmap(_POSITION_FILE, POSITION_BYTES)).cast("q")
+    worker, decode = Worker(position), msgspec.msgpack.Decoder(Batch).decode
     with open(_SOCKET, "rb", closefd=False) as source:
         _send(bytes([confine()]))
         while header := source.read(HEADER.size):
-            for outcome in worker.run(decode(source.read(*HEADER.unpack(header)))):
-                message = encode(outcome)
-                if len(message) > OUTCOME_BYTES_MAX:
-                    outcome.is_last = True
-                    message = encode(
-                        Outcome(_error("ERR the script writes too much"), is_last=True)
-                    )
-                _send(message)
-                if outcome.is_last:
-                    return
+            try:
+                message = worker.answer(decode(source.read(*HEADER.unpack(header))))
+            except MemoryError:
+                os._exit(OUT_OF_MEMORY)
+            position[0] = 0
+            _send(message)
 
 
 def _send(message: bytes) -> None:

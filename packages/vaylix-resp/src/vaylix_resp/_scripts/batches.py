@@ -1,0 +1,96 @@
+"""The server's work for each script of a batch: its part of the message, and its reply."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, cast
+
+from vaylix_resp._jobs.job import ABANDONED
+from vaylix_resp._scripts.messages import CALLS_MAX, Batch, Tokens
+from vaylix_resp._wire.values import OK
+
+if TYPE_CHECKING:
+    from vaylix_resp._commands import Excerpt
+    from vaylix_resp._jobs.job import Script
+    from vaylix_resp._scripts.messages import Outcome
+    from vaylix_resp._wire.values import Error, Value
+    from vaylix_server.wire_protocols import Client
+
+# The name of the step of SCRIPT LOAD, which only compiles.
+LOAD: Final = "SCRIPT"
+# Of sources, keys and arguments. A larger script has a batch to itself.
+BATCH_BYTES_MAX: Final = 256 * 1024
+
+
+def reply_without_run(client: Client, script: Script) -> Error | None:
+    """Return the reply of a script that must not run."""
+    return script.failure if client.is_connected and client.is_authenticated else ABANDONED
+
+
+def take_batch(waiting: list[tuple[Client, Script]]) -> list[Script]:
+    """Return the first script, which must run, and the next ones that can share its message."""
+    last_client, first = waiting[0]
+    scripts, size = [first], first.size_bytes
+    if _runs_alone(first):
+        return scripts
+    for index in range(1, min(len(waiting), CALLS_MAX)):
+        client, script = waiting[index]
+        # A source is sent once.
+        size += script.size_bytes - (len(script.source) if script.source is first.source else 0)
+        if size > BATCH_BYTES_MAX or _runs_alone(script) or script.failure is not None:
+            break
+        if client is not last_client and reply_without_run(client, script) is not None:
+            break
+        last_client = client
+        scripts.append(script)
+    return scripts
+
+
+def _runs_alone(script: Script) -> bool:
+    """Return whether the server must know what this very script has done."""
+    return script.needs_checks or script.name == LOAD
+
+
+def message_of(excerpt: Excerpt, scripts: list[Script], seconds_max: float) -> Batch:
+    """Return the message for a batch. Its keys count as read."""
+    sources: dict[bytes, int] = {}
+    numbers: dict[bytes, int] = {}
+    values: list[bytes | None] = []
+    expiries: list[int] = []
+    operands: list[object] = []
+    for script in scripts:
+        source = sources.setdefault(script.source, len(sources))
+        operands += [source, script.is_read_only, len(script.keys), len(script.arguments)]
+        for key in script.keys:
+            number = numbers.get(key)
+            if number is None:
+                entry = excerpt.entries.get(key)
+                values.append(None if entry is None else entry.value)
+                expiries.append(0 if entry is None else entry.expires_at_ms)
+                numbers[key] = number = len(values)
+            operands.append(number)
+        operands += script.arguments
+    first = scripts[0]
+    return Batch(
+        now_ms=excerpt.now_ms,
+        value_bytes_max=excerpt.value_bytes_max,
+        seconds_max=seconds_max,
+        keys=list(numbers),
+        values=values,
+        expiries=expiries,
+        sources=list(sources),
+        operands=operands,
+        call_count=len(scripts),
+        compiles_only=first.name == LOAD,
+        reports_commands=first.needs_checks,
+    )
+
+
+def replies_of(outcome: Outcome) -> tuple[list[Value], dict[int, Tokens]]:
+    """Return the replies, whose types the decoder has checked; `Tokens` apart, by position."""
+    replies: list[object] = []
+    others: dict[int, Tokens] = {}
+    for reply in cast("list[object]", outcome.replies):
+        if type(reply) is Tokens:
+            others[len(replies)] = reply
+        replies.append(OK if reply is True else None if type(reply) is Tokens else reply)
+    return cast("list[Value]", replies), others

@@ -1,0 +1,95 @@
+"""The entries of a batch in the worker. They live in Lua tables, where `commands.lua` reaches them.
+
+An entry that Lua could not hold exactly or cheaply stays here, and its value in Lua is `true`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from vaylix_resp._commands import Entries, Entry
+from vaylix_resp._commands.databases import client_key
+from vaylix_resp._scripts.messages import Write
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from vaylix_resp._scripts.messages import Batch
+
+LUA_VALUE_BYTES_MAX: Final = 256
+_LUA_EXPIRY_MAX: Final = 2**53
+# What has changed of a key.
+NEW_EXPIRY: Final = 1
+NEW_VALUE: Final = 2
+
+
+class LuaEntries:
+    """`table` turns a list into a Lua table, which has no types. Keys count from 1."""
+
+    def __init__(self, batch: Batch, table: Callable[[list[Any]], Any]) -> None:
+        self._batch = batch
+        self._held: dict[int, Entry] = {}
+        # The size of all values that commands of the table have written.
+        self.written_bytes = 0
+        values: list[bytes | bool] = []
+        for value, expiry in zip(batch.values, batch.expiries, strict=True):
+            values.append(self._for_lua(len(values) + 1, value, expiry))
+        self._values, self._expiries = table(values), table(batch.expiries)
+        self._changes = table([])
+        seconds, ms = divmod(batch.now_ms, 1000)
+        self.time = [b"%d" % seconds, b"%d" % (ms * 1000)]
+        names = table([name_of(key) for key in batch.keys])
+        # For `commands.load`.
+        self.state = (names, self._values, self._expiries, self._changes, batch.now_ms, *self.time)
+
+    def copy(self, keys: Iterable[bytes], numbers: dict[bytes, int]) -> Entries:
+        """Return the entries of some keys, for a command of the table."""
+        current = {key: self._entry(numbers[key]) for key in keys}
+        return Entries(current, self._batch.now_ms, self._batch.value_bytes_max)
+
+    def update(self, entries: Entries, numbers: dict[bytes, int]) -> None:
+        """Keep what a command has changed of a `copy`."""
+        self.written_bytes += entries.written_bytes
+        for key in entries.changed:
+            number, entry = numbers[key], entries.current[key]
+            value, expiry = (None, 0) if entry is None else (entry.value, entry.expires_at_ms)
+            self._held.pop(number, None)
+            self._values[number] = self._for_lua(number, value, expiry)
+            self._expiries[number] = expiry
+            is_replaced = key in entries.replaced or self._changes[number] == NEW_VALUE
+            self._changes[number] = NEW_VALUE if is_replaced else NEW_EXPIRY
+
+    def writes(self) -> list[Write]:
+        """Return what all scripts have left of the keys that they have changed."""
+        keys, writes = self._batch.keys, []
+        for number, change in self._changes.items():
+            key, entry = keys[number - 1], self._entry(number)
+            if entry is None:
+                writes.append(Write(key, is_deleted=True))
+            else:
+                value = entry.value if change == NEW_VALUE else None
+                writes.append(Write(key, value, entry.expires_at_ms))
+        return writes
+
+    def _entry(self, number: int) -> Entry | None:
+        value = self._values[number]
+        if isinstance(value, bool):
+            return self._held[number] if value else None
+        return Entry(value if isinstance(value, bytes) else b"%d" % value, self._expiries[number])
+
+    def _for_lua(self, number: int, value: bytes | None, expiry: int) -> bytes | bool:
+        if value is None:
+            return False
+        if len(value) <= LUA_VALUE_BYTES_MAX and expiry <= _LUA_EXPIRY_MAX:
+            return value
+        self._held[number] = Entry(value, expiry)
+        return True
+
+
+def name_of(stored: bytes) -> bytes:
+    """Return the client's name of a key."""
+    if stored.isascii() and not stored.startswith(b"@"):
+        return stored
+    name = client_key(stored)
+    assert name is not None
+    return name
