@@ -42,6 +42,14 @@ LOOPS = pytest.mark.parametrize(
 )
 
 
+@pytest.fixture(autouse=True)
+def own_default_directory(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A server with storage in memory still keeps its audit log in ./default.vaylix."""
+    monkeypatch.chdir(tmp_path_factory.mktemp("cwd"))
+
+
 @contextlib.contextmanager
 def bound_socket(port: int = 0) -> Iterator[socket.socket]:
     """Bind without listening; a socket that asks for reuse, as servers do, can bind it, too."""
