@@ -11,6 +11,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, until
 from vaylix_node.internal.members import joins, membership
+from vaylix_node.internal.network.probe import Probe
 from vaylix_node.internal.system.addresses import may_reach
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
@@ -99,13 +100,18 @@ async def test_outdated_flags_do_not_undo_an_address_of_cluster_join(tmp_path) -
         dial, refusals = peers.dial, [ConnectionRefusedError(), ConnectionRefusedError()]
 
         async def dial_too_early(address, make_protocol):
-            if address == alias and refusals:
+            # A refused probe would rightly mean that the member has moved.
+            if address == alias and refusals and not isinstance(make_protocol(), Probe):
                 raise refusals.pop()
             await dial(address, make_protocol)
 
         async def is_back_at_alias() -> bool:
             return not refusals and peers.connected_address(follower.name) == alias
 
+        async def is_linked_at_alias() -> bool:
+            return all(link.connected_address == alias for link in peers._links[follower.name])
+
+        await until(is_linked_at_alias)
         peers.dial = dial_too_early
         peers.restart(follower.name)
         await until(is_back_at_alias)
