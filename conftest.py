@@ -6,13 +6,13 @@ import gc
 import inspect
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from hypothesis import settings
 from pytest_timeout import Settings
 
-pytest_plugins = ["support.expected_skips"]
+pytest_plugins = ["support.expected_skips", "support.start_caches"]
 
 # Far more than a test takes, so that load on the machine does not fail it.
 COROUTINE_TIMEOUT_SECONDS = 200
@@ -46,10 +46,16 @@ def pytest_timeout_cancel_timer() -> None:
     faulthandler.cancel_dump_traceback_later()
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector from traversing all collected tests again and again."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture

@@ -64,11 +64,9 @@ RANDOM_BYTES = counting_random_bytes()
 
 @pytest.fixture(autouse=True, scope="module")
 def make_it_small() -> Iterator[None]:
-    """Reserve little space, and derive each key once: that takes 20 ms, a thousand times over."""
+    """Reserve little space."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("vaylix_storage.log._segment.PREALLOCATE_BYTES", 4096)
-        derive_key = functools.cache(format3._envelope.derive_key)
-        patch.setattr(format3._envelope, "derive_key", derive_key)
         yield
 
 

@@ -6,10 +6,8 @@ tail, never other contents.
 
 from __future__ import annotations
 
-import functools
 import struct
 import zlib
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -32,7 +30,6 @@ from vaylix_storage.errors import (
 from vaylix_storage.format3 import (
     Entry,
     Format3Contents,
-    _envelope,
     decode_entry,
     encode_entry,
     read_directory,
@@ -43,14 +40,6 @@ from vaylix_storage.testing import MemoryVfs
 
 FIXTURES = Path(__file__).parent / "data" / "format3"
 OLD = Path("/old")
-
-
-@pytest.fixture(autouse=True, scope="module")
-def derive_each_key_once() -> Iterator[None]:
-    """Deriving a key takes 20 ms, and these tests read the same files thousands of times."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_envelope, "derive_key", functools.cache(_envelope.derive_key))
-        yield
 
 
 def load(name: str) -> MemoryVfs:

@@ -7,7 +7,7 @@ import itertools
 import json
 import shutil
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -35,7 +35,6 @@ from vaylix_storage.format3 import (
     MigrationOutcome,
     MigrationReport,
     Section,
-    _envelope,
     migrate,
     read_directory,
 )
@@ -55,14 +54,6 @@ NEW = Path("/srv/data.migrating")
 ORIGINAL = Path("/srv/data.format3")
 NOW_MS = 2_000_000_000_000
 SMALL = "b2_clean_stop_snapshot_only"
-
-
-@pytest.fixture(autouse=True, scope="module")
-def derive_each_key_once() -> Iterator[None]:
-    """Deriving a key takes 20 ms, and these tests read the same files thousands of times."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_envelope, "derive_key", functools.cache(_envelope.derive_key))
-        yield
 
 
 def access_sections(contents: Format3Contents) -> Iterable[Section]:
