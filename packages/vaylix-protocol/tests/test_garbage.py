@@ -175,13 +175,17 @@ def test_random_payloads_behind_valid_prefixes(
     check_invariant(create, stream, cuts)
 
 
+# Built once: Hypothesis validates each new strategy, and this one has a branch for each command.
+REQUESTS = st.lists(st.tuples(request_ids(), commands()), min_size=1, max_size=4)
+
+
 @st.composite
 def damaged_streams(draw: st.DrawFn) -> bytes:
     """Valid requests with a few bytes changed, removed or put in."""
     client = ConnectedPair(
         client_settings=ConnectionSettings(compression_threshold_bytes=draw(st.integers(0, 60)))
     ).client
-    sent = draw(st.lists(st.tuples(request_ids(), commands()), min_size=1, max_size=4))
+    sent = draw(REQUESTS)
     stream = bytearray(b"".join(client.send_request(*request) for request in sent))
     for _ in range(draw(st.integers(1, 4))):
         position = draw(st.integers(0, len(stream) - 1))
@@ -249,6 +253,7 @@ COMMANDS: dict[ReplyKind, Command] = {
     ReplyKind.ATOMIC_RESULT: Atomic((RevisionGuard(b"k", 0),), (MGet((b"a",)), Add(b"n", 1))),
 }
 RESPONSE_ID = bytes([255]) * 16
+REPLIES = {kind: replies_of_kind(kind) for kind in COMMANDS}
 
 
 def client_that_waits_for(kind: ReplyKind) -> Connection:
@@ -269,7 +274,7 @@ def damaged_payloads(draw: st.DrawFn) -> tuple[ReplyKind, bytes]:
     kind = draw(st.sampled_from(list(COMMANDS)))
     if draw(st.booleans()):
         return kind, bytes([draw(st.integers(0, 3))]) + draw(st.binary(max_size=60))
-    payload = bytearray(encode_response(RESPONSE_ID, draw(replies_of_kind(kind)))[16:])
+    payload = bytearray(encode_response(RESPONSE_ID, draw(REPLIES[kind]))[16:])
     for _ in range(draw(st.integers(0, 2))):
         payload[draw(st.integers(0, len(payload) - 1))] = draw(st.integers(0, 255))
     return kind, bytes(payload[: draw(st.integers(1, len(payload)))])
