@@ -9,7 +9,7 @@ import signal
 from collections.abc import Generator, Iterator
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 from pytest_timeout import Settings
 
 pytest_plugins = ["support.expected_skips", "support.start_caches"]
@@ -21,8 +21,12 @@ CLEANUP_SECONDS = 60
 STDERR = pytest.StashKey[int]()
 
 # No deadline: the machines that run this are shared, and slow moments are not failures.
-settings.register_profile("vaylix", deadline=None, max_examples=150)
+settings.register_profile(
+    "vaylix", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=150
+)
 settings.load_profile("vaylix")
+# For the README's test command, whose outcome must not depend on chance.
+settings.register_profile("repeatable", settings.default, derandomize=True, database=None)
 
 # A shell starts background jobs with Ctrl-C ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -216,11 +216,6 @@ def _test(
     session.run(*runner, *workers, "--durations=10", *(session.posargs or selection), env=env)
 
 
-def _test_quick(session: nox.Session) -> None:
-    """Run all quick tests. Taken together they mostly compute, so more workers would not help."""
-    _test(session, "-m", "not long", waiting=2)
-
-
 def _sync_native(session: nox.Session, python: str = sys.executable) -> None:
     """Install for tests: editable, with the native modules where there is a compiler."""
     if not _can_compile():
@@ -262,16 +257,17 @@ def _find_python(version: str) -> str:
 
 @nox.session
 def tests(session: nox.Session) -> None:
-    """Run the tests, but for those that are marked as long; with arguments, all that they name."""
+    """Run the tests that are neither medium nor long; with arguments, all that they name."""
     _sync_native(session)
-    _test_quick(session)
+    # They mostly compute, and each further worker would collect them once more.
+    _test(session, "-m", "not medium and not long", "--hypothesis-profile=repeatable", waiting=2)
 
 
 @nox.session(default=False)
 def long(session: nox.Session) -> None:
-    """Run the long tests, on the compiled build where there is a compiler."""
+    """Run the medium and long tests, on the compiled build where there is a compiler."""
     _sync_compiled(session)
-    _test(session, "-m", "long and not exhaustive")
+    _test(session, "-m", "(medium or long) and not exhaustive")
 
 
 @nox.session(default=False)
@@ -283,10 +279,10 @@ def exhaustive(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def compiled(session: nox.Session) -> None:
-    """Run the quick tests on the compiled build."""
+    """Run the quick and medium tests on the compiled build."""
     _require_compiler(session)
     _sync_compiled(session)
-    _test_quick(session)
+    _test(session, "-m", "not long", waiting=2)
 
 
 @nox.session(default=False)
@@ -327,7 +323,7 @@ def released(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def coverage(session: nox.Session) -> None:
-    """Measure which lines and branches the quick tests run, or those that the arguments name."""
+    """Measure which lines and branches the quick and medium tests run, or the named tests."""
     _sync(session, "test")
     session.install("coverage>=7.13,<8")
     session.run("coverage", "erase")
@@ -466,7 +462,7 @@ def soak(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def minimums(session: nox.Session) -> None:
-    """Run the quick tests on the compiled build, with the oldest dependencies that it allows."""
+    """Run the quick and medium tests on the compiled build, with the oldest dependencies."""
     _require_compiler(session)
     folders = [f"./packages/{package}" for package in PACKAGES]
     folders[PACKAGES.index("vaylix-client")] += "[import]"
@@ -486,7 +482,7 @@ def minimums(session: nox.Session) -> None:
     session.run_install(*export, external=True)
     session.install(f"--requirements={tools}")
     _check_compiled(session)
-    _test_quick(session)
+    _test(session, "-m", "not long", waiting=2)
 
 
 @nox.session(default=False, venv_backend="none")

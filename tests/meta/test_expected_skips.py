@@ -12,6 +12,7 @@ BY_MARK = "@pytest.mark.skipif(True, reason='strace is not installed')\ndef test
 BY_CALL = "def test(): pytest.skip('PostgreSQL is not installed')"
 BY_IMPORT = "pytest.importorskip('no_such_module')"
 EXPECTED = "def test(): pytest.skip('this machine has no IPv6')"
+WITH_MYPYC = "def test(): pytest.skip('methods of compiled classes cannot be replaced')"
 
 
 @pytest.mark.parametrize(
@@ -22,8 +23,10 @@ EXPECTED = "def test(): pytest.skip('this machine has no IPv6')"
         (BY_IMPORT, "1", True),
         (EXPECTED, "1", False),
         (BY_CALL, "", False),
+        (WITH_MYPYC, "1", False),
+        (f"@pytest.mark.medium\n{WITH_MYPYC}", "1", True),
     ],
-    ids=["mark", "call", "import", "expected", "outside CI"],
+    ids=["mark", "call", "import", "expected", "outside CI", "quick", "medium"],
 )
 def test_only_expected_skips_pass_in_ci(tmp_path, source, strict, fails):
     (tmp_path / "test_it.py").write_text(f"import pytest\n{source}\n")
@@ -42,4 +45,5 @@ def test_only_expected_skips_pass_in_ci(tmp_path, source, strict, fails):
     )
 
     assert bool(finished.returncode) == fails, finished.stdout
-    assert ("This skip is not in" in finished.stdout) == fails
+    explanation = "A medium test that skips" if "medium" in source else "This skip is not in"
+    assert (explanation in finished.stdout) == fails

@@ -8,10 +8,10 @@ import os
 
 import pytest
 
+# Such a test must be quick: only those run with native modules and without mypyc.
+WITH_MYPYC = ("compiled classes cannot be replaced", "compiled classes cannot be profiled")
 EXPECTED = [
-    # They must not be `long`: only the quick tests run on a build that mypyc has not compiled.
-    "compiled classes cannot be replaced",
-    "compiled classes cannot be profiled",
+    *WITH_MYPYC,
     # Tests of file permissions need either root or another user.
     "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
     "this machine has no IPv6",
@@ -27,7 +27,12 @@ def fail_unexpected_skip(report):
     if hasattr(report, "wasxfail"):
         return report
     _, _, reason = report.longrepr
-    if not reason.endswith(tuple(EXPECTED)):
+    if reason.endswith(WITH_MYPYC) and "medium" in getattr(report, "keywords", ()):
+        report.outcome = "failed"
+        report.longrepr = (
+            f"{reason}\nA medium test that skips here is left out of the usual CI run."
+        )
+    elif not reason.endswith(tuple(EXPECTED)):
         report.outcome = "failed"
         report.longrepr = f"{reason}\nThis skip is not in tests/support/expected_skips.py."
     return report
