@@ -25,6 +25,7 @@ def each_archive(*parts: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("archive", found.values(), ids=list(found))
 
 
+@pytest.mark.medium
 @each_archive("snapshot_and_log", "log_only", "stopped")
 async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -50,6 +51,7 @@ async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path:
         assert isinstance(await clients["ann"].ask(vtp.Set(b"app:text", b"")), vtp.ErrorReply)
 
 
+@pytest.mark.medium
 @each_archive("stopped")
 async def test_an_audit_log_is_continued_and_verifies(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -108,6 +110,7 @@ async def log_in(port: int, password: str) -> WireClient:
     return client
 
 
+@pytest.mark.medium
 @each_archive("export")
 async def test_an_export_imports_with_every_key_value_and_expiry(
     archive: Path, tmp_path: Path
@@ -158,6 +161,7 @@ async def run_cluster(
         yield await wait_for_leader(clients), clients
 
 
+@pytest.mark.medium
 @each_archive("cluster")
 async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -180,6 +184,7 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
             await contents.check_access(client)
 
 
+@pytest.mark.medium
 @each_archive("ports")
 async def test_a_cluster_replays_the_writes_of_all_ports_and_keeps_its_locks(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -208,6 +213,7 @@ async def test_a_cluster_replays_the_writes_of_all_ports_and_keeps_its_locks(
         assert await http("GET", "kv/http/?keys") == left
 
 
+@pytest.mark.medium
 @each_archive("backups")
 async def test_a_copy_recovers_the_writes_in_its_archive(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -225,6 +231,7 @@ async def test_a_copy_recovers_the_writes_in_its_archive(archive: Path, tmp_path
         await contents.check_revisions(client)
 
 
+@pytest.mark.medium
 @each_archive("backups")
 async def test_a_fetched_dump_verifies_and_restores(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
@@ -238,6 +245,7 @@ async def test_a_fetched_dump_verifies_and_restores(archive: Path, tmp_path: Pat
             await contents.check_exact_expiry(client)
 
 
+@pytest.mark.medium
 @each_archive("nodes")
 async def test_nodes_have_every_command_and_member_and_accept_proposals(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -62,6 +62,7 @@ async def test_every_key_and_the_administrator_are_there(tmp_path: Path, shape: 
         assert timeline.segments[0].header.first_index == 1
 
 
+@pytest.mark.medium
 async def test_every_user_of_a_migrated_directory_is_there(tmp_path: Path) -> None:
     unpack(DATA / "migrated.tar.xz", tmp_path)
     for _ in range(2):

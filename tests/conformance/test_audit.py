@@ -102,6 +102,7 @@ def events_behind(client, marker, count):
         time.sleep(0.05)
 
 
+@pytest.mark.medium
 def test_requests_leave_the_events_of_the_table(admin):
     admin.say("unlock user marker")
     rows = [tuple(map(str.strip, row.split("=>"))) for row in EVENTS.strip().splitlines()]
@@ -123,6 +124,7 @@ def test_requests_leave_the_events_of_the_table(admin):
     assert found[0]["username"] == "vaylix"
 
 
+@pytest.mark.medium
 def test_every_command_is_recorded_on_demand_in_a_chain_of_hashes(start, tmp_path):
     path = tmp_path / "new" / "events"
     node = start("--audit-commands", f"--audit-log-path={path}", "--slow-command-threshold-ms=1")
@@ -206,6 +208,7 @@ def test_a_start_refuses_a_changed_log_with_line_and_reason(refused, tmp_path, f
     assert path.read_bytes() == text
 
 
+@pytest.mark.medium
 def test_a_pipeline_is_recorded_in_order_and_refused_metadata_not_at_all(start, tmp_path):
     path = tmp_path / "events"
     node = start("--audit-commands", f"--audit-log-path={path}", "--slow-command-threshold-ms=0")

@@ -40,6 +40,7 @@ def test_a_failed_login_keeps_the_identity(admin):
     assert admin.say("auth vaylix vaylix") == "OK"
 
 
+@pytest.mark.medium
 def test_too_many_failures_lock_a_user_until_an_administrator_helps(admin, node, user):
     with node.connect() as client:
         for _ in range(3):
@@ -59,6 +60,7 @@ def test_too_many_failures_lock_a_user_until_an_administrator_helps(admin, node,
         assert admin.entries("show locks") == {}
 
 
+@pytest.mark.medium
 def test_a_success_clears_the_failures(node, user):
     with node.connect() as client:
         for _ in range(3):
@@ -73,6 +75,7 @@ def failed_and_locked(admin):
     return [int(metrics[f"vaylix.server.auth.{name}.count"]) for name in names]
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform != "linux", reason="needs several addresses on loopback")
 def test_three_times_the_limit_locks_a_name_everywhere_known_or_not(admin, node, monkeypatch):
     connect = socket.create_connection
@@ -142,6 +145,7 @@ def test_a_configured_password_may_be_longer(start):
         assert client.entries("info")["security.insecure_default_credentials"] == "false"
 
 
+@pytest.mark.medium
 def test_without_authentication_any_login_is_anonymous_and_may_do_all(open_node):
     permissions = "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin"
     successes = "vaylix.server.auth.success.count"

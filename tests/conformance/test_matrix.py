@@ -233,6 +233,7 @@ def test_without_a_login_only_ping_is_answered(node):
                 assert outcome(unauthenticated, row.command) == expected, row
 
 
+@pytest.mark.medium
 def test_exactly_the_permission_of_a_command_is_enough(client, grant):
     for enough in (
         sufficient,
@@ -244,6 +245,7 @@ def test_exactly_the_permission_of_a_command_is_enough(client, grant):
             assert outcome(client, row.command) not in {"SRV-005", "SRV-007", "SRV-017"}, row
 
 
+@pytest.mark.medium
 def test_all_other_permissions_together_are_not_even_in_a_transaction(client, grant):
     for row in MATRIX:
         for lacking in insufficient(row):
@@ -254,6 +256,7 @@ def test_all_other_permissions_together_are_not_even_in_a_transaction(client, gr
             assert results == vtp.ExecResults(())
 
 
+@pytest.mark.medium
 def test_without_authentication_all_is_allowed_but_there_are_no_users(open_node):
     for row in MATRIX:
         # Each connection has a rate limit of its own.
@@ -267,6 +270,7 @@ def test_without_authentication_all_is_allowed_but_there_are_no_users(open_node)
             assert found not in {"SRV-007", "SRV-012", "SRV-017"}, row
 
 
+@pytest.mark.medium
 def test_maintenance_refuses_its_rows_with_or_without_permission(admin, client):
     expected = [
         outcome(admin, row.command) if row.maintenance is M.PASSES else "SRV-033" for row in MATRIX
@@ -283,6 +287,7 @@ def test_maintenance_refuses_its_rows_with_or_without_permission(admin, client):
         admin.say("maintenance off")
 
 
+@pytest.mark.medium
 def test_a_transaction_takes_what_can_be_queued_and_nothing_else(client, grant):
     for row in MATRIX:
         grant(*sufficient(row))

@@ -91,6 +91,7 @@ def test_a_broken_payload_is_answered_before_the_login_is_checked_and_audited(no
     assert newest.endswith('"event_type":"command","details":{}}')
 
 
+@pytest.mark.medium
 def test_no_phase_before_the_login_lasts_for_ever(start):
     node = start("--handshake-timeout-seconds=1")
     with socket.create_connection(node.process.address, timeout=30) as silent:

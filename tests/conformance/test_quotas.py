@@ -6,6 +6,8 @@ import enum
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, get_args, get_type_hints
 
+import pytest
+
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
 
@@ -172,10 +174,12 @@ def check_quotas(client, settings):
             assert client.ask(exceeds) == REFUSAL, repr(exceeds)[:100]
 
 
+@pytest.mark.medium
 def test_only_more_than_a_quota_is_refused(admin):
     check_quotas(admin, USUAL)
 
 
+@pytest.mark.medium
 def test_quotas_can_be_set_and_come_before_authentication(start):
     node = start(*(f"--{name.replace('_', '-')}={size}" for name, size in SMALL._asdict().items()))
     with node.login() as admin:

@@ -16,6 +16,7 @@ def counted(client, *names):
     return [int(metrics[f"vaylix.server.{name}.count"]) for name in names]
 
 
+@pytest.mark.medium
 def test_a_full_server_says_so_and_the_idle_timeout_frees_a_slot(start):
     node = start("--disable-auth", "--max-connections=1", "--idle-timeout-seconds=1")
     with node.connect() as client:
@@ -107,6 +108,7 @@ def test_a_numbered_request_is_refused_in_a_transaction(admin):
     assert admin.say("discard") == "OK"
 
 
+@pytest.mark.medium
 def test_requests_beyond_the_rate_are_refused_until_the_bucket_refills(start):
     node = start("--requests-per-second=2", "--request-burst=20")
     began = time.monotonic()

@@ -4,6 +4,8 @@ import re
 import time
 from collections import Counter
 
+import pytest
+
 from vaylix_protocol import Get, MetricsProm, Set
 
 CLUSTER = """
@@ -160,6 +162,7 @@ def test_health_has_its_fields_in_order_and_new_ones_behind(admin):
     )
 
 
+@pytest.mark.medium
 def test_info_has_all_fields_sorted_and_follows_the_data(start):
     node = start()
     expected = {name: values[-1 if node.tls else 0] for name, *values in rows(INFO)}

@@ -56,6 +56,7 @@ def test_changes_of_roles_and_their_refusals(admin, user):
     """)
 
 
+@pytest.mark.medium
 def test_what_is_shown_of_users_and_roles(admin, node, user):
     assert admin.entries("show users")[user] == f"roles={user} disabled=false"
     assert admin.entries("show roles")["admin"] == (
@@ -150,6 +151,7 @@ def test_who_manages_roles_can_become_an_administrator_and_drop_itself(admin, no
         """)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("pattern", "inside", "outside"),
     [
@@ -183,6 +185,7 @@ def test_some_writes_reveal_the_value_without_read_permission(admin, node, user)
         """)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("granted", "inside", "outside"),
     [("app:*", "app:* app:1 app:1*", "ap* *"), ("a**", "a ab*", "b"), ("a*z", "a*z", "az ab*z")],
@@ -198,6 +201,7 @@ def test_a_scan_needs_a_grant_that_covers_its_pattern(admin, node, user, granted
         assert client.ask(MGet(())).code == "SRV-017"
 
 
+@pytest.mark.medium
 def test_a_change_counts_at_once_for_sessions_that_are_open(admin, node, user):
     with node.login(user) as client:
         assert client.say("set k 1") == "SRV-017"

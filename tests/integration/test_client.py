@@ -26,6 +26,7 @@ def url(server: ServerProcess, *, user: str = "vaylix", password: str = "vaylix"
     return f"vaylix://{user}:{password}@{host}:{port}"
 
 
+@pytest.mark.medium
 def test_every_data_command_has_the_result_it_promises(server: ServerProcess) -> None:
     async def scenario() -> None:
         async with await vaylix_client.connect(url(server)) as client:
@@ -60,6 +61,7 @@ def test_every_data_command_has_the_result_it_promises(server: ServerProcess) ->
     asyncio.run(scenario())
 
 
+@pytest.mark.medium
 def test_many_calls_share_a_connection_and_a_transaction_is_whole(server: ServerProcess) -> None:
     async def scenario() -> None:
         async with await vaylix_client.connect(url(server)) as client:
@@ -82,6 +84,7 @@ async def undo_by_failing(client: vaylix_client.Client) -> None:
         tx.incr("state")
 
 
+@pytest.mark.medium
 def test_errors_have_a_class_and_a_code(server: ServerProcess) -> None:
     async def scenario() -> None:
         with pytest.raises(errors.AuthenticationError) as caught:
@@ -97,6 +100,7 @@ def test_errors_have_a_class_and_a_code(server: ServerProcess) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.medium
 def test_a_write_in_flight_at_a_kill_has_an_unknown_outcome(server: ServerProcess) -> None:
     async def scenario() -> None:
         async with await vaylix_client.connect(url(server)) as client:
@@ -117,6 +121,7 @@ def test_a_write_in_flight_at_a_kill_has_an_unknown_outcome(server: ServerProces
     asyncio.run(scenario())
 
 
+@pytest.mark.medium
 def test_the_blocking_client_and_its_pool(server: ServerProcess) -> None:
     with blocking.connect(url(server)) as client:
         with client.pipeline() as pipe:
@@ -127,6 +132,7 @@ def test_the_blocking_client_and_its_pool(server: ServerProcess) -> None:
         assert pool.get("a") == b"2"
 
 
+@pytest.mark.medium
 def test_a_pool_spreads_calls_over_connections(server: ServerProcess) -> None:
     async def scenario() -> None:
         async with vaylix_client.Pool(url(server), size_max=4) as pool:
@@ -136,6 +142,7 @@ def test_a_pool_spreads_calls_over_connections(server: ServerProcess) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.medium
 def test_every_client_reports_that_the_server_is_full(tmp_path: Path) -> None:
     async def scenario(where: str) -> None:
         with pytest.raises(errors.ConnectError) as caught:
@@ -155,6 +162,7 @@ def test_every_client_reports_that_the_server_is_full(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.medium
 def test_the_shell_over_the_local_socket_applies_a_transaction_whole_or_not(
     tmp_path: Path,
 ) -> None:

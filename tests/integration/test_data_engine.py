@@ -55,6 +55,7 @@ def test_users_tls_and_audit_work_with_a_data_engine(tmp_path: Path) -> None:
     assert any("SET" in text.upper() and "ann" in text for text in seen)
 
 
+@pytest.mark.medium
 def test_the_console_shows_the_keys_and_what_is_wrong(tmp_path: Path) -> None:
     async def drive_console() -> None:
         settings = Settings(**ENGINE, data_dir=tmp_path / "data")

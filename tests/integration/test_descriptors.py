@@ -7,6 +7,8 @@ import socket
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from vaylix_protocol import Get, NotFound
 from vaylix_server.testing import ServerProcess
 
@@ -16,6 +18,7 @@ def limited(hard: int) -> tuple[str, ...]:
     return ("sh", "-c", f'ulimit -Sn 64 && ulimit -Hn {hard} && exec "$@"', "sh")
 
 
+@pytest.mark.medium
 def test_the_soft_limit_is_raised_to_what_all_connections_need(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data", "--max-connections=500", wrapper=limited(1000)) as server:
         limits = Path(f"/proc/{server.pid}/limits").read_text()
@@ -30,12 +33,14 @@ def test_a_hard_limit_that_is_too_low_is_logged(tmp_path: Path) -> None:
         assert any("needs 628 file descriptors" in line for line in server.lines)
 
 
+@pytest.mark.medium
 def test_the_default_is_lowered_to_what_the_hard_limit_allows(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data", wrapper=limited(1024)) as server:
         assert any("--max-connections is 896 instead of 4096" in line for line in server.lines)
         assert not any("needs" in line for line in server.lines)
 
 
+@pytest.mark.medium
 def test_a_failed_accept_affects_only_that_connection(tmp_path: Path) -> None:
     server = ServerProcess(
         tmp_path / "data", "--handshake-timeout-seconds=100", wrapper=limited(100)

@@ -63,6 +63,7 @@ def shell(url, *words, wrapper=(), **streams):
     return subprocess.run([*wrapper, SHELL, "--url", url, *words], check=False, **streams)
 
 
+@pytest.mark.medium
 def test_the_shell_moves_a_large_dump_with_a_bar_only_on_a_terminal(url, client, tmp_path):
     path, (screen, terminal) = tmp_path / "dump", pty.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as errors:
@@ -82,6 +83,7 @@ def test_the_shell_moves_a_large_dump_with_a_bar_only_on_a_terminal(url, client,
     assert entries(fetched(client)) == entries(dump)
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("client")
 def test_a_file_that_cannot_take_the_dump_is_left_empty(url, tmp_path):
     limited = ("sh", "-c", 'ulimit -f 5000; exec "$@"', "sh")
@@ -91,6 +93,7 @@ def test_a_file_that_cannot_take_the_dump_is_left_empty(url, tmp_path):
     assert b"standard output cannot be written" in ended.stderr
 
 
+@pytest.mark.medium
 def test_a_broken_download_does_not_spoil_the_dump_that_is_appended_next(url, client, tmp_path):
     command = [SHELL, "--url", url, "backup"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
@@ -104,6 +107,7 @@ def test_a_broken_download_does_not_spoil_the_dump_that_is_appended_next(url, cl
     assert len(entries(path.read_bytes().splitlines()[-1])) == KEYS
 
 
+@pytest.mark.medium
 def test_the_shell_sends_the_plain_commands_to_a_server_without_the_extensions():
     with toy_server_thread() as toy:
         toy.replies |= {vtp.Backup: vtp.Value(b"[1]"), vtp.Restore: vtp.CountReply(3)}
@@ -112,6 +116,7 @@ def test_the_shell_sends_the_plain_commands_to_a_server_without_the_extensions()
         assert toy.received[-1] == vtp.Restore("[1]")
 
 
+@pytest.mark.medium
 def test_the_shell_shows_the_warning_of_a_dump():
     writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=2, warning="may be old"))
     dump = writer.begin() + writer.end()
@@ -122,6 +127,7 @@ def test_the_shell_shows_the_warning_of_a_dump():
     assert b"warning: may be old" in done.stderr
 
 
+@pytest.mark.medium
 def test_a_client_that_ends_during_an_upload_restores_nothing(url, client):
     dump = fetched(client)
     client.clear()
@@ -134,6 +140,7 @@ def test_a_client_that_ends_during_an_upload_restores_nothing(url, client):
     assert client.dbsize() == 0
 
 
+@pytest.mark.medium
 @kinds
 async def test_the_library_moves_a_large_dump(url, client, tmp_path, kind):
     path = tmp_path / "dump"
@@ -175,6 +182,7 @@ def test_a_server_without_the_extensions_gets_the_plain_commands():
         assert toy.received[-1] == vtp.Restore("{}")
 
 
+@pytest.mark.medium
 def test_low_limits_of_size_and_rate_only_slow_a_transfer_down(client, tmp_path):
     flags = ("--max-request-payload-bytes=400000", "--requests-per-second=20", "--request-burst=4")
     dump = fetched(client)

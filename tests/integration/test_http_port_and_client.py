@@ -69,6 +69,7 @@ async def test_a_lock_replaces_no_value_that_was_written_after_a_release(tmp_pat
                 assert (await client.read(key)).value == b"data"
 
 
+@pytest.mark.medium
 async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
     async with running(tmp_path) as (server, http, _):
 

@@ -141,6 +141,7 @@ RECORDS = [
 ]
 
 
+@pytest.mark.medium
 def test_an_export_has_exactly_what_was_imported(shell):
     records = sorted(RECORDS + numbered(4200, expires_at_ms=LATER_MS), key=lambda each: each["key"])
     assert shell("import", written(records)).out == "Imported 4,204 keys from keys.jsonl.\n"
@@ -255,6 +256,7 @@ def test_the_byte_order_marks_of_joined_files_are_no_part_of_a_key(shell, client
     assert contents(client) == {"A": b"1", "B": b"2"}
 
 
+@pytest.mark.medium
 def test_a_read_only_context_refuses_an_import(server, client, tmp_path):
     settings = tmp_path / "vaylix" / "config.toml"
     settings.parent.mkdir()
@@ -287,6 +289,7 @@ def without_redis_port(tmp_path_factory):
         yield process
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_confined", [False, True])
 @pytest.mark.parametrize(
     ("record", "flag"),
@@ -337,6 +340,7 @@ def test_a_string_that_no_request_holds_is_not_fetched_from_redis(shell, client,
     assert contents(client) == {"small": b"1"}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("end", "file_bytes", "cause"),
     [
@@ -375,6 +379,7 @@ def test_quotes_and_escapes_of_an_env_file_are_those_of_python_dotenv(shell, cli
     assert contents(client) == {key: text.encode() for key, text in dotenv_values(".env").items()}
 
 
+@pytest.mark.medium
 def test_a_confined_user_works_within_limits_that_it_cannot_see(shell, tmp_path):
     flags = ("--max-keys-per-batch=7", "--max-transaction-queue-len=4")
     with ServerProcess(tmp_path / "data", *flags) as small, connect(url_of(small)) as admin:
@@ -387,6 +392,7 @@ def test_a_confined_user_works_within_limits_that_it_cannot_see(shell, tmp_path)
         assert "the key 'b'" in denied.err
 
 
+@pytest.mark.medium
 def test_the_largest_values_of_the_redis_port_are_exported_and_imported(shell, client, redis_port):
     records = [{"key": key, "value": key * 4 * 2**20} for key in "abc"]
     with redis_at(redis_port, password="vaylix") as port:
@@ -425,6 +431,7 @@ def test_only_replace_overwrites_a_key(
     assert report in ended.out + ended.err or (is_concurrent and action == "replace")
 
 
+@pytest.mark.medium
 def test_a_stopped_import_says_what_it_wrote_and_can_be_repeated(shell, client):
     client.set("k04099", "old")
     assert "writing 4,096 keys" in shell("import", written(numbered(4100))).err
@@ -498,6 +505,7 @@ def before_the_first_write(monkeypatch, action):
     monkeypatch.setattr(Server, "write", write_after_it)
 
 
+@pytest.mark.medium
 def test_an_import_fails_if_redis_restarts_and_can_be_repeated(
     shell, client, tmp_path, monkeypatch
 ):
@@ -518,6 +526,7 @@ def test_an_import_fails_if_redis_restarts_and_can_be_repeated(
         assert (shell("import", f"redis://127.0.0.1:{port}").code, client.dbsize()) == (0, 7000)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("denied", "code"), [("-strlen", 0), ("-info", 1)])
 def test_an_import_goes_on_after_a_disconnect_only_if_redis_is_known_to_be_the_same(
     shell, client, valkey, monkeypatch, denied, code
@@ -531,6 +540,7 @@ def test_an_import_goes_on_after_a_disconnect_only_if_redis_is_known_to_be_the_s
     assert ("may have restarted" in ended.err) if code else (client.dbsize() == 7000)
 
 
+@pytest.mark.medium
 def test_a_replica_without_its_primary_is_imported_only_on_demand(
     shell, client, valkey, monkeypatch
 ):
@@ -561,6 +571,7 @@ def test_an_older_redis_cluster_node_is_imported_and_named(shell, client, tmp_pa
     assert 4000 < client.ttl("7") <= 5001
 
 
+@pytest.mark.medium
 def test_a_source_with_tls_is_imported_only_if_its_certificate_holds(shell, client, tmp_path):
     authority, (port,) = trustme.CA(), free_ports(1)
     issued = authority.issue_cert("127.0.0.1")
@@ -620,6 +631,7 @@ def test_a_missing_library_is_named_with_the_command_that_installs_it(shell, mon
     assert "pip install redis" in shell("import", f"redis://127.0.0.1:{free_ports(1)[0]}").err
 
 
+@pytest.mark.medium
 def test_an_exported_file_is_private_and_whole_or_not_there(shell, server, tmp_path):
     shell("import", written(numbered(300)))
     assert shell("export", "out").code == 0
@@ -650,6 +662,7 @@ def test_an_interrupted_export_leaves_no_file(shell, monkeypatch, tmp_path, numb
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("target", ["/dev/stdout >>log", "/dev/fd/7 7>>log"])
 def test_an_export_to_a_descriptor_keeps_what_its_file_holds(server, client, tmp_path, target):
     client.set("a", "1")
@@ -659,6 +672,7 @@ def test_an_export_to_a_descriptor_keeps_what_its_file_holds(server, client, tmp
     assert (tmp_path / "log").read_text() == 'earlier\n{"key":"a","value":"1"}\n'
 
 
+@pytest.mark.medium
 def test_an_export_into_a_closed_pipe_ends_quietly(server, client):
     client.set("a", "1")
     reader, writer = os.pipe()
@@ -669,6 +683,7 @@ def test_an_export_into_a_closed_pipe_ends_quietly(server, client):
     assert (done.returncode, done.stderr) == (141, b"")
 
 
+@pytest.mark.medium
 def test_a_terminal_shows_the_progress(shell, server):
     ours, theirs = pty.openpty()
     command = [CLIENT, "--url", url_of(server), "import", written(numbered(3))]
@@ -682,6 +697,7 @@ def test_a_terminal_shows_the_progress(shell, server):
     assert re.search(rb"Importing +\[#+\] +3/3", shown), shown
 
 
+@pytest.mark.medium
 def test_the_commands_of_the_manual_work(server, client, valkey, tmp_path):
     with redis_at(valkey) as source, redis_at(valkey, db=3) as other:
         source.mset({"a": "1", "b": "2"})
@@ -705,6 +721,7 @@ def test_the_commands_of_the_manual_work(server, client, valkey, tmp_path):
     assert client.get("copy/app/name") == b"shop"
 
 
+@pytest.mark.medium
 def test_keys_go_into_a_data_engine_and_out_of_it(shell, tmp_path):
     records = numbered(600, expires_at_ms=LATER_MS)
     engine = {"data_engine": "in-memory", "data_engine_url": "anywhere"}

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import ExitStack, asynccontextmanager
 
+import pytest
+
 import vaylix_protocol as vtp
 from support.http_port import HttpClient, operation
 from support.local_cluster import LocalCluster, lose_messages, stop_all, until
@@ -92,6 +94,7 @@ async def without_leader(directory, patch, **settings):
         patch.undo()
 
 
+@pytest.mark.medium
 async def test_every_kind_of_request_waits_for_the_next_leader(tmp_path, monkeypatch):
     async with without_leader(tmp_path, monkeypatch, replication_ack_timeout_ms=30_000) as survivor:
         http = [await survivor.http() for _ in HTTP]

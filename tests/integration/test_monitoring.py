@@ -81,6 +81,7 @@ def scraped(tmp_path_factory):
     return labels
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("title", "query", "shown"), list(queries()))
 def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, shown):
     names = re.findall(r"\b(?:vaylix|process)_\w+|\bup\b", query)

@@ -7,6 +7,8 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pytest
+
 import vaylix_protocol as vtp
 from vaylix_protocol import ConnectionSettings, Role, Value
 from vaylix_server.testing import ServerProcess
@@ -21,6 +23,7 @@ def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[1]) * 4096
 
 
+@pytest.mark.medium
 def test_unauthenticated_partial_requests_cost_bounded_memory_and_slow_nobody(
     tmp_path: Path,
 ) -> None:

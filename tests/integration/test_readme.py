@@ -50,12 +50,14 @@ def typed(steps: list[tuple[str, list[str]]], home: Path) -> list[str]:
     return printed[1:]
 
 
+@pytest.mark.medium
 def test_the_tour_prints_what_it_promises(tmp_path: Path) -> None:
     steps = steps_of(README)
     assert len(steps) >= 4
     assert typed(steps, tmp_path) == [line for _, lines in steps for line in lines]
 
 
+@pytest.mark.medium
 def test_the_examples_of_the_commands_print_what_they_promise(tmp_path: Path) -> None:
     steps = steps_of(COMMANDS_PAGE)
     promised = "\n".join(line for _, lines in steps for line in lines)
@@ -72,6 +74,7 @@ def test_every_command_has_an_example() -> None:
     assert {spec.name for spec in COMMANDS if spec.alias_of is None} <= shown
 
 
+@pytest.mark.medium
 def test_the_python_example_runs(tmp_path: Path) -> None:
     (example,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     with ServerProcess(tmp_path / "data") as server:
@@ -91,6 +94,7 @@ def test_the_python_example_runs(tmp_path: Path) -> None:
     assert finished.stdout == "None\nb'blue'\n"
 
 
+@pytest.mark.medium
 def test_redis_cli_prints_what_the_readme_promises(tmp_path: Path) -> None:
     cli = program("valkey-cli", "redis-cli")
     (port,) = free_ports(1)

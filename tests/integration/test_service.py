@@ -37,6 +37,7 @@ def next_message(manager: socket.socket) -> dict[str, str]:
     return dict(line.split("=", 1) for line in text.splitlines())
 
 
+@pytest.mark.medium
 def test_systemd_is_notified_of_start_reload_and_stop(
     tmp_path: Path, manager: socket.socket
 ) -> None:
@@ -51,6 +52,7 @@ def test_systemd_is_notified_of_start_reload_and_stop(
         assert next_message(manager) == {"STOPPING": "1"}
 
 
+@pytest.mark.medium
 def test_the_watchdog_is_fed_while_the_event_loop_runs(
     tmp_path: Path, manager: socket.socket
 ) -> None:
@@ -99,6 +101,7 @@ def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
     assert all(path in section for path in (*writable, "/var/lib/restored"))
 
 
+@pytest.mark.medium
 def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: Path) -> None:
     text = UNIT.with_name("vaylix-backup.service").read_text()
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))
@@ -117,6 +120,7 @@ def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: 
     assert len(list(nightly.glob("????-??-??T*Z.json"))) == 2
 
 
+@pytest.mark.medium
 def test_the_nightly_check_passes_only_if_there_is_a_backup(tmp_path: Path) -> None:
     text = UNIT.with_name("vaylix-verify.service").read_text()
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))

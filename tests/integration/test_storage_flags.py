@@ -71,6 +71,7 @@ def lasting(key: bytes, milliseconds: int) -> vtp.Command:
     return vtp.Set(key, b"v", expiration=Expiration(TimeUnit.MILLISECONDS, milliseconds))
 
 
+@pytest.mark.medium
 def test_a_segment_ends_at_the_size_that_is_asked_for(tmp_path: Path) -> None:
     small, usual = tmp_path / "small", tmp_path / "usual"
     with ServerProcess(small, SMALL) as server, server.admin() as client:
@@ -85,6 +86,7 @@ def test_a_segment_ends_at_the_size_that_is_asked_for(tmp_path: Path) -> None:
         assert sealed(usual) == {}
 
 
+@pytest.mark.medium
 def test_segments_beyond_a_size_go_with_a_snapshot_and_not_before(tmp_path: Path) -> None:
     data = tmp_path / "data"
     flags = (SMALL, MANY_SEGMENTS, "--wal-retain-bytes=12000")
@@ -100,6 +102,7 @@ def test_segments_beyond_a_size_go_with_a_snapshot_and_not_before(tmp_path: Path
         assert client.ask(vtp.Get(b"k")) == Value(bytes(1000))
 
 
+@pytest.mark.medium
 def test_segments_and_snapshots_that_are_too_old_go(tmp_path: Path) -> None:
     data = tmp_path / "data"
     ages = ("--wal-retain-seconds=1", "--snapshot-retain-seconds=1")
@@ -118,6 +121,7 @@ def test_segments_and_snapshots_that_are_too_old_go(tmp_path: Path) -> None:
         assert snapshots(data)
 
 
+@pytest.mark.medium
 def test_nothing_is_removed_that_cannot_be_archived(tmp_path: Path) -> None:
     data, archive = tmp_path / "data", tmp_path / "archive"
     flags = (f"--wal-archive-dir={archive}", "--wal-retain-segments=0", "--snapshot-retain=1")
@@ -141,6 +145,7 @@ def test_nothing_is_removed_that_cannot_be_archived(tmp_path: Path) -> None:
         assert len(list((timeline / "snapshots").iterdir())) == 2
 
 
+@pytest.mark.medium
 def test_expired_keys_are_freed_unread_at_the_configured_interval(tmp_path: Path) -> None:
     flag = "--expiration-sweep-interval-seconds"
     with (

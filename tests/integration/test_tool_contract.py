@@ -140,6 +140,7 @@ def values(text: str) -> dict[str, str]:
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tool", TOOLS)
 def test_good_data_end_with_0_and_json_says_more(
     tool: str, data: Path, tmp_path: Path, run: Run
@@ -173,6 +174,7 @@ def test_a_usage_error_exits_with_2(tool: str, data: Path, run: Run) -> None:
     assert run(*tool.split()).code == 2, "a directory has to be named"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ["lost", "damaged"])
 @pytest.mark.parametrize("kind", FILES)
 @pytest.mark.parametrize("tool", TOOLS)
@@ -379,6 +381,7 @@ def test_long_work_shows_a_bar_on_a_terminal(
     assert bars[-1].endswith("100 %")
 
 
+@pytest.mark.medium
 def test_a_bar_reaches_a_real_terminal_and_the_results_go_elsewhere(data: Path) -> None:
     terminal, device = pty.openpty()
     command = [sys.executable, "-m", "vaylix_server", "storage", "verify", f"--data-dir={data}"]

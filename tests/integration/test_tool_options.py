@@ -88,6 +88,7 @@ CONTRADICTIONS = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("tool", "flags"), CONTRADICTIONS)
 def test_conflicting_options_are_a_usage_error(
     tool: str, flags: list[str], data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
@@ -145,6 +146,7 @@ def test_an_empty_path_is_not_the_working_directory(
 # Another wrapping key
 
 
+@pytest.mark.medium
 def test_a_key_in_a_variable_can_be_changed_for_another_one(
     data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -239,6 +241,7 @@ def keep_elsewhere(tool: str, data: Path, tmp_path: Path) -> Path:
     return key
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_variable", [False, True])
 @pytest.mark.parametrize("tool", TOOLS)
 def test_every_tool_takes_a_key_that_is_kept_elsewhere(
@@ -283,6 +286,7 @@ def check_target(tool: str, data: Path, key: Path, result: Ended, run: Run) -> N
         assert run("storage", "verify", f"--data-dir={targets[0]}", f"--key-file={own}").code == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_variable", [False, True])
 @pytest.mark.parametrize("tool", TOOLS)
 def test_every_tool_takes_a_key_in_a_variable(
@@ -379,6 +383,7 @@ def archived(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_variable", [False, True])
 @pytest.mark.parametrize("tool", ["pitr inspect", "pitr restore", "keys status", "keys rotate"])
 def test_tools_that_read_the_archive_find_it_by_a_flag_or_a_variable(
@@ -462,6 +467,7 @@ def test_every_tool_reads_the_file_of_the_server(way, data, config, run, monkeyp
         assert "not-needed" in run_tool(tool).err
 
 
+@pytest.mark.medium
 def test_the_healthcheck_finds_the_server_of_a_file(data, tmp_path, run):
     config = tmp_path / "vaylix.toml"
     with ServerProcess(data) as server, server.admin():
@@ -496,6 +502,7 @@ def test_an_inherited_file_does_not_change_a_complete_command(
     assert "did you mean key-file" in refused.err
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("named_by", ["file", "variable", "both", "flag"])
 def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
     named_by, tmp_path, run, monkeypatch

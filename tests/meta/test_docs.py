@@ -148,6 +148,7 @@ def test_no_table_cell_exceeds_50_words() -> None:
     assert too_long == set()
 
 
+@pytest.mark.medium
 def test_every_module_has_a_docstring() -> None:
     # Ruff does not check modules whose names begin with an underscore.
     sources = {path: ast.parse(path.read_bytes()) for path in ROOT.glob("packages/*/src/**/_*.py")}

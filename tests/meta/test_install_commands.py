@@ -55,6 +55,7 @@ def test_a_readme_installs_its_package_and_all_that_it_needs_from_the_git_url(pa
         assert provided == {package} | workspace.dependencies(ROOT / "packages" / package)
 
 
+@pytest.mark.medium
 def test_no_document_takes_a_package_from_an_index() -> None:
     for path in DOCUMENTS:
         for arguments in workspace.pip_commands(path.read_text(encoding="utf-8")):

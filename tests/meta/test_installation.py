@@ -122,6 +122,7 @@ def checkout(tmp_path):
         yield Checkout(tmp_path, stack)
 
 
+@pytest.mark.medium
 def test_the_full_build_follows_at_low_priority_and_the_next_start_uses_it(checkout):
     first, compiler = checkout.serving()
     assert compiler.niceness == min(os.nice(0) + 10, 19)
@@ -132,6 +133,7 @@ def test_the_full_build_follows_at_low_priority_and_the_next_start_uses_it(check
     assert read_until(checkout.start(), "serving") == "serving full\n"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("build", ["native", "full"])
 def test_ctrl_c_leaves_no_process_and_no_part_of_a_build(checkout, build):
     session, compiler = (
@@ -151,6 +153,7 @@ def test_a_build_ends_with_a_session_that_is_killed(checkout):
     assert compiler.has_ended()
 
 
+@pytest.mark.medium
 def test_two_starts_at_once_build_once(checkout):
     first, compiler = checkout.start(), checkout.compiler("native")
     second = checkout.start()
@@ -163,6 +166,7 @@ def test_two_starts_at_once_build_once(checkout):
         read_until(session, "The full build is ready")
 
 
+@pytest.mark.medium
 def test_a_second_start_takes_over_the_build_of_one_that_ends(checkout):
     first, compiler = checkout.serving()
     second = checkout.start()
@@ -173,6 +177,7 @@ def test_a_second_start_takes_over_the_build_of_one_that_ends(checkout):
     read_until(second, "The full build is ready")
 
 
+@pytest.mark.medium
 def test_a_full_build_that_fails_is_reported_and_tried_again(checkout):
     session, compiler = checkout.serving()
     compiler.finish("out of memory")
@@ -181,6 +186,7 @@ def test_a_full_build_that_fails_is_reported_and_tried_again(checkout):
     checkout.compiler("full")
 
 
+@pytest.mark.medium
 def test_a_first_build_that_fails_ends_the_session_with_the_reason(checkout):
     session = checkout.start()
     checkout.compiler("native").finish("no network")
@@ -188,6 +194,7 @@ def test_a_first_build_that_fails_ends_the_session_with_the_reason(checkout):
     assert (session.returncode, checkout.folders()) == (1, [])
 
 
+@pytest.mark.medium
 def test_a_build_of_sources_that_changed_meanwhile_is_discarded(checkout):
     session, compiler = checkout.serving()
     (checkout.root / "uv.lock").write_text("changed")
@@ -196,6 +203,7 @@ def test_a_build_of_sources_that_changed_meanwhile_is_discarded(checkout):
     assert checkout.folders() == ["native"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("variables", "build"),
     [({"CC": "no-such-compiler"}, "python"), ({"VAYLIX_BUILD": "full"}, "full")],
@@ -206,6 +214,7 @@ def test_without_a_compiler_or_with_a_chosen_build_there_is_only_one(checkout, v
     assert "full build" not in read_until(session, f"serving {build}")
 
 
+@pytest.mark.medium
 def test_an_older_installation_stays_as_long_as_a_session_uses_it(checkout):
     def start_after_a_change(number):
         (checkout.root / "uv.lock").write_text(str(number))

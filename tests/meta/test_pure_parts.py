@@ -11,6 +11,8 @@ import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -69,6 +71,7 @@ def test_pure_modules_exist() -> None:
     assert set(PURE) <= MODULES.keys()
 
 
+@pytest.mark.medium
 def test_pure_modules_import_pure_modules() -> None:
     impure = {
         (module, imported)

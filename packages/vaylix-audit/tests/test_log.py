@@ -395,6 +395,7 @@ for number in itertools.count():
 """
 
 
+@pytest.mark.medium
 def test_a_process_that_is_killed_leaves_what_it_has_synced(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     synced = 0

@@ -104,6 +104,7 @@ def test_the_second_golden_record_has_its_length_and_hash() -> None:
     assert len(line) == 428 + len('"event_hash":"",') + 64 + 1
 
 
+@pytest.mark.medium
 @given(events, st.integers(1, U64_MAX))
 def test_any_event_comes_back_and_is_spelled_as_json_dumps_spells_it(
     event: AuditEvent, sequence: int
@@ -150,6 +151,7 @@ def test_text_that_is_none_is_not_written(name: str) -> None:
             chain_event(AuditEvent(**fields), 1, GENESIS_HASH)  # type: ignore[arg-type]
 
 
+@pytest.mark.medium
 def test_the_longest_line_is_written_and_read_and_no_longer_one() -> None:
     spare = LINE_BYTES_MAX + 1 - len(chain_event(MAINTENANCE, 1, GENESIS_HASH)[1])
     for excess in (0, 1):
@@ -239,6 +241,7 @@ def open_log(disk):
     return AuditLog.open(Path("/audit.log"), signer=HmacSigner(bytes(32)), file_system=disk)
 
 
+@pytest.mark.medium
 @given(st.lists(events, max_size=3))
 @example([replace(FAILED_LOGIN, username=f'","latency_ms":{U64_MAX}', details={"request_id": ""})])
 def test_templates_give_the_same_lines_as_events(given_events):
@@ -266,6 +269,7 @@ def test_an_occurrence_that_would_be_no_record_is_refused_with_its_batch(values)
         assert log.head.sequence == 0
 
 
+@pytest.mark.medium
 def test_a_template_fits_a_line_with_the_largest_numbers():
     def named(size):
         return replace(MAINTENANCE, username="x" * size, timestamp_ms=U64_MAX, latency_ms=U64_MAX)
@@ -277,6 +281,7 @@ def test_a_template_fits_a_line_with_the_largest_numbers():
             EventTemplate(event)
 
 
+@pytest.mark.medium
 def test_a_verification_without_records_validates_every_line_alike():
     """It hashes the bytes as they are; each line here has the hash that those would give."""
     event = replace(FAILED_LOGIN, details={}, username="ann", latency_ms=10**19 - 1)

@@ -50,6 +50,7 @@ def bench(*words):
     return CliRunner().invoke(main, ["run", *sizes, *words], catch_exceptions=False)
 
 
+@pytest.mark.medium
 def test_failed_operations_are_reported_and_the_exit_code_is_1(nodes):
     nodes[0].replies[Set] = error_reply(ErrorCode.MAINTENANCE_MODE)
     result = bench(f"--url={nodes[0].url}", "--workload=set")
@@ -74,6 +75,7 @@ def test_reads_alone_stay_at_the_follower_that_was_named(nodes):
     assert nodes[1].connection_count == 0
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("rate", [None, 200])
 @pytest.mark.parametrize("fault", [None, Fault.DROP, Fault.HOLD])
 def test_the_load_follows_a_leader_that_steps_down_dies_or_hangs(nodes, fault, rate):
@@ -120,6 +122,7 @@ def test_ctrl_c_reports_what_was_measured():
     assert report["operations_per_second"] == rate > 0
 
 
+@pytest.mark.medium
 def test_a_run_may_last_longer_than_the_wait_for_a_reply(nodes, monkeypatch):
     monkeypatch.setattr("vaylix_bench.load._REPLY_TIMEOUT_SECONDS", 0.9)
     assert json.loads(bench(f"--url={nodes[0].url}").stdout)["completed_operations"] > 0
@@ -140,6 +143,7 @@ def test_a_url_without_a_password_says_that_the_default_one_was_tried():
         assert (result.exit_code, len(server.received)) == (1, 1)
 
 
+@pytest.mark.medium
 def test_tls_is_asked_for_and_comes_from_the_url(tmp_path):
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)

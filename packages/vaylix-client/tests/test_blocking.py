@@ -73,6 +73,7 @@ def _release(server: ToyServer) -> None:
     server.on_its_loop(server.release)
 
 
+@pytest.mark.medium
 def test_a_pipeline_larger_than_all_buffers_does_not_lock_up(client: Client) -> None:
     value = bytes(range(256)) * 256
     with client.pipeline() as pipe:

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from uuid import RFC_4122, UUID
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ def test_ids_are_version_7_uuids_of_the_clock() -> None:
     assert uuid.int >> 80 == 0x0198C0DE0000
 
 
+@pytest.mark.medium
 @given(
     times=st.lists(st.integers(0, 2**48 - 1), min_size=2, max_size=20),
     seed=st.integers(0, 2**73 - 1),

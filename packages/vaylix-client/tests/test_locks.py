@@ -809,6 +809,7 @@ async def spin(turns):
         await asyncio.sleep(0)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["client", "pool"])
 @pytest.mark.parametrize("is_awaited", [True, False], ids=["awaited", "closed at once"])
 async def test_a_cancellation_at_any_await_leaves_no_lock(kind, is_awaited, monkeypatch):

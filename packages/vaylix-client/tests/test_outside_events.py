@@ -93,6 +93,7 @@ def test_a_forked_process_has_connections_of_its_own(server, in_child, kind):
         assert server.connection_count == 2, "the connection of the parent was left alone"
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 @pytest.mark.parametrize("kind", KINDS)
 def test_closing_in_a_forked_process_leaves_the_connections_of_the_parent_open(in_child, kind):
@@ -178,6 +179,7 @@ class JobTimeoutError(Exception):
     """As job runners define theirs."""
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("collector_off")
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 @pytest.mark.parametrize("limit", [JobTimeoutError, TimeoutError, KeyboardInterrupt])
@@ -214,6 +216,7 @@ def test_a_call_can_be_interrupted_anywhere(server, kind, limit):
     gc.collect()
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("interruptible")
 @pytest.mark.parametrize("kind", ["client", "pool"])
 def test_ctrl_c_ends_one_asyncio_call_and_the_next_works(server, kind):

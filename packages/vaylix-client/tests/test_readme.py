@@ -13,6 +13,7 @@ _README = Path(__file__).parents[1] / "README.md"
 _BLOCKS = re.findall(r"```python\n(.*?)```", _README.read_text(encoding="utf-8"), re.DOTALL)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("position", "output"), [(0, "visits: 4\n"), (1, "a: 2\n"), (2, "{'config/db': b'db1,db2'}\n")]
 )

@@ -262,6 +262,7 @@ def test_only_the_first_cause_is_reported() -> None:
 STEPS = st.lists(st.sampled_from(["submit", "flush", "answer", "abandon"]), max_size=60)
 
 
+@pytest.mark.medium
 @given(steps=STEPS, choices=st.lists(st.integers(0, 2**16), min_size=60, max_size=60))
 def test_no_interleaving_shifts_a_reply(steps: list[str], choices: list[int]) -> None:
     """Every waiter gets the reply to its own request, whatever is given up on the way."""

@@ -233,6 +233,7 @@ def test_credentials_come_from_the_url_decoded() -> None:
         assert server.received[0] == Auth("al@ice", "p w")
 
 
+@pytest.mark.medium
 def test_the_installed_command_runs(server: ToyServer) -> None:
     command = os.path.join(os.path.dirname(sys.executable), "vaylix-client")  # noqa: PTH118, PTH120
     result = subprocess.run(
@@ -247,6 +248,7 @@ def test_the_installed_command_runs(server: ToyServer) -> None:
     assert result.stdout.endswith("OK\nOK\nv\n" + _END)
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("interruptible")
 def test_an_interrupt_while_waiting_ends_the_session(server: ToyServer) -> None:
     server.faults[Get] = Fault.HOLD

@@ -61,6 +61,7 @@ def session(server, tmp_path):
     return run
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("line", ["clear", "FLUSHDB", "restore {}", "restore from a.json"])
 @pytest.mark.parametrize("answer", ["y\r", "yes\r", "\r", "no\r", "\x03", "\x04"])
 def test_all_keys_are_destroyed_only_after_a_yes(server, session, line, answer):

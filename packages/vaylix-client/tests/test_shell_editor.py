@@ -64,6 +64,7 @@ def test_typed_lines_ctrl_c_and_ctrl_d(keyboard: PipeInput, tmp_path: Path) -> N
     assert editor.read_line() is None
 
 
+@pytest.mark.medium
 def test_a_session_at_the_prompt_keeps_its_history(keyboard: PipeInput, tmp_path: Path) -> None:
     file = tmp_path / "data" / "history.txt"
     out = io.StringIO()
@@ -207,6 +208,7 @@ def test_a_command_phrase_is_coloured() -> None:
     assert fragments == [("class:phrase", "show grants for user"), ("", " bob")]
 
 
+@pytest.mark.medium
 @given(st.lists(st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))))
 def test_history_survives_the_file(lines: list[str]) -> None:
     typed = [line for line in lines if line]

@@ -51,6 +51,7 @@ UNREADABLE = (
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("streams", "errors"),
     [
@@ -69,26 +70,31 @@ def test_a_stream_that_cannot_be_used_is_one_line_and_exit_1(
     assert (code, said) == (1, errors)
 
 
+@pytest.mark.medium
 def test_a_single_command_needs_no_standard_input(server: ToyServer) -> None:
     assert shell('"$@" <&-', "--port", str(server.port), "ping") == (0, "PONG\n", "")
 
 
+@pytest.mark.medium
 def test_help_into_a_full_device_is_one_line_and_exit_1() -> None:
     assert shell('"$@" > /dev/full', "--help") == (1, "", FULL)
 
 
+@pytest.mark.medium
 def test_a_closed_standard_error_changes_nothing(server: ToyServer) -> None:
     code, output, _ = shell('echo ping | "$@" 2>&-', "--port", str(server.port))
     assert code == 0
     assert "\nPONG\n" in output
 
 
+@pytest.mark.medium
 def test_output_that_nobody_reads_ends_the_session_quietly(server: ToyServer) -> None:
     command = 'yes ping | "$@" | head -n 1; exit ${PIPESTATUS[1]}'
     code, output, errors = shell(command, "--port", str(server.port))
     assert (code, output.count("\n"), errors) == (128 + signal.SIGPIPE, 1, "")
 
 
+@pytest.mark.medium
 def test_what_the_output_cannot_hold_is_escaped(server: ToyServer) -> None:
     command = 'printf "set k \\u20ac\\nget k\\n" | "$@"'
     words = ("--port", str(server.port))
@@ -113,6 +119,7 @@ def test_an_interrupt_while_modules_are_loaded_is_one_line_and_130(
     assert ended == (130, "", "vaylix-client: interrupted\n")
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("interruptible")
 def test_an_interrupt_while_a_line_is_awaited_is_one_line_and_130(server: ToyServer) -> None:
     with subprocess.Popen(

@@ -186,6 +186,7 @@ async def test_a_plaintext_client_at_a_tls_server_and_the_other_way_round(
         assert caught.value.code == "TRN-013"
 
 
+@pytest.mark.medium
 def test_certificate_files_that_are_unusable(certificates: Certificates, tmp_path: Path) -> None:
     def refused(**options: Unpack[ConnectOptions]) -> str:
         with pytest.raises(ConfigurationError) as caught:

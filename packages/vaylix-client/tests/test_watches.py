@@ -449,6 +449,7 @@ async def test_watches_use_the_login_of_auth(kind):
         assert (await state).value == (await following(client.watch("k"))).value == b"1"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["asyncio", "asyncio pool"])
 @pytest.mark.parametrize(("count", "connections"), [(SELECTORS_MAX, 1), (SELECTORS_MAX + 1, 2)])
 async def test_256_watches_share_a_connection(kind, count, connections):

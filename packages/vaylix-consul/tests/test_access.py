@@ -95,6 +95,7 @@ async def test_each_request_of_a_shared_connection_has_the_rights_of_its_own_tok
         assert await ann.reader.read() == b""
 
 
+@pytest.mark.medium
 async def test_wrong_tokens_lock_a_user_out_and_repeats_count_once(tmp_path):
     async with serve_http(tmp_path, auth_failure_limit=3) as server:
         ann = await server.user(read="*")
@@ -106,6 +107,7 @@ async def test_wrong_tokens_lock_a_user_out_and_repeats_count_once(tmp_path):
         assert b"SRV-031" in reply.body
 
 
+@pytest.mark.medium
 async def test_a_token_works_in_each_place_and_reaches_no_log(tmp_path):
     async with serve_http(tmp_path, log_requests=True, audit_commands=True) as server:
         ann = await server.user(read="*")

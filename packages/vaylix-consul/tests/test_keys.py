@@ -154,6 +154,7 @@ async def test_writes_of_other_ports_leave_the_states_of_the_manual(tmp_path):
         assert await server.expiries() == {f"@consul/sessions/{second}": 0, "k": 0}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("save", "load"),
     [

@@ -109,6 +109,7 @@ async def test_a_request_reads_at_most_16_mib(tmp_path):
         assert await server.expiries() == {}
 
 
+@pytest.mark.medium
 async def test_a_prefix_beyond_10_000_keys_can_be_listed_and_deleted_but_not_watched(tmp_path):
     async with serve_http(tmp_path) as server:
         client = server.client

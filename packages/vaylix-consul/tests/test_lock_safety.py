@@ -24,6 +24,7 @@ async def user(server, name, prefix):
     return server.connect(f"{name}:{PASSWORD}")
 
 
+@pytest.mark.medium
 async def test_no_user_can_add_a_key_that_keeps_another_from_renewing(tmp_path):
     async with serve_http(tmp_path) as server:
         owner, other = await user(server, "db", "db/"), await user(server, "jobs", "jobs/")

@@ -18,6 +18,7 @@ from vaylix_server.testing import (
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("page", ["README.md", "docs/guide/http.md"])
 def test_the_examples_with_curl_print_what_they_promise(tmp_path, page):
     program("curl")

@@ -29,6 +29,7 @@ async def connect(stack, server, token=ADMIN, **options):
     return client
 
 
+@pytest.mark.medium
 async def test_any_node_serves_locks_and_watches(tmp_path):
     async with LocalCluster(
         tmp_path, listen=LISTEN, disable_auth=False, password=PASSWORD

@@ -80,6 +80,7 @@ async def test_the_codec_keeps_the_contract(check):
     assert defects == []
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(BODIES, st.booleans()), max_size=3), st.integers(7, 30_000), st.booleans()
 )
@@ -92,6 +93,7 @@ def test_bodies_arrive_intact_however_they_are_framed_and_split(messages, step, 
     assert [body for _, body in parsed(data, step)] == [b"".join(parts) for parts, _ in messages]
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(st.integers(0, 200), st.binary(max_size=3)), max_size=3), st.integers(1, 300)
 )
@@ -109,6 +111,7 @@ def test_a_damaged_request_is_parsed_or_refused(damage, step):
             route_of(head)
 
 
+@pytest.mark.medium
 @given(objects("Verb key Value FLAGS Index Session"), objects("TTL LockDelay name Behavior Checks"))
 def test_any_json_is_accepted_within_bounds_or_refused(operands, fields):
     with suppress(HttpError):
@@ -118,6 +121,7 @@ def test_any_json_is_accepted_within_bounds_or_refused(operands, fields):
         assert 0 <= new_session(json.dumps(fields).encode(), "n").delay_ms <= 60_000
 
 
+@pytest.mark.medium
 @given(st.text("019.-+_ nuµmsh²"), st.integers(0, 999), st.integers(0, 999))
 def test_durations_and_numbers_are_read_exactly_or_refused(text, minutes, ms):
     assert duration_ms(f"{minutes}m0.{ms:03}s") == 60_000 * minutes + ms
@@ -126,6 +130,7 @@ def test_durations_and_numbers_are_read_exactly_or_refused(text, minutes, ms):
         assert str(number_of(text, "n")).zfill(len(text)) == text
 
 
+@pytest.mark.medium
 @given(
     st.lists(
         st.binary() | st.lists(SCALARS, max_size=3).map(lambda each: json.dumps(each).encode()),

@@ -161,6 +161,7 @@ def test_a_forked_child_is_refused_and_keeps_neither_sockets_nor_directory(optio
             assert journal.words[0] == b"before"
 
 
+@pytest.mark.medium
 def test_the_exit_of_a_program_closes_its_blocking_node(options, tmp_path) -> None:
     text = (
         PROGRAM.format(options=options) + "BlockingNode(Machine(), **options).start().propose(b'')"

@@ -11,6 +11,7 @@ from vaylix_node import NodeStoppedError, NotAppliedError, OutcomeUnknownError, 
 from vaylix_node.internal.members import membership
 
 
+@pytest.mark.medium
 async def test_a_follower_adds_a_node_which_gets_the_state_and_removes_the_leader(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader, follower, other = await cluster.start_all()
@@ -98,6 +99,7 @@ async def test_a_caller_can_wait_for_the_vote_and_remove_a_member_that_gets_none
         assert leader.status.voters == ("n1", "n3")
 
 
+@pytest.mark.medium
 async def test_a_follower_and_a_leader_remove_themselves_but_the_last_member_stays(tmp_path):
     async with Cluster(tmp_path) as cluster:
         leader, follower, last = await cluster.start_all()
@@ -109,6 +111,7 @@ async def test_a_follower_and_a_leader_remove_themselves_but_the_last_member_sta
         assert list(last.members) == [last.node_id]
 
 
+@pytest.mark.medium
 async def test_a_leader_hands_over_when_it_is_closed_and_the_last_node_waits_for_nobody(tmp_path):
     # No election timeout passes in this test.
     async with asyncio.timeout(100), Cluster(tmp_path, election_timeout_seconds=3600) as cluster:
@@ -119,6 +122,7 @@ async def test_a_leader_hands_over_when_it_is_closed_and_the_last_node_waits_for
             await cluster.stop(node.node_id)
 
 
+@pytest.mark.medium
 async def test_a_wiped_node_is_refused_until_it_is_removed_and_added(tmp_path, caplog) -> None:
     caplog.set_level("INFO", "vaylix_node")
     async with Cluster(tmp_path) as cluster:
@@ -167,6 +171,7 @@ async def test_nodes_with_different_secrets_form_no_cluster_and_say_why(
                 await node.remove_member("n2", timeout_seconds=0.01)
 
 
+@pytest.mark.medium
 async def test_nodes_with_tls_form_a_cluster_but_not_with_a_foreign_authority(tmp_path, caplog):
     caplog.set_level("INFO", "vaylix_node")
     authority = trustme.CA()

@@ -31,6 +31,7 @@ class Table(PersistentStateMachine):
         self.restore_count += 1
 
 
+@pytest.mark.medium
 async def test_a_start_applies_only_the_commands_that_the_state_lacks(tmp_path) -> None:
     words, table = [b"a", b"b", b"c", b"d"], Table()
     async with Cluster(tmp_path, 1) as cluster:

@@ -21,6 +21,7 @@ from vaylix_node import (
 PACKAGE = Path(__file__).resolve().parents[1]
 
 
+@pytest.mark.medium
 def test_the_counter_of_the_readme_runs_as_three_processes() -> None:
     script = PACKAGE.parents[1] / "scripts" / "run_readme.py"
     command = [sys.executable, script, PACKAGE / "README.md"]
@@ -34,6 +35,7 @@ def test_the_package_is_imported_without_asyncio() -> None:
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 def test_proposals_on_all_nodes_keep_their_order_and_get_their_own_results(run, tmp_path) -> None:
     async def scenario():
@@ -65,6 +67,7 @@ async def test_a_start_logs_no_warning_while_the_other_nodes_are_still_missing(t
         assert await first.propose(b"late") == 1
 
 
+@pytest.mark.medium
 async def test_a_read_barrier_waits_for_what_another_node_has_acknowledged(tmp_path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.start_all()
@@ -78,6 +81,7 @@ async def test_a_read_barrier_waits_for_what_another_node_has_acknowledged(tmp_p
         assert cluster.machines[follower.node_id].words == [b"new"]
 
 
+@pytest.mark.medium
 async def test_proposals_that_a_connection_has_lost_are_sent_again_before_later_ones(tmp_path):
     async with Cluster(tmp_path) as cluster:
         _, follower, _ = await cluster.start_all()
@@ -90,6 +94,7 @@ async def test_proposals_that_a_connection_has_lost_are_sent_again_before_later_
         assert await cluster.words() == [b"lost", b"later"]
 
 
+@pytest.mark.medium
 async def test_proposals_outlast_their_leader_and_are_applied_once(tmp_path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.start_all()
@@ -105,6 +110,7 @@ async def test_proposals_outlast_their_leader_and_are_applied_once(tmp_path) -> 
         assert await cluster.words() == [b"committed", b"2", b"3"]
 
 
+@pytest.mark.medium
 async def test_a_timeout_says_whether_the_proposal_may_still_be_applied(tmp_path) -> None:
     async with Cluster(tmp_path, election_timeout_seconds=30) as cluster:
         _, follower, _ = await cluster.start_all()
@@ -122,6 +128,7 @@ async def test_a_timeout_says_whether_the_proposal_may_still_be_applied(tmp_path
         assert await cluster.words() == [b"sent", b"next"]
 
 
+@pytest.mark.medium
 async def test_closing_ends_all_calls_and_a_restart_gets_no_result_of_the_earlier_run(tmp_path):
     async with Cluster(tmp_path, election_timeout_seconds=30) as cluster:
         leader, follower, _ = await cluster.start_all()

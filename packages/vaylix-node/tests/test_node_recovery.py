@@ -10,6 +10,7 @@ from support.nodes import SECRET, Cluster, until
 from vaylix_node import DirectoryError, NodeStoppedError, recover
 
 
+@pytest.mark.medium
 async def test_a_closed_node_shows_all_its_commands_without_a_majority(tmp_path) -> None:
     async with Cluster(tmp_path, 2) as cluster:
         leader, follower = await cluster.start_all()
@@ -23,6 +24,7 @@ async def test_a_closed_node_shows_all_its_commands_without_a_majority(tmp_path)
             await cluster.stop(name)
 
 
+@pytest.mark.medium
 async def test_a_node_that_crashes_while_idle_shows_all_its_commands(tmp_path) -> None:
     async with Cluster(tmp_path, 2) as cluster, asyncio.timeout(60):
         leader, _ = await cluster.start_all()

@@ -30,6 +30,7 @@ class Fixed(Journal):
 LARGE = random.Random(1).randbytes(2 * MIB + 1)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "content", [b"", LARGE, [], [b"", b"a", LARGE, b""]], ids=["empty", "large", "none", "chunks"]
 )
@@ -41,6 +42,7 @@ async def test_restore_gets_what_snapshot_has_returned(content, tmp_path) -> Non
         assert restored.content == content
 
 
+@pytest.mark.medium
 async def test_a_larger_state_gets_fewer_snapshots_and_the_log_stays_short(tmp_path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = await cluster.start(machine=(machine := Fixed(bytes(16 * MIB))))
@@ -94,6 +96,7 @@ async def test_other_tasks_run_between_two_chunks_but_no_command_is_applied(tmp_
         assert await cluster.words() == [b"before", b"during", b"after"]
 
 
+@pytest.mark.medium
 async def test_the_others_go_on_during_a_snapshot_of_the_leader(tmp_path) -> None:
     async with Cluster(tmp_path, machine=Endless) as cluster:
         leader, *others = await cluster.start_all()
@@ -112,6 +115,7 @@ async def test_the_others_go_on_during_a_snapshot_of_the_leader(tmp_path) -> Non
         assert await cluster.words() == [b"before", *words]
 
 
+@pytest.mark.medium
 async def test_a_leader_hands_over_before_a_call_of_snapshot_if_the_last_was_slow(tmp_path):
     leaders = []
 
@@ -129,6 +133,7 @@ async def test_a_leader_hands_over_before_a_call_of_snapshot_if_the_last_was_slo
         assert [name == leader.node_id for name in leaders] == [True, False]
 
 
+@pytest.mark.medium
 async def test_a_node_that_lags_gets_a_snapshot_which_ends_its_own_and_its_proposals(tmp_path):
     # The first chunk of the snapshot may be lost, and is sent again after an election timeout.
     async with Cluster(tmp_path, election_timeout_seconds=2) as cluster:
@@ -158,6 +163,7 @@ class Faulty(Journal):
         return super().apply(command)
 
 
+@pytest.mark.medium
 async def test_an_exception_in_apply_stops_the_node_until_the_code_is_corrected(tmp_path, caplog):
     async with Cluster(tmp_path, 1) as cluster:
         node = await cluster.start(machine=Faulty())
@@ -177,6 +183,7 @@ async def test_an_exception_in_apply_stops_the_node_until_the_code_is_corrected(
         assert await cluster.words() == [b"before", b"poison", b"after"]
 
 
+@pytest.mark.medium
 async def test_the_others_go_on_when_apply_fails_only_on_the_leader(tmp_path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.start_all()
@@ -208,6 +215,7 @@ async def test_a_failed_snapshot_is_logged_and_tried_again(tmp_path, caplog, mon
         assert restored.content == b"corrected"
 
 
+@pytest.mark.medium
 async def test_an_exception_in_restore_fails_the_start_and_loses_nothing(tmp_path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = await cluster.start()
@@ -222,6 +230,7 @@ async def test_an_exception_in_restore_fails_the_start_and_loses_nothing(tmp_pat
         assert await cluster.words() == [b"kept"]
 
 
+@pytest.mark.medium
 async def test_a_requested_snapshot_is_restored_and_replaces_the_log_on_every_member(tmp_path):
     async with Cluster(tmp_path, election_timeout_seconds=10) as cluster:
         nodes = await cluster.start_all()
@@ -251,6 +260,7 @@ async def test_a_requested_snapshot_reports_its_failure_and_its_timeout(tmp_path
         await node.take_snapshot()
 
 
+@pytest.mark.medium
 async def test_members_take_their_snapshots_at_different_sizes_of_the_log(tmp_path) -> None:
     async with Cluster(tmp_path, machine=lambda: Fixed(b"")) as cluster:
         leader, *_ = await cluster.start_all()

@@ -15,6 +15,7 @@ def contents(directory) -> dict:
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
+@pytest.mark.medium
 async def test_a_refused_start_leaves_the_data_as_it_was(tmp_path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         await (await cluster.start()).propose(b"confidential")
@@ -40,6 +41,7 @@ async def test_a_refused_start_leaves_the_data_as_it_was(tmp_path) -> None:
         assert await cluster.words() == [b"confidential"]
 
 
+@pytest.mark.medium
 async def test_a_damaged_directory_is_refused_with_the_way_to_replace_the_node(tmp_path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = await cluster.start()

@@ -6,6 +6,7 @@ from support.nodes import Cluster, until
 from vaylix_node import NotAppliedError, Role
 
 
+@pytest.mark.medium
 async def test_leadership_moves_on_request_and_watchers_see_it(tmp_path) -> None:
     async with Cluster(tmp_path, election_timeout_seconds=3600) as cluster:
         first, second, third = await cluster.start_all()
@@ -31,6 +32,7 @@ async def test_leadership_moves_on_request_and_watchers_see_it(tmp_path) -> None
         assert [status.role async for status in changes] == [Role.STOPPED]
 
 
+@pytest.mark.medium
 async def test_a_leader_shows_the_lag_of_each_member(tmp_path) -> None:
     async with Cluster(tmp_path, election_timeout_seconds=3600) as cluster:
         leader, *_ = await cluster.start_all()

@@ -39,6 +39,7 @@ async def until_waiting(url: str, count: int) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.medium
 async def test_stored_and_removed_keys_are_locked_in_one_order(postgres: Postgres) -> None:
     url = postgres.new_database()
     store = PostgresStore(url)

@@ -43,6 +43,7 @@ async def four_clients(postgres: Postgres, tmp_path: Path) -> AsyncIterator[list
         ]
 
 
+@pytest.mark.medium
 async def test_a_contended_lock_has_one_holder_and_growing_tokens(
     postgres: Postgres, tmp_path: Path
 ) -> None:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 ENTRIES = {b"a": Entry(b"v", 1, 0)}
 
 
+@pytest.mark.medium
 async def test_a_standby_that_comes_first_is_skipped_unless_the_url_says_otherwise(
     postgres: Postgres, standby: Postgres
 ) -> None:

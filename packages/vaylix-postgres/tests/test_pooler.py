@@ -105,6 +105,7 @@ async def proxy_for(postgres: Postgres) -> AsyncIterator[Proxy]:
                 await asyncio.gather(*proxy.relays)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "name", ["check_scans_in_order", "check_prevents_write_skew", "check_revisions_follow_values"]
 )

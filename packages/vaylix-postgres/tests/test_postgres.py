@@ -45,6 +45,7 @@ async def until_healthy(client: WireClient) -> None:
         await asyncio.sleep(0.05)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("check", ENGINE_CHECKS)
 async def test_it_passes_the_engine_checks(check, postgres: Postgres) -> None:
     (engine,) = vaylix_data_engines()
@@ -211,6 +212,7 @@ async def test_a_cancelled_call_leaves_no_transaction_behind(postgres: Postgres)
     await store.close()
 
 
+@pytest.mark.medium
 def test_no_secret_is_shown(tmp_path: Path) -> None:
     file = tmp_path / "engine.url"
     # Nothing listens in a new directory.

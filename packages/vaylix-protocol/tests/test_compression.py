@@ -72,6 +72,7 @@ segments = st.one_of(
 )
 
 
+@pytest.mark.medium
 @given(st.lists(segments, min_size=1, max_size=5))
 def test_frames_and_skippable_frames_decode_to_their_concatenation(
     parts: list[tuple[bytes, bytes]],
@@ -85,6 +86,7 @@ def test_frames_and_skippable_frames_decode_to_their_concatenation(
         assert code_of(payload, len(content) - 1) is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
 
 
+@pytest.mark.medium
 @given(st.lists(segments, min_size=1, max_size=3), st.data())
 def test_a_stream_cut_inside_a_frame_is_refused(
     parts: list[tuple[bytes, bytes]], data: st.DataObject
@@ -96,11 +98,13 @@ def test_a_stream_cut_inside_a_frame_is_refused(
     assert code_of(payload + last[:cut]) is ErrorCode.COMPRESSION_FAILED
 
 
+@pytest.mark.medium
 @given(segments, st.binary(min_size=1, max_size=10))
 def test_junk_behind_a_frame_is_refused(part: tuple[bytes, bytes], junk: bytes) -> None:
     assert code_of(part[0] + junk) is ErrorCode.COMPRESSION_FAILED
 
 
+@pytest.mark.medium
 @given(segments, st.integers(0, 400), st.integers(1, 255))
 def test_damage_is_refused_or_yields_bytes_within_the_limit(
     part: tuple[bytes, bytes], position: int, damage: int

@@ -236,6 +236,7 @@ def test_other_replies_are_shown(reply, text: str) -> None:
     assert format_reply(reply) == text
 
 
+@pytest.mark.medium
 @given(replies())
 def test_every_reply_can_be_shown_in_every_mode(reply) -> None:
     for mode in OutputMode:

@@ -134,11 +134,13 @@ def check_invariant(
 cut_points = st.lists(st.integers(0, 5000), max_size=8)
 
 
+@pytest.mark.medium
 @given(CONNECTIONS, st.binary(max_size=200), cut_points)
 def test_random_bytes(create: Callable[[], Connection], stream: bytes, cuts: list[int]) -> None:
     check_invariant(create, stream, cuts)
 
 
+@pytest.mark.medium
 @given(
     CONNECTIONS,
     st.lists(st.tuples(st.binary(max_size=80), st.booleans()), max_size=6),
@@ -152,6 +154,7 @@ def test_random_bodies_in_valid_frames(
     check_invariant(create, stream, cuts)
 
 
+@pytest.mark.medium
 @given(
     st.sampled_from([open_server, open_client]),
     st.lists(
@@ -199,6 +202,7 @@ def damaged_streams(draw: st.DrawFn) -> bytes:
     return bytes(stream)
 
 
+@pytest.mark.medium
 @given(damaged_streams(), cut_points)
 def test_damaged_requests(stream: bytes, cuts: list[int]) -> None:
     check_invariant(open_server, stream, cuts)
@@ -214,6 +218,7 @@ def test_damage_inside_a_compressed_body_with_a_right_checksum(stream: bytes) ->
     check_invariant(open_server, frame(bytes(damaged), flags=1), [20])
 
 
+@pytest.mark.medium
 @given(st.lists(replies(), max_size=4), st.integers(0, 300), st.integers(0, 255))
 def test_damaged_responses(sent: list[Reply], position: int, damage: int) -> None:
     stream = b""
@@ -341,6 +346,7 @@ def test_unknown_capabilities_are_dropped(capabilities: int) -> None:
     assert negotiation.max_frame_bytes == MAX_FRAME_BYTES
 
 
+@pytest.mark.medium
 @given(commands(), st.integers(1, 40))
 def test_cut_payloads_are_errors_of_the_request_only(command: Command, cut: int) -> None:
     pair = ConnectedPair(client_settings=ConnectionSettings(compression_threshold_bytes=2**20))

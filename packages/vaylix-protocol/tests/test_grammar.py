@@ -100,6 +100,7 @@ def test_any_line_is_a_command_or_a_command_error(line: str) -> None:
             assert error.error_code.code.startswith("CMD-")  # noqa: PT017 - either is right
 
 
+@pytest.mark.medium
 @given(st.text(max_size=20), st.text(max_size=20))
 def test_any_text_can_be_written_in_quotes(key: str, value: str) -> None:
     def quote(text: str) -> str:

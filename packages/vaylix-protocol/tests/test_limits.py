@@ -520,6 +520,7 @@ def test_one_at_a_time_can_be_changed_between_any_two_calls() -> None:
     assert (server.has_more, server.buffered_bytes) == (False, 0)
 
 
+@pytest.mark.medium
 def test_one_at_a_time_many_small_frames_are_not_copied_for_each() -> None:
     server = ConnectedPair().server
     server.one_at_a_time = True

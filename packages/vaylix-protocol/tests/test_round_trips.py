@@ -63,6 +63,7 @@ SETTINGS = [
 ]
 
 
+@pytest.mark.medium
 @given(request_ids(), any_command(), metadata(), st.sampled_from(SETTINGS))
 def test_requests_arrive_as_they_were_sent(
     request_id: bytes, command: Command, extra: Metadata, settings: ConnectionSettings
@@ -75,6 +76,7 @@ def test_requests_arrive_as_they_were_sent(
     assert (event.request_id, event.command, event.metadata) == (request_id, command, extra)
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(request_ids(), any_command()), max_size=6))
 def test_pipelined_requests_arrive_in_order_however_they_are_cut(
     requests: list[tuple[bytes, Command]],
@@ -89,6 +91,7 @@ def test_pipelined_requests_arrive_in_order_however_they_are_cut(
     assert [(e.request_id, e.command) for e in whole if isinstance(e, Request)] == requests
 
 
+@pytest.mark.medium
 @given(request_ids(), any_command(), st.data(), st.sampled_from(SETTINGS))
 def test_replies_arrive_as_they_were_sent(
     request_id: bytes, command: Command, data: st.DataObject, settings: ConnectionSettings
@@ -117,6 +120,7 @@ def test_replies_arrive_as_they_were_sent(
     assert events == [Response(request_id, reply)]
 
 
+@pytest.mark.medium
 @given(request_ids(), replies())
 def test_every_kind_of_reply_survives_encoding(request_id: bytes, reply: Reply) -> None:
     identifier, status, reader = split_response(encode_response(request_id, reply))
@@ -125,6 +129,7 @@ def test_every_kind_of_reply_survives_encoding(request_id: bytes, reply: Reply) 
     assert decode_reply(status, reader, reply.kind) == reply
 
 
+@pytest.mark.medium
 @given(request_ids(), st.binary(max_size=2000), st.integers(-(2**63), 2**63 - 1), st.booleans())
 def test_fast_path_senders_agree_with_send_reply(
     request_id: bytes, data: bytes, number: int, flag: bool
@@ -142,6 +147,7 @@ def test_fast_path_senders_agree_with_send_reply(
         assert fast == [server.send_reply(request_id, reply) for reply in replies_sent]
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(request_ids(), st.none() | st.binary(max_size=99)), max_size=8))
 def test_batch_senders_agree_with_send_reply(rows: list[tuple[bytes, bytes | None]]) -> None:
     ids, values = [row[0] for row in rows], [row[1] for row in rows]
@@ -197,6 +203,7 @@ def test_the_fast_path_for_get_and_set_agrees_with_the_general_decoder(
     assert events == [decode_request(body)]
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(request_ids(), any_command()), max_size=12), st.integers(1, 400))
 def test_runs_hold_the_same_requests(
     requests: list[tuple[bytes, Command]], chunk_bytes: int
@@ -229,6 +236,7 @@ def bodies(draw: st.DrawFn) -> bytes:
     return bytes((flags,)) + draw(request_ids()) + bytes((opcode,)) + payload
 
 
+@pytest.mark.medium
 @effort(max_examples=1000)
 @given(st.lists(bodies(), max_size=6), st.integers(1, 400), st.data())
 def test_runs_are_validated_like_single_requests(

@@ -68,6 +68,7 @@ class NaiveMembership:
         return True
 
 
+@pytest.mark.medium
 @given(st.lists(CHANGES, max_size=12))
 @settings(max_examples=200)
 def test_memberships_change_as_in_the_reference_model(changes: list[MembershipChange]) -> None:
@@ -88,6 +89,7 @@ def test_memberships_change_as_in_the_reference_model(changes: list[MembershipCh
         assert Configuration.decode(configuration.encode()) == configuration
 
 
+@pytest.mark.medium
 @given(
     st.lists(
         st.one_of(

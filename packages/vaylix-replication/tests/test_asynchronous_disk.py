@@ -167,6 +167,7 @@ def test_a_paused_node_acknowledges_in_bounded_memory_and_applies_afterwards() -
     assert [batch.first_index for batch in node.applied] == list(range(1, 202))
 
 
+@pytest.mark.medium
 @given(
     st.lists(
         st.one_of(

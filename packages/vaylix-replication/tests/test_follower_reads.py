@@ -45,6 +45,7 @@ def test_a_leader_with_leases_or_without_a_commit_of_its_term_grants_nothing_at_
     assert not is_granted_at_once(node, "b")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(20))
 def test_no_promise_is_broken_by_faults_among_three_voters_without_leases(seed: int) -> None:
     options = msgspec.structs.replace(

@@ -113,6 +113,7 @@ def make_append(payload: bytes = b"value", count: int = 3) -> Append:
     )
 
 
+@pytest.mark.medium
 @given(MESSAGES)
 @settings(max_examples=300)
 def test_every_message_round_trips(message: Message) -> None:

@@ -382,6 +382,7 @@ def test_a_proposal_is_not_stamped_before_the_present_time() -> None:
     node.raft.propose(in_time)
 
 
+@pytest.mark.medium
 def test_an_append_holds_no_more_batches_than_a_peer_accepts() -> None:
     """A disk counts the bytes of payloads only, so empty batches fit in any number."""
     empty = [

@@ -39,6 +39,7 @@ def commits(group: LockstepGroup) -> bool:
     return batch in leader.applied
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("nodes", "step"), [("abc", 1), ("abcd", 1), ("abcde", 7)])
 def test_a_node_that_reaches_a_majority_is_enough(nodes: str, step: int) -> None:
     for broken in graphs(nodes, step):

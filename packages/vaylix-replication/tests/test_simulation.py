@@ -44,6 +44,7 @@ def report_of(seed: int) -> Report:
     return simulate(SimulationOptions.draw(seed))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", FIXED_SEEDS)
 def test_no_promise_is_broken(seed: int) -> None:
     assert report_of(seed).answered_count > 0
@@ -129,6 +130,7 @@ def test_a_failure_carries_its_options(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "seed=5" in caught.value.__notes__[0]
 
 
+@pytest.mark.medium
 def test_the_command_replays_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3"]) == 0
     assert "1 seeds without a violation" in capsys.readouterr().out
@@ -147,6 +149,7 @@ def test_the_command_names_the_seed_that_fails(
     assert "--seed 3" in capsys.readouterr().err
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [4, 8, 9, 17, 21, 38, 48])
 def test_healing_is_final(seed: int) -> None:
     """Each of these seeds has a fault scheduled, or a node paused, when everything is healed."""
@@ -161,6 +164,7 @@ def test_healing_is_final(seed: int) -> None:
     assert [process.life for process in simulation.processes.values()] == lives
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("seeds", "slow_count", "code"),
     [(199, 199, 0), (200, 2, 0), (200, 3, 1), (299, 2, 0), (299, 3, 1), (300, 3, 0)],
@@ -400,6 +404,7 @@ def test_a_whole_group_without_faults_answers_everything() -> None:
     assert report.answered_count == report.operation_count
 
 
+@pytest.mark.medium
 def test_a_group_that_starts_with_one_voter_grows() -> None:
     options = SimulationOptions(seed=4, voters=1, spares=4, membership_interval_ms=30)
     simulation = Simulation(msgspec.structs.replace(options, snapshot_entries=5))

@@ -72,6 +72,7 @@ def catch_up(links: SlowLinks, batch_count: int, batch_bytes: int) -> tuple[int,
     return simulation.network.sent_bytes[link] - sent_before, (schedule.now - began) / SECOND
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_shared", [False, True], ids=["own buffer", "shared buffer"])
 @pytest.mark.parametrize("is_snapshot", [False, True], ids=["entries", "snapshot"])
 @pytest.mark.parametrize(
@@ -128,6 +129,7 @@ def test_a_probe_that_waits_behind_a_large_batch_does_not_replace_the_heartbeat(
     assert [type(message) for to, message in node.sent if to == "b"] == [Append, Heartbeat]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(20))
 def test_no_promise_is_broken_by_faults_on_slow_links(seed: int) -> None:
     options = msgspec.structs.replace(SimulationOptions.draw(seed), chunk_bytes=4096)

@@ -273,6 +273,7 @@ async def test_a_pattern_has_a_bound_whatever_the_limit_for_keys(tmp_path):
         assert words(replies) == [[], "ERR"]
 
 
+@pytest.mark.medium
 async def test_patterns_and_arguments_mean_what_they_do_in_valkey(tmp_path):
     rng = random.Random(33)
     names = {"".join(rng.choices("ab-]^\\*?é", k=rng.randrange(1, 4))) for _ in range(300)}

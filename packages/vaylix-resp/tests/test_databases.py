@@ -43,6 +43,7 @@ def test_stored_keys_never_change(database, key, stored):
     assert stored_key(database, key) == stored.encode()
 
 
+@pytest.mark.medium
 @given(st.integers(0, 15), KEYS)
 def test_a_stored_key_is_text_that_tells_its_database_and_key(database, key):
     stored = stored_key(database, key).decode().encode()
@@ -61,6 +62,7 @@ def test_the_table_counts_a_key_in_the_database_of_its_client(database, key):
     assert keyspace.table.key_counts(database, 1) == (1, 0, 0)
 
 
+@pytest.mark.medium
 @settings(max_examples=300)
 @given(st.integers(0, 1), KEYS, st.data())
 def test_the_pattern_for_the_server_finds_each_key_that_the_clients_pattern_matches(
@@ -146,6 +148,7 @@ async def test_flushdb_of_the_only_database_is_atomic_and_durable(tmp_path, monk
         assert await (await server.login()).ask("DBSIZE") == 50
 
 
+@pytest.mark.medium
 async def test_a_follower_flushes_database_0_with_and_without_others(tmp_path):
     async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
         _, follower, _ = await cluster.roles()
@@ -191,6 +194,7 @@ async def test_a_grant_confines_a_user_to_one_database(tmp_path):
         assert words(replies) == ["OK", *["NOPERM"] * 3]
 
 
+@pytest.mark.medium
 async def test_flushdb_names_the_permission_that_it_lacks(tmp_path):
     async with serve_resp(tmp_path) as server:
         admin = await server.login()

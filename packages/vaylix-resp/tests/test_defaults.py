@@ -37,6 +37,7 @@ async def test_the_port_takes_large_values_and_many_keys_and_vtp2_does_not(tmp_p
         assert (await own.ask(vtp.MGet((b"page",) * 257))).code == "SRV-013"
 
 
+@pytest.mark.medium
 async def test_vtp2_reads_backs_up_and_restores_the_largest_value(tmp_path):
     async with serve_resp(tmp_path) as server:
         redis, own = await server.login(), await server.memory.login()
@@ -140,6 +141,7 @@ def test_limits_are_plain_integers():
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(limits)) == limits
 
 
+@pytest.mark.medium
 async def test_a_leader_takes_the_large_writes_of_a_followers_port(tmp_path):
     async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
         _, follower, _ = await cluster.roles()
@@ -158,6 +160,7 @@ def test_a_protocol_cannot_declare_a_limit_that_no_flag_could_set(limits):
         WireProtocol(name="other", new_codec=object, default_limits=limits)
 
 
+@pytest.mark.medium
 async def test_one_outdated_password_locks_nobody_out_and_is_audited_each_time(tmp_path):
     async with serve_resp(tmp_path, auth_failure_limit=2) as server:
         # Beyond the limit for the name from any address, too.

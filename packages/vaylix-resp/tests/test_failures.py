@@ -45,6 +45,7 @@ async def two_clients_of(engine, directory):
             yield first, second
 
 
+@pytest.mark.medium
 async def test_watch_evaluated_commands_and_scripts_work_in_front_of_a_data_engine(tmp_path):
     engine = Engine()
     async with two_clients_of(engine, tmp_path) as (client, other):
@@ -75,6 +76,7 @@ async def test_a_commit_that_a_data_engine_leaves_open_is_reported_and_not_repea
         assert (error.text[-9:], engine.failure_count) == ("[SRV-005]", 1)
 
 
+@pytest.mark.medium
 async def test_a_server_that_stops_answers_the_script_that_runs(tmp_path, monkeypatch):
     run, has_begun, goes_on = Scripts.run, asyncio.Event(), asyncio.Event()
 
@@ -105,6 +107,7 @@ async def login_at(node, user, password):
     return client
 
 
+@pytest.mark.medium
 async def test_a_follower_that_lags_denies_nothing_and_then_serves_a_busy_connection(
     tmp_path, monkeypatch
 ):
@@ -172,17 +175,20 @@ async def add_beside_increments(client, rivals, monkeypatch):
     assert int(await client.ask("GET n")) == sum(counts) + 12
 
 
+@pytest.mark.medium
 async def test_a_job_needs_three_attempts_at_most_beside_plain_writes(tmp_path, monkeypatch):
     async with serve_resp(tmp_path) as server:
         client, *rivals = [await server.login() for _ in range(4)]
         await add_beside_increments(client, rivals, monkeypatch)
 
 
+@pytest.mark.medium
 async def test_a_job_succeeds_beside_plain_writes_in_front_of_a_data_engine(tmp_path, monkeypatch):
     async with two_clients_of(Engine(), tmp_path) as (client, rival):
         await add_beside_increments(client, [rival], monkeypatch)
 
 
+@pytest.mark.medium
 async def test_a_job_at_a_follower_succeeds_beside_plain_writes_at_all_nodes(tmp_path, monkeypatch):
     settings = {"listen": LISTEN, "replication_ack_timeout_ms": 100_000, "disable_auth": False}
     async with LocalCluster(tmp_path, **settings) as cluster:

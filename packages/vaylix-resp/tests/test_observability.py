@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from support.resp import serve_resp
 from vaylix_server.telemetry.histograms import NAMES_MAX, Histograms
 
@@ -10,6 +12,7 @@ SCRIPT = ["EVAL", "return redis.call('incr', KEYS[1])", 1, "n"]
 COMMANDS = ("GET k", "APPEND k v", SCRIPT, "MULTI", "SET k 1", "STRLEN k", "STRLEN k", "EXEC")
 
 
+@pytest.mark.medium
 async def test_the_request_log_names_each_command(tmp_path):
     async with serve_resp(tmp_path, log_requests=True) as server:
         await (await server.login()).ask_all(*COMMANDS)
@@ -17,6 +20,7 @@ async def test_the_request_log_names_each_command(tmp_path):
     assert names == ["AUTH", "GET", "APPEND", "EVAL", "MULTI", "SET", "STRLEN", "STRLEN", "EXEC"]
 
 
+@pytest.mark.medium
 async def test_each_command_is_in_the_histogram_of_its_name_once(tmp_path):
     async with serve_resp(tmp_path, http_bind="127.0.0.1:0") as server:
         await (await server.login()).ask_all(*COMMANDS)
@@ -34,6 +38,7 @@ def test_a_plugin_cannot_make_histograms_without_bound():
     assert sum(histograms.requests["other"].counts) == 5
 
 
+@pytest.mark.medium
 async def test_a_slow_script_or_transaction_is_one_slow_command(tmp_path):
     slow = ["EVAL", "for i = 1, 3e6 do end", 0]
     async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
@@ -50,6 +55,7 @@ async def test_a_slow_script_or_transaction_is_one_slow_command(tmp_path):
     ]
 
 
+@pytest.mark.medium
 async def test_each_error_reply_is_counted_once(tmp_path):
     failing = [
         *("INCR text", "INCRBYFLOAT text 1", "GET", "NOSUCH", "EXEC", "SELECT 99", "AUTH wrong"),

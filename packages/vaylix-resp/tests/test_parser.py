@@ -39,6 +39,7 @@ async def test_a_command_behind_ignored_input_is_answered(tmp_path, ignored):
             assert await client.receive() == reply
 
 
+@pytest.mark.medium
 def test_the_plugin_loads_nothing_until_it_is_asked_to_listen():
     script = (
         "import sys, vaylix_resp; vaylix_resp.vaylix_wire_protocols(); "

@@ -17,6 +17,7 @@ def batch_count(server):
     return server.memory.server.services.metrics.write_batches
 
 
+@pytest.mark.medium
 async def test_a_pipeline_of_evaluated_commands_and_scripts_needs_one_sync(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()

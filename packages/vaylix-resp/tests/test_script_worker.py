@@ -102,6 +102,7 @@ async def check_changes_nothing(cases):
         assert trial.values[1] == b"secret"
 
 
+@pytest.mark.medium
 async def test_a_script_that_leaves_the_sandbox_changes_nothing_and_its_batch_goes_on():
     hidden = (
         "os io debug package require python load loadstring loadfile dofile getfenv setfenv "
@@ -310,6 +311,7 @@ async def test_short_forms_of_commands_do_what_the_table_does(monkeypatch, value
             assert results[0] == results[1], commands
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("calls", "value", "expires_at_ms"),
     [
@@ -454,6 +456,7 @@ async def test_a_batch_ends_behind_the_script_with_which_its_replies_are_large(m
         assert await trial.run(INCR) == [3]
 
 
+@pytest.mark.medium
 async def test_a_script_whose_writes_exceed_a_message_changes_nothing():
     scripts = Scripts(lambda _: None)
     keys = KEYS[: OUTCOME_BYTES_MAX // 2**20 + 1]

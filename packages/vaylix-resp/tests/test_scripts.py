@@ -116,6 +116,7 @@ def comparable(reply):
     return Failure(reply.word) if isinstance(reply, Failure) else reply
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("version", [2, 3])
 async def test_scripts_reply_and_write_as_in_valkey(tmp_path, version):
     async with serve_valkey() as valkey, serve_resp(tmp_path) as server:
@@ -129,6 +130,7 @@ async def test_scripts_reply_and_write_as_in_valkey(tmp_path, version):
             assert comparable(replies[0]) == comparable(replies[1]), (command, replies)
 
 
+@pytest.mark.medium
 async def test_scripts_pass_numbers_to_commands_in_the_notation_of_valkey(tmp_path):
     source = """local texts = {}
         for _, text in ipairs(ARGV) do
@@ -153,6 +155,7 @@ async def test_scripts_pass_numbers_to_commands_in_the_notation_of_valkey(tmp_pa
         assert await (await server.login()).ask(command) == expected
 
 
+@pytest.mark.medium
 async def test_scripts_of_many_clients_on_one_key_each_run_once(tmp_path):
     async with serve_resp(tmp_path) as server:
         clients = [await server.login() for _ in range(10)]
@@ -176,6 +179,7 @@ async def test_jobs_of_several_queues_on_busy_keys_all_succeed(tmp_path):
         assert await ann.ask("MGET a b") == [b"20", b"20"]
 
 
+@pytest.mark.medium
 async def test_an_endless_script_delays_no_request_for_another_key(tmp_path):
     async with serve_resp(tmp_path) as server:
         looping, other = await server.login(), await server.login()
@@ -214,6 +218,7 @@ async def test_a_script_that_is_evaluated_again_counts_as_a_conflict(tmp_path, m
         assert server.memory.server.services.metrics.atomic_conflicts == 1
 
 
+@pytest.mark.medium
 async def test_a_script_has_the_permissions_of_its_user(tmp_path):
     async with serve_resp(tmp_path) as server:
         manager = await server.memory.login()
@@ -234,6 +239,7 @@ async def test_a_script_has_the_permissions_of_its_user(tmp_path):
         assert await admin.ask("GET public:a") == b"1"
 
 
+@pytest.mark.medium
 async def test_a_script_that_wrote_is_audited_as_executed_whatever_it_replies(tmp_path):
     path = tmp_path / "audit.log"
     fail = "return {err = 'NOPERM no [SRV-017]'}"
@@ -246,6 +252,7 @@ async def test_a_script_that_wrote_is_audited_as_executed_whatever_it_replies(tm
     assert codes == [None, ErrorCode.INVALID_OPTION.code]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("database", [0, 3])
 async def test_a_script_sees_the_keys_of_its_database_by_the_names_of_its_client(
     tmp_path, database
@@ -267,6 +274,7 @@ async def test_a_script_sees_the_keys_of_its_database_by_the_names_of_its_client
         assert "key '@db1/b' was not declared" in error.text
 
 
+@pytest.mark.medium
 async def test_a_script_may_declare_and_read_as_many_keys_as_a_command(tmp_path):
     source = """for _, key in ipairs(KEYS) do
             redis.call('get', key) redis.call('ttl', key) redis.call('exists', key)
@@ -287,6 +295,7 @@ async def test_script_exists_takes_as_many_digests_as_the_cache_has_scripts(tmp_
         assert "at most" in (await client.ask(["SCRIPT", "EXISTS", *range(10_001)])).text
 
 
+@pytest.mark.medium
 async def test_large_values_pass_through_a_script(tmp_path):
     value = bytes(range(256)) * 4096
     source = "return {redis.call('getset', KEYS[1], ARGV[1]), ARGV[1]}"
@@ -304,6 +313,7 @@ async def test_scripts_can_be_disabled(tmp_path):
             assert "--resp-scripts" in reply.text
 
 
+@pytest.mark.medium
 async def test_a_script_without_keys_meets_the_rate_limit(tmp_path):
     async with serve_resp(tmp_path, requests_per_second=1, request_burst=2) as server:
         client = await server.login()

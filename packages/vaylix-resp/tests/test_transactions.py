@@ -25,6 +25,7 @@ async def test_a_failing_command_leaves_the_others_and_a_refused_one_aborts_all(
         assert await client.ask("MGET a b") == [b"x", b"1"]
 
 
+@pytest.mark.medium
 async def test_scripts_and_commands_without_keys_run_within_a_transaction(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
@@ -75,6 +76,7 @@ async def test_watch_compares_revision_and_expiry(tmp_path, between, reply):
         assert (await client.ask_all(*sent))[-1] == reply
 
 
+@pytest.mark.medium
 async def test_concurrent_clients_lose_no_update_whichever_path_they_take(tmp_path):
     async def by_watch(client):
         while True:
@@ -179,6 +181,7 @@ async def test_the_flags_that_the_manual_names_allow_a_transaction_on_many_keys(
         assert (await client.ask_all("MULTI", store, *expiries, "EXEC"))[-1] == ["OK", *[1] * 1000]
 
 
+@pytest.mark.medium
 async def test_transactions_of_ten_thousand_commands_work_with_the_defaults(tmp_path):
     keys = range(10_000)
     async with serve_resp(tmp_path) as server:
@@ -259,6 +262,7 @@ async def test_a_conflict_on_large_values_is_repeated_like_any_other(tmp_path, m
         assert await client.receive() == 0
 
 
+@pytest.mark.medium
 async def test_the_keys_of_a_script_are_authorized_before_they_are_read(tmp_path, monkeypatch):
     read, submit = [], CodecClient.submit
 
@@ -276,6 +280,7 @@ async def test_the_keys_of_a_script_are_authorized_before_they_are_read(tmp_path
         assert await client.ask([*script, "r:1"]) == 1
 
 
+@pytest.mark.medium
 async def test_the_text_of_an_error_does_not_choose_its_audit_record(tmp_path):
     path = tmp_path / "audit.log"
     async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:

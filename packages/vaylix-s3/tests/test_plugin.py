@@ -41,6 +41,7 @@ def test_an_unusable_endpoint_is_refused_with_its_remedy(monkeypatch, endpoint, 
         SCHEME.open("s3://bucket/prefix")
 
 
+@pytest.mark.medium
 def test_a_server_finds_the_plugin_and_does_not_load_the_library():
     command = [sys.executable, "-v", "-m", "vaylix_server", "plugins", "list"]
     listed = subprocess.run(command, capture_output=True, text=True, check=True)
@@ -49,6 +50,7 @@ def test_a_server_finds_the_plugin_and_does_not_load_the_library():
     assert "import 'obstore" not in listed.stderr
 
 
+@pytest.mark.medium
 def test_a_server_without_the_plugin_names_the_remedy(tmp_path):
     (tmp_path / "key").write_text("5a" * 32)
     # With the plugin this URL would be refused, too, so the library cannot connect anywhere.

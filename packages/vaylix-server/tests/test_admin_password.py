@@ -52,6 +52,7 @@ async def test_the_default_pair_does_not_reset_a_password_and_the_log_says_so(
     assert WELL_KNOWN not in log
 
 
+@pytest.mark.medium
 async def test_a_new_password_is_set_and_nothing_is_said_about_it(tmp_path: Path) -> None:
     await passwords_that_work(tmp_path, CHOSEN)
     for _ in range(2):

@@ -324,6 +324,7 @@ PARTS = st.lists(
 TAGS = st.none() | st.just(storage.Tag(1, 1))
 
 
+@pytest.mark.medium
 @given(
     st.one_of(
         SUMS,

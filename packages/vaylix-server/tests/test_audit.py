@@ -140,6 +140,7 @@ TEMPLATES = st.builds(
 ).map(EventTemplate)
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(TEMPLATES, NUMBERS, st.binary(min_size=16, max_size=16), NUMBERS)),
     st.sampled_from([0, 8, 99, 2**63]),
@@ -154,6 +155,7 @@ def test_the_encoder_of_the_server_writes_the_lines_of_the_library(
     )
 
 
+@pytest.mark.medium
 async def test_replies_do_not_wait_for_a_disk_that_hangs(tmp_path, monkeypatch):
     hangs, goes_on, sync = threading.Event(), threading.Event(), os.fdatasync
 
@@ -522,6 +524,7 @@ async def test_a_running_server_names_logrotate_and_resumes_after_either_remedy(
     assert f"records={1 + is_put_back}" in audit_tool("verify", tmp_path).output
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("how", ROTATIONS)
 async def test_a_start_names_logrotate_and_accepts_only_the_unchanged_copy(tmp_path, how):
     async def log_in():

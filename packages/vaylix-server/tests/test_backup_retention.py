@@ -51,6 +51,7 @@ async def test_the_newest_dumps_are_kept_across_restarts(tmp_path, days):
     assert await back_up(tmp_path, days, "v") == ["v", "w", "x"]
 
 
+@pytest.mark.medium
 async def test_retention_removes_only_what_this_node_wrote_under_it(tmp_path, days):
     shared = tmp_path / "shared"
     await back_up(tmp_path / "a", days, "before", backup_dir=shared)
@@ -67,6 +68,7 @@ async def test_a_new_dump_stays_although_the_clock_went_back(tmp_path, days):
     assert await back_up(tmp_path, days, "a", "b", step=-1, backup_retain=1) == ["b"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("error_days", [3000, -3000])
 async def test_dumps_go_in_their_order_after_a_wrong_clock(tmp_path, days, error_days):
     await back_up(tmp_path, days, "a", backup_retain=2)

@@ -23,6 +23,7 @@ def simulate(seed: int, monkeypatch) -> None:
     world.run(STEPS)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(int(os.environ.get("VAYLIX_BACKUP_SEEDS", "4"))))
 def test_every_offered_time_restores_what_was_committed_then(seed, monkeypatch) -> None:
     simulate(seed, monkeypatch)

@@ -209,6 +209,7 @@ async def test_what_no_client_could_read_or_remove_is_not_restored(
         assert await client.ask(vtp.List()) == Entries(((b"k", b"v"),))
 
 
+@pytest.mark.medium
 async def test_the_longest_key_and_value_are_restored_and_can_be_read_and_removed(
     tmp_path: Path,
 ) -> None:

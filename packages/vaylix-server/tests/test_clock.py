@@ -128,6 +128,7 @@ def test_says_how_far_the_wall_clock_is_behind_the_log_from_the_start_on(
     assert not keeper.is_far_off
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.integers(0, 100_000), st.integers(-29_000, 29_000)), max_size=40))
 def test_gains_at_most_one_percent_whatever_small_steps_the_wall_clock_makes(
     steps: list[tuple[int, int]],
@@ -143,6 +144,7 @@ def test_gains_at_most_one_percent_whatever_small_steps_the_wall_clock_makes(
         before = now
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(st.integers(0, 400_000), st.integers(-10_000_000, 10_000_000)), max_size=40)
 )

@@ -57,6 +57,7 @@ async def move(nodes: list[LocalNode], ports: list[int]) -> None:
         node.settings = replace(node.settings, port=port, cluster_peers=peers)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [1, 3])
 async def test_a_cluster_that_moves_comes_back_and_logs_its_addresses(tmp_path, count) -> None:
     async with LocalCluster(tmp_path, count) as cluster:
@@ -73,6 +74,7 @@ async def test_a_cluster_that_moves_comes_back_and_logs_its_addresses(tmp_path, 
         assert "the flags have n1 at" in leader.output.getvalue()
 
 
+@pytest.mark.medium
 async def test_a_read_replica_moves_with_its_cluster_and_gets_no_vote(tmp_path) -> None:
     async with LocalCluster(tmp_path, 1) as cluster:
         (leader,) = await cluster.roles()
@@ -90,6 +92,7 @@ async def test_a_read_replica_moves_with_its_cluster_and_gets_no_vote(tmp_path) 
         assert await logged(leader, "voter") == {"n1": "true", "r": "false"}
 
 
+@pytest.mark.medium
 async def test_outdated_flags_do_not_undo_an_address_of_cluster_join(tmp_path) -> None:
     """Both addresses lead to the member, so its link may find it by either after a restart."""
     async with LocalCluster(tmp_path) as cluster:
@@ -132,6 +135,7 @@ async def refusal(leader: LocalNode, name: str, address: str) -> str:
     return reply.message
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("impatient")
 async def test_cluster_join_refuses_an_address_where_the_node_is_not(tmp_path, monkeypatch) -> None:
     async with LocalCluster(tmp_path) as cluster:
@@ -163,6 +167,7 @@ async def test_cluster_join_refuses_an_address_where_the_node_is_not(tmp_path, m
         assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("impatient")
 async def test_cluster_join_moves_members_and_may_be_repeated(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
@@ -180,6 +185,7 @@ async def test_cluster_join_moves_members_and_may_be_repeated(tmp_path) -> None:
         assert (await logged(leader))[leader.name] == alias
 
 
+@pytest.mark.medium
 async def test_cluster_join_waits_for_a_member_that_starts_and_checks_one_at_a_time(
     tmp_path, monkeypatch
 ) -> None:
@@ -196,6 +202,7 @@ async def test_cluster_join_waits_for_a_member_that_starts_and_checks_one_at_a_t
         assert await operator.receive() == vtp.Ok()
 
 
+@pytest.mark.medium
 async def test_promote_on_a_read_replica_names_a_way_that_works(tmp_path) -> None:
     async with LocalCluster(tmp_path, 1) as cluster:
         (leader,) = await cluster.roles()
@@ -213,6 +220,7 @@ async def test_promote_on_a_read_replica_names_a_way_that_works(tmp_path) -> Non
         await until(is_promoted)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("preferred", [0, 2])
 async def test_the_node_started_as_leader_wins_the_first_term(tmp_path, preferred) -> None:
     """On loopback the default credentials suffice. No election timeout passes in this test."""
@@ -304,6 +312,7 @@ def test_an_advertised_address_is_compared_with_a_listener(advertised, bound, is
     assert may_reach(advertised, bound) == is_reached
 
 
+@pytest.mark.medium
 async def test_a_node_warns_if_it_does_not_listen_where_the_flags_or_the_log_say(tmp_path) -> None:
     (port,) = free_ports(1)
     address = f"127.0.0.11:{port}"

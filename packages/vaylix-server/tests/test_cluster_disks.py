@@ -147,6 +147,7 @@ def test_a_leader_whose_disk_still_hangs_hands_over_once_the_others_recover() ->
     simulate(scenario)
 
 
+@pytest.mark.medium
 def test_what_waits_for_a_hung_disk_is_bounded() -> None:
     async def scenario(world):
         leader, *others = await settle(world)
@@ -220,6 +221,7 @@ def test_a_leader_with_a_slow_disk_says_so_and_hands_over_to_a_quick_one(count, 
     simulate(scenario, count=count)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("others", [(0.8, 0.8), (0.5, 0.5), (0, 0.8), (0, HUNG)])
 def test_a_leader_with_a_slow_disk_stays_unless_a_majority_is_much_quicker(others) -> None:
     async def scenario(world):
@@ -394,6 +396,7 @@ def test_a_leader_whose_old_entries_are_damaged_sends_a_snapshot_instead() -> No
     simulate(scenario)
 
 
+@pytest.mark.medium
 def test_old_entries_are_read_once_for_a_silent_member_and_may_be_damaged() -> None:
     async def scenario(world):
         def flip_old_entries():

@@ -164,6 +164,7 @@ async def test_a_wiped_first_node_starts_no_second_cluster_and_can_join_again(tm
         await a.wait_for(ready="true")
 
 
+@pytest.mark.medium
 async def test_a_second_cluster_stops_serving_when_the_first_one_reaches_it(tmp_path) -> None:
     async with machines(tmp_path) as start:
         a, b = await grow(start, "b")
@@ -179,6 +180,7 @@ async def test_a_second_cluster_stops_serving_when_the_first_one_reaches_it(tmp_
         await assert_fenced(a, "second_cluster")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("difference", ["password", "data", "recovery"])
 async def test_a_single_node_keeps_serving_if_it_is_exempt_or_the_caller_has_no_proof(
     tmp_path, difference
@@ -276,6 +278,7 @@ async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path) -> No
         assert (await gone.health())["reason"] == "removed_from_cluster"
 
 
+@pytest.mark.medium
 async def test_a_read_replica_that_has_lost_its_directory_rejoins_by_itself(tmp_path) -> None:
     async with machines(tmp_path) as start:
         leader = await start("a", replication_role="leader")
@@ -295,6 +298,7 @@ async def test_a_read_replica_that_has_lost_its_directory_rejoins_by_itself(tmp_
         assert (await namesake.health())["ready"] == "false"
 
 
+@pytest.mark.medium
 async def test_a_copy_of_a_member_is_recognised_and_told_to_begin_empty(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster, machines(tmp_path) as start:
         leader, original, _ = await cluster.roles()
@@ -318,6 +322,7 @@ async def test_a_copy_of_a_member_is_recognised_and_told_to_begin_empty(tmp_path
             assert "cluster recover" not in advice
 
 
+@pytest.mark.medium
 async def test_a_recovery_that_ends_in_a_snapshot_names_how_to_start_it(tmp_path) -> None:
     async with machines(tmp_path) as start:
         leader = await start("a", replication_role="leader", **ALONE)
@@ -334,6 +339,7 @@ async def test_a_recovery_that_ends_in_a_snapshot_names_how_to_start_it(tmp_path
         await wait_for_value(await start("c", data_dir=target, replication_role="leader"), b"1")
 
 
+@pytest.mark.medium
 async def test_a_copy_of_a_read_replica_does_not_displace_the_original(tmp_path) -> None:
     async with machines(tmp_path) as start:
         leader = await start("a", replication_role="leader")
@@ -349,6 +355,7 @@ async def test_a_copy_of_a_read_replica_does_not_displace_the_original(tmp_path)
         assert "has moved" not in leader.output.getvalue()
 
 
+@pytest.mark.medium
 async def test_a_wiped_node_is_recognised_with_a_password_that_was_set_since(tmp_path) -> None:
     async with machines(tmp_path) as start:
         login = vtp.Auth(QUICK.user, QUICK.password)
@@ -381,6 +388,7 @@ async def test_a_damaged_fence_keeps_the_node_from_starting(tmp_path) -> None:
             await node.start()
 
 
+@pytest.mark.medium
 async def test_a_node_that_has_missed_the_bootstrap_joins_without_the_coordinator(
     tmp_path, monkeypatch
 ) -> None:

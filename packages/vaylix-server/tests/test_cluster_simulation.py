@@ -126,6 +126,7 @@ def test_counters_agree_across_expiry_reads_snapshots_and_restarts() -> None:
     simulate(scenario)
 
 
+@pytest.mark.medium
 def test_a_clock_that_is_set_a_year_ahead_while_its_node_runs_does_not_count() -> None:
     async def scenario(world):
         leader, *_ = nodes = await settle(world)

@@ -51,6 +51,7 @@ def read_at(node, command):
     return node.machine.keyspace.apply([command], node.path.read_time_ms(), want_results=True)[0]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("offset_ms", [45_000, -45_000, YEAR_MS])
 @pytest.mark.parametrize("how", ["transfer", "crash", "crash and restart of the successor"])
 def test_a_lock_keeps_its_lifetime_when_all_other_clocks_differ_from_the_old_leader(
@@ -81,6 +82,7 @@ def test_a_lock_keeps_its_lifetime_when_all_other_clocks_differ_from_the_old_lea
     simulate(scenario)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("offset_ms", [3_000, -3_000])
 def test_a_leader_slews_towards_the_median_clock_and_not_its_own(offset_ms: int) -> None:
     async def scenario(world):

@@ -31,6 +31,7 @@ async def view(node, states=None, **expected) -> dict[str, str]:
     return await until(matching)
 
 
+@pytest.mark.medium
 async def test_leader_and_follower_tell_a_dead_voter_from_a_living_one(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, other, dead = await cluster.roles()
@@ -76,6 +77,7 @@ async def test_an_emptied_member_is_told_from_a_dead_one_until_it_has_joined_aga
         assert "emptied" not in await wiped.health()
 
 
+@pytest.mark.medium
 async def test_a_dead_member_stays_unreachable_under_a_new_leader_and_without_one(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         dead, *_ = await cluster.roles()
@@ -108,6 +110,7 @@ async def test_a_voter_with_open_connections_is_no_spare_unless_it_replicates(
         monkeypatch.undo()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("mode", "tolerance"), [("local", "1"), ("all", "0")])
 async def test_the_tolerance_follows_the_ack_mode(tmp_path, mode, tolerance) -> None:
     async with LocalCluster(tmp_path, write_ack_mode=mode) as cluster:
@@ -129,6 +132,7 @@ async def test_a_follower_shows_that_the_maintenance_of_the_leader_stops_writes(
         assert await other.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
 
 
+@pytest.mark.medium
 async def test_a_node_that_accepts_no_views_gets_none_and_shows_its_own(
     tmp_path, monkeypatch
 ) -> None:

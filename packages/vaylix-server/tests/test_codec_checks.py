@@ -42,6 +42,7 @@ async def test_the_example_of_the_manual_passes(check) -> None:
     await check(tested)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("check", CODEC_CHECKS)
 async def test_vtp2_passes(check) -> None:
     await check(vtp2(lambda connection: connection))
@@ -109,6 +110,7 @@ DEFECTS = (
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("check", "codec"), list(zip(CODEC_CHECKS, DEFECTS, strict=True)))
 async def test_each_check_finds_its_defect(check, codec) -> None:
     with pytest.raises(AssertionError):

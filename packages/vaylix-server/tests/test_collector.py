@@ -67,6 +67,7 @@ async def test_old_containers_are_left_alone_during_a_snapshot(
         assert collects_old_ones()
 
 
+@pytest.mark.medium
 def test_what_a_backup_holds_is_collected_in_small_parts() -> None:
     """A million keys are a thousand lists: collected together, a stall of 50 ms."""
     # The native table holds its sorted runs in no lists.

@@ -130,6 +130,7 @@ def test_there_is_a_completion_script(shell: str) -> None:
     assert "_VAYLIX_COMPLETE" in run("completion", shell).output
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(shutil.which("bash") is None, reason="bash is not installed")
 @pytest.mark.parametrize(
     ("words", "completed"),

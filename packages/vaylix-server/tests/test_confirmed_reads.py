@@ -38,6 +38,7 @@ async def with_revisions(cluster):
     return nodes
 
 
+@pytest.mark.medium
 async def test_followers_and_read_replicas_answer_with_the_latest_write(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, *_ = await with_revisions(cluster)
@@ -51,6 +52,7 @@ async def test_followers_and_read_replicas_answer_with_the_latest_write(tmp_path
                     assert value_of(await node.ask(command)) == value
 
 
+@pytest.mark.medium
 async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
     tmp_path, monkeypatch
 ) -> None:
@@ -72,6 +74,7 @@ async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
         assert 1 <= len(answers) < 10, "the node also asks by itself, to know that it is ready"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("missing", [ReadIndexReply, Append])
 async def test_a_follower_that_cannot_confirm_refuses_and_still_answers_get(
     tmp_path, monkeypatch, missing
@@ -86,6 +89,7 @@ async def test_a_follower_that_cannot_confirm_refuses_and_still_answers_get(
         assert other == vtp.NotFound()
 
 
+@pytest.mark.medium
 async def test_a_client_that_asked_for_leader_reads_is_refused_by_a_follower(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, follower, _ = await with_revisions(cluster)
@@ -101,6 +105,7 @@ async def test_a_client_that_asked_for_leader_reads_is_refused_by_a_follower(tmp
         client.close()
 
 
+@pytest.mark.medium
 async def test_a_follower_checks_rights_against_the_confirmed_state(tmp_path, monkeypatch) -> None:
     async with LocalCluster(tmp_path, disable_auth=False) as cluster:
         leader, follower, _ = await with_revisions(cluster)

@@ -122,6 +122,7 @@ async def wait_for_reason(client, text: str) -> None:
     await until(has_it)
 
 
+@pytest.mark.medium
 async def test_a_restore_brings_back_keys_expiry_users_and_grants(site) -> None:
     async with site.server(disable_auth=False) as client:
         setup = [
@@ -197,6 +198,7 @@ async def test_each_time_restores_its_value_and_others_name_the_nearest(site) ->
         assert f"--to-time {nearest}" in done.stderr
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("harm", ["flip", "cut", "remove", "swap"])
 async def test_a_harmed_piece_is_an_error_that_names_the_last_good_time(site, harm) -> None:
     async with site.server() as client:
@@ -215,6 +217,7 @@ async def test_a_harmed_piece_is_an_error_that_names_the_last_good_time(site, ha
     assert await site.restored_value("--to-time", done.stderr.split()[-1]) == b"good"
 
 
+@pytest.mark.medium
 async def test_verify_finds_damage_that_the_newest_state_does_not_need(site) -> None:
     for value in (b"old", b"new"):
         async with site.server() as client:
@@ -279,6 +282,7 @@ async def test_a_wrong_key_restores_nothing_and_a_server_reports_it(site) -> Non
         await wait_for_reason(client, "backup_failed: the store also has files of another")
 
 
+@pytest.mark.medium
 async def test_an_empty_replacement_does_not_win(site) -> None:
     async with site.server() as client:
         await site.write(client, b"precious")
@@ -291,6 +295,7 @@ async def test_an_empty_replacement_does_not_win(site) -> None:
     assert await site.restored_value("--database", database.name) == b"precious"
 
 
+@pytest.mark.medium
 async def test_revisions_also_pass_those_of_a_database_that_served_meanwhile(
     site, monkeypatch
 ) -> None:
@@ -308,6 +313,7 @@ async def test_revisions_also_pass_those_of_a_database_that_served_meanwhile(
         assert (await client.ask(vtp.Read((b"k",)))).items[0].revision > ahead * 1024
 
 
+@pytest.mark.medium
 async def test_verify_follows_a_restored_database_unless_the_original_goes_on(site) -> None:
     async with site.server() as client:
         await site.write(client, b"1")
@@ -322,6 +328,7 @@ async def test_verify_follows_a_restored_database_unless_the_original_goes_on(si
     assert "--database" in site.tool("verify").stderr
 
 
+@pytest.mark.medium
 async def test_a_copy_beside_its_original_needs_a_chain_to_be_named(site) -> None:
     async with site.server():
         pass
@@ -398,6 +405,7 @@ async def test_a_backlog_is_uploaded_in_pieces_of_bounded_size(site, monkeypatch
     assert await site.restored_value() == bytes([11]) * 250_000
 
 
+@pytest.mark.medium
 async def test_a_server_prunes_its_backup_and_what_is_left_restores(site) -> None:
     async with site.server(backup_window_seconds=1) as client:
         await site.write(client, b"1")
@@ -463,6 +471,7 @@ async def test_a_config_gives_the_keys_and_an_empty_volume_is_filled_in_place(si
         assert await client.ask(vtp.Get(b"k")) == vtp.Value(b"1")
 
 
+@pytest.mark.medium
 async def test_a_lost_cluster_begins_again_on_its_first_node_only(site) -> None:
     async with LocalCluster(site.path / "old", **site.settings) as old:
         leader, follower, _ = await old.roles()

@@ -60,6 +60,7 @@ async def test_a_paused_download_keeps_its_moment_and_delays_nobody(tmp_path):
         assert json.loads(await download(client, first))["entries"] == expected
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_reformatted", [False, True])
 async def test_an_upload_is_verified_checked_or_restored_once(tmp_path, is_reformatted):
     async with filled(tmp_path) as (_, client):
@@ -95,6 +96,7 @@ async def test_a_transfer_is_audited_once_as_the_command_that_it_stands_for(tmp_
     ] == [("BACKUP", None), ("RESTORE", "SRV-033")]
 
 
+@pytest.mark.medium
 async def test_a_bad_upload_changes_nothing(tmp_path):
     async with filled(tmp_path) as (server, client):
         dump = await download(client)
@@ -163,6 +165,7 @@ async def test_the_number_of_transfers_is_bounded(tmp_path):
         await download(client)
 
 
+@pytest.mark.medium
 async def test_an_upload_needs_what_the_command_that_uses_it_needs(tmp_path):
     async with filled(tmp_path) as (server, client):
         for_restore = DumpUpload(0, b"", for_restore=True)

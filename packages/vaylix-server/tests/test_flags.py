@@ -218,6 +218,7 @@ def test_every_setting_is_given_here() -> None:
     assert GIVEN.keys() == FIELDS.keys()
 
 
+@pytest.mark.medium
 @each_setting
 def test_a_flag_and_its_variable_give_the_same(command: CommandLine, name: str) -> None:
     text, value = GIVEN[name]
@@ -235,6 +236,7 @@ def test_a_flag_and_its_variable_give_the_same(command: CommandLine, name: str) 
     assert by_variable == by_both == by_flag
 
 
+@pytest.mark.medium
 @each_setting
 def test_help_names_a_flag_its_meaning_its_default_and_its_variable(
     command: CommandLine, name: str
@@ -270,6 +272,7 @@ def bad_texts(name: str) -> list[str]:
     return ["\udcff"] if kind.minimum == 0 else ["", "\udcff"]
 
 
+@pytest.mark.medium
 @each_setting
 def test_bad_values_are_refused_with_the_flag_or_the_variable(
     command: CommandLine, name: str

@@ -56,6 +56,7 @@ async def turns(count: int) -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.medium
 async def test_a_client_that_never_reads_stops_being_served_and_others_go_on(
     tmp_path: Path,
 ) -> None:
@@ -80,6 +81,7 @@ async def test_a_client_that_never_reads_stops_being_served_and_others_go_on(
             assert await client.receive() == Value(b"v" * 200_000)
 
 
+@pytest.mark.medium
 async def test_ten_thousand_pings_in_one_write_are_answered_in_order(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
@@ -421,6 +423,7 @@ async def slow_logins(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[threadin
 BIG_VALUES = Settings(max_value_bytes=8 << 20, max_request_payload_bytes=8 << 20)
 
 
+@pytest.mark.medium
 async def test_what_waits_behind_a_login_is_not_expanded_and_answered_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

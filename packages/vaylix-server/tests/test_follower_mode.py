@@ -89,6 +89,7 @@ class Lag:
         return await client.receive()
 
 
+@pytest.mark.medium
 async def test_a_follower_and_a_read_replica_answer_like_the_leader(tmp_path) -> None:
     script = [
         vtp.Clear(),
@@ -184,6 +185,7 @@ def change_messages(monkeypatch, node, kind, change) -> None:
     monkeypatch.setattr(cluster, "on_message", changed)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_announced", [True, False])
 async def test_results_stay_native_for_a_follower_that_announces_it(
     tmp_path, monkeypatch, is_announced
@@ -223,6 +225,7 @@ async def test_results_stay_native_for_a_follower_that_announces_it(
         assert [await follower.client.receive() for _ in keys] == [Value(large)] * 6
 
 
+@pytest.mark.medium
 async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(tmp_path) -> None:
     async with serving(tmp_path) as cluster:
         for node in cluster.nodes[1:]:
@@ -306,6 +309,7 @@ async def test_reads_logins_and_rights_on_a_lagging_follower_are_current(
         assert await leader.ask(Get(b"k")) == Value(b"2")
 
 
+@pytest.mark.medium
 async def test_a_login_that_could_not_be_confirmed_gets_no_data_by_an_old_password(
     tmp_path,
 ) -> None:
@@ -324,6 +328,7 @@ async def test_a_login_that_could_not_be_confirmed_gets_no_data_by_an_old_passwo
         assert await admin.ask(Get(b"k")) == NotFound()
 
 
+@pytest.mark.medium
 async def test_a_login_that_could_not_be_confirmed_changes_nothing_once_its_node_leads(
     tmp_path,
 ) -> None:
@@ -341,6 +346,7 @@ async def test_a_login_that_could_not_be_confirmed_changes_nothing_once_its_node
         assert code(refusal) == vtp.ErrorCode.AUTH_REQUIRED.code
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("password", [PASSWORD, OTHER_PASSWORD])
 async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_of_the_cluster(
     tmp_path, monkeypatch, password
@@ -365,6 +371,7 @@ async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_o
         assert code(reply) == (None if password == PASSWORD else vtp.ErrorCode.AUTH_REQUIRED.code)
 
 
+@pytest.mark.medium
 async def test_a_listing_behind_a_write_names_no_key_whose_right_was_revoked(
     tmp_path, monkeypatch
 ) -> None:
@@ -417,6 +424,7 @@ async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
         assert await client.ask(Incr(b"k")) == Integer(1)
 
 
+@pytest.mark.medium
 async def test_a_wait_that_arrives_without_a_leader_waits_for_the_next_one(tmp_path) -> None:
     async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
         leader, follower = await cluster.roles()
@@ -429,6 +437,7 @@ async def test_a_wait_that_arrives_without_a_leader_waits_for_the_next_one(tmp_p
         assert isinstance(await follower.client.receive(), vtp.Changed)
 
 
+@pytest.mark.medium
 async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(
     tmp_path, monkeypatch
 ) -> None:
@@ -518,6 +527,7 @@ async def test_a_connection_survives_failovers_and_gets_errors_without_a_majorit
         assert isinstance(await other.ask(vtp.Info()), Entries)
 
 
+@pytest.mark.medium
 async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwarding(
     tmp_path, monkeypatch
 ) -> None:
@@ -540,6 +550,7 @@ async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwardin
         assert not metrics(follower).forward_batches
 
 
+@pytest.mark.medium
 async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
     async with serving(tmp_path, audit_commands=True, **WITH_USERS) as cluster:
         _, follower, _ = nodes = await cluster.roles()

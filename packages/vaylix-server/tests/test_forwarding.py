@@ -274,6 +274,7 @@ def test_a_deposed_leader_passes_on_no_write_behind_one_that_has_timed_out() -> 
     served(scenario, ack_timeout_seconds=30)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_no_client_of_any_node_sees_an_error_when_leadership_is_transferred(seed) -> None:
     async def scenario(_world, _serving, *nodes):
@@ -378,6 +379,7 @@ def test_results_wait_for_a_full_link_until_the_ack_timeout() -> None:
     served(scenario)
 
 
+@pytest.mark.medium
 def test_large_runs_and_results_fit_into_frames_or_get_an_error() -> None:
     async def scenario(_world, serving, _leader, follower, _third):
         connection, value = Connection(follower), bytes(MIB)

@@ -91,6 +91,7 @@ def certificates(directory: Path) -> dict[str, Path]:
     return files
 
 
+@pytest.mark.medium
 async def test_over_tls_with_and_without_a_certificate(directory: Path) -> None:
     files = certificates(directory)
     tls = ["--ssl", "--tls-ca-cert=ca"]

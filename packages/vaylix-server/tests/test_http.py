@@ -254,6 +254,7 @@ async def test_the_ages_of_snapshot_and_backup_outlast_a_restart(tmp_path, monke
         assert "persistence_backup_age_seconds" not in await scrape(server)
 
 
+@pytest.mark.medium
 async def test_nodes_show_who_leads_and_count_a_lost_quorum_as_a_problem(tmp_path):
     async def shown(node):
         found = await scrape(node)
@@ -274,6 +275,7 @@ async def test_nodes_show_who_leads_and_count_a_lost_quorum_as_a_problem(tmp_pat
         assert await shown(leader) == [0, 0, 1]
 
 
+@pytest.mark.medium
 async def test_a_balancer_sees_the_maintenance_of_a_node_but_not_an_election(tmp_path, monkeypatch):
     async def statuses(path):
         return [(await fetch(node, path))[0] for node in nodes]

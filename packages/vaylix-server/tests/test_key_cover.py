@@ -43,6 +43,7 @@ def test_a_key_is_covered_by_prefix_end_or_name(
 _TEXT = st.text("ab*", max_size=4)
 
 
+@pytest.mark.medium
 @given(st.lists(_TEXT, max_size=4), st.lists(_TEXT.map(str.encode), min_size=1, max_size=4))
 def test_a_column_is_covered_when_each_key_is(patterns: list[str], keys: list[bytes]) -> None:
     rights = Rights(Grant(Permission.READ, pattern) for pattern in patterns)

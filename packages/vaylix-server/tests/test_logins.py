@@ -118,6 +118,7 @@ async def test_a_client_that_calls_itself_a_health_check_leaves_a_trace_of_a_bro
         assert "connection_id=1 peer=memory:0 [TRN-001]" in server.output.getvalue()
 
 
+@pytest.mark.medium
 async def test_a_password_that_is_changed_during_its_check_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

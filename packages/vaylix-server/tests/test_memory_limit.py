@@ -21,6 +21,7 @@ from vaylix_storage import ENTRY_OVERHEAD_BYTES, Keyspace
 MIB = 1024 * 1024
 
 
+@pytest.mark.medium
 async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path):
     """The limit is a little above what the process holds already."""
     settings = Settings(max_memory_bytes=held_bytes() + 64 * MIB)
@@ -142,6 +143,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps freed memory")
 def test_writes_resume_when_the_memory_of_a_burst_is_freed(tmp_path):
     subprocess.run([sys.executable, "-c", BURST, str(tmp_path)], check=True)

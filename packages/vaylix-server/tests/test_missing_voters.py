@@ -38,6 +38,7 @@ async def wait_until_refusing(leader, voter) -> None:
     assert f"waits for {voter.name}" in reason
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mode", ["all", "copies-3"])
 async def test_writes_that_cannot_be_acknowledged_are_refused_before_they_are_logged(
     tmp_path, mode
@@ -71,6 +72,7 @@ async def test_writes_that_cannot_be_acknowledged_are_refused_before_they_are_lo
         assert (await leader.health())["status"] == "ready"
 
 
+@pytest.mark.medium
 async def test_a_voter_that_answers_and_stores_nothing_is_missing_until_it_has_caught_up(
     tmp_path, monkeypatch
 ) -> None:
@@ -97,6 +99,7 @@ async def scrape(node) -> str:
     return text
 
 
+@pytest.mark.medium
 async def test_the_leader_names_a_missing_voter_that_its_ack_mode_can_spare(tmp_path) -> None:
     settings = {"write_ack_mode": "copies-2", "http_bind": "127.0.0.1:0"}
     async with LocalCluster(tmp_path, plugins=[Copies()], **settings) as cluster:

@@ -150,6 +150,7 @@ def test_the_newest_former_members_are_remembered_without_the_secret() -> None:
     assert ClusterState.decode(state.encode()) == state
 
 
+@pytest.mark.medium
 async def test_a_new_node_may_get_its_cluster_while_its_server_is_still_starting(
     tmp_path, monkeypatch
 ) -> None:

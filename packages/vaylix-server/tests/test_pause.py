@@ -22,6 +22,7 @@ async def test_a_standalone_server_answers_ok(tmp_path) -> None:
         assert await client.ask_all(BOTH) == [Ok(), Ok()]
 
 
+@pytest.mark.medium
 async def test_a_paused_voter_acknowledges_without_applying_until_it_resumes_or_leads(
     tmp_path,
 ) -> None:

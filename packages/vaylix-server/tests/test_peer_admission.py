@@ -65,6 +65,7 @@ async def wait_for_data(node) -> None:
     await until(has_them)
 
 
+@pytest.mark.medium
 async def test_only_the_present_password_of_the_administrator_admits_a_node(tmp_path) -> None:
     async with LocalCluster(tmp_path, count=1, auth_failure_limit=10**6, **WITH_LOGINS) as cluster:
         (leader,) = await cluster.roles()
@@ -88,6 +89,7 @@ async def test_only_the_present_password_of_the_administrator_admits_a_node(tmp_
     assert {one["node_id"] for one in audited(leader, "peer_auth_failure")} == {"outdated"}
 
 
+@pytest.mark.medium
 async def test_a_paused_follower_admits_no_node_with_the_password_that_it_still_has(
     tmp_path,
 ) -> None:
@@ -105,6 +107,7 @@ async def test_a_paused_follower_admits_no_node_with_the_password_that_it_still_
         assert "member.outdated.voter" not in await leader.fields(vtp.ShowCluster())
 
 
+@pytest.mark.medium
 async def test_only_one_proof_of_the_present_password_stops_a_single_node(tmp_path) -> None:
     async with LocalCluster(tmp_path, count=1, **WITH_LOGINS) as cluster:
         (node,) = await cluster.roles()
@@ -127,6 +130,7 @@ async def test_only_one_proof_of_the_present_password_stops_a_single_node(tmp_pa
         assert not await serves_after(key)
 
 
+@pytest.mark.medium
 async def test_a_replication_password_is_unaffected_by_that_of_the_administrator(tmp_path) -> None:
     async with LocalCluster(tmp_path, count=1, replication_password=OLD, **WITH_LOGINS) as cluster:
         (leader,) = await cluster.roles()
@@ -149,6 +153,7 @@ def test_a_node_of_an_older_release_is_admitted_until_the_password_changes() -> 
             credentials.key_of_member(peer, sent_salt)
 
 
+@pytest.mark.medium
 async def test_failures_lock_admission_from_their_address_and_nothing_else(tmp_path) -> None:
     flags = {"auth_failure_limit": 2, "replication_password": NEW, **WITH_LOGINS}
     async with LocalCluster(tmp_path, count=2, **flags) as cluster:
@@ -198,6 +203,7 @@ def test_a_node_that_repeats_its_handshake_is_audited_once_while_it_is_remembere
     assert names == [*remembered, "one more", "0"]
 
 
+@pytest.mark.medium
 async def test_nodes_trust_the_peer_authority_and_clients_need_no_certificate(tmp_path) -> None:
     authority = trustme.CA()
     issued = authority.issue_cert("127.0.0.1")

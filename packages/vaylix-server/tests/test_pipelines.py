@@ -7,6 +7,7 @@ import tempfile
 import threading
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
@@ -72,6 +73,7 @@ class Model:
         return reply_of(single, self.keyspace.apply((single,), 1, want_results=True)[0])
 
 
+@pytest.mark.medium
 @hypothesis_settings(max_examples=80, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(COMMANDS, max_size=60), st.integers(1, 5000))
 def test_any_pipeline_cut_anywhere(pipeline: list[vtp.Command], chunk: int) -> None:

@@ -68,6 +68,7 @@ async def test_the_first_plugin_of_the_manual_serves(tmp_path) -> None:
     assert reply == vtp.Integer(1)
 
 
+@pytest.mark.medium
 async def test_the_key_provider_of_the_manual_opens_its_data_only_with_the_passphrase(tmp_path):
     file = tmp_path / "passphrase"
     settings = {"key_provider": "passphrase", "key_file": file}

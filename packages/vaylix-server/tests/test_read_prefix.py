@@ -138,6 +138,7 @@ async def test_readers_of_a_large_prefix_take_turns_with_other_clients(tmp_path)
         assert [(await reader.receive()).tag for reader in readers] == [page.tag] * 30
 
 
+@pytest.mark.medium
 async def test_every_node_serves_all_readers_of_a_large_prefix(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.roles()
@@ -153,6 +154,7 @@ async def test_every_node_serves_all_readers_of_a_large_prefix(tmp_path) -> None
         assert {page.tag.count for pages in replies for page in pages} == {ROUND_KEYS}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("grant", "prefix", "is_allowed"),
     [

@@ -77,6 +77,7 @@ async def test_a_right_password_is_verified_once_and_any_other_each_time(tmp_pat
         assert await logins.log_in(FIRST, "vaylix") == REFUSED
 
 
+@pytest.mark.medium
 async def test_a_remembered_password_ends_with_a_change_or_with_its_user(tmp_path, monkeypatch):
     async with serving(tmp_path, monkeypatch) as logins:
         assert await logins.log_in(FIRST) == "OK"
@@ -104,6 +105,7 @@ async def test_a_crowd_is_answered_over_several_turns_of_the_loop(tmp_path, monk
         await answers[-1]
 
 
+@pytest.mark.medium
 async def test_a_right_guess_neither_overtakes_wrong_ones_nor_passes_their_lock(
     tmp_path, monkeypatch
 ):

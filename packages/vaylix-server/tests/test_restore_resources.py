@@ -33,6 +33,7 @@ async def ask_with_upload(client, kind, dump):
     return await client.ask(kind(vtp.DumpUpload.REFERENCE + hashlib.sha256(dump).hexdigest()))
 
 
+@pytest.mark.medium
 async def test_every_dump_of_a_server_has_a_checksum_that_every_reader_compares(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         client, path = await server.login(), tmp_path / "data/backups/bare"
@@ -60,6 +61,7 @@ async def test_every_dump_of_a_server_has_a_checksum_that_every_reader_compares(
 # Memory
 
 
+@pytest.mark.medium
 async def test_what_a_full_server_held_fits_it_once_it_is_empty(tmp_path, monkeypatch):
     # The process does not shrink when keys are removed.
     held = [10 * MB]
@@ -125,6 +127,7 @@ def disk(tmp_path, monkeypatch):
 SMALL_SEGMENTS = Settings(wal_segment_size_bytes=MB // 2, wal_retain_segments=1000)
 
 
+@pytest.mark.medium
 async def test_a_restore_needs_disk_space_and_counts_history_as_free(tmp_path, disk):
     async with serve_in_memory(tmp_path, SMALL_SEGMENTS) as server:
         client = await server.login()
@@ -144,6 +147,7 @@ async def test_a_restore_needs_disk_space_and_counts_history_as_free(tmp_path, d
             assert await client.ask(kind("a")) == CountReply(COUNT)
 
 
+@pytest.mark.medium
 async def test_a_restore_that_would_fill_the_disk_of_a_follower_is_refused(tmp_path, monkeypatch):
     async with serve_in_memory(tmp_path / "source") as server:
         client = await server.login()
@@ -219,6 +223,7 @@ async def test_save_answers_after_a_crash_in_a_restore(tmp_path, monkeypatch):
         assert await client.ask(vtp.Get(b"k")) == vtp.Value(b"v")
 
 
+@pytest.mark.medium
 async def test_a_new_leader_ends_the_restore_of_the_old_one_after_maintenance(
     tmp_path, monkeypatch
 ):

@@ -109,6 +109,7 @@ async def test_migrated_keys_have_revision_1_and_writes_a_higher_one(tmp_path) -
         assert 1 < await write(client) < await write(client)
 
 
+@pytest.mark.medium
 async def test_all_nodes_have_the_same_revisions_and_a_recovered_one_gives_higher_ones(
     tmp_path,
 ) -> None:
@@ -193,6 +194,7 @@ def dump_ahead(ahead_ms: int) -> vtp.Value:
     return vtp.Value(json.dumps(header | rest).encode())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_corrected", [True, False], ids=["clock corrected", "clock ahead"])
 @pytest.mark.parametrize("offset_ms", [DAY_MS, 2**44], ids=["a day", "centuries"])
 async def test_revisions_grow_from_a_log_that_is_ahead_through_its_dump_and_the_next(
@@ -299,6 +301,7 @@ async def test_a_recovery_to_a_point_in_cluster_maintenance_gives_higher_revisio
         assert await write(client) > lost
 
 
+@pytest.mark.medium
 async def test_all_nodes_advance_their_revisions_with_a_restore(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, *followers = await cluster.roles()

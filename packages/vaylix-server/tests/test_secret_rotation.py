@@ -73,6 +73,7 @@ async def assert_replicates(cluster, nodes) -> None:
     await until(have_it)
 
 
+@pytest.mark.medium
 async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, other, removed = await cluster.roles()
@@ -98,6 +99,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
     assert steps == ["issued", "old_retired"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("by_snapshot", [False, True])
 async def test_a_member_that_misses_several_removals_comes_back_by_itself(
     tmp_path, monkeypatch, by_snapshot
@@ -196,6 +198,7 @@ async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_pa
         assert await one_secret([leader, other]) == new
 
 
+@pytest.mark.medium
 async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
     tmp_path, monkeypatch
 ) -> None:

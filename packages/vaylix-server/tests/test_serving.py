@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import shutil
 
+import pytest
+
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from vaylix_protocol import ErrorReply, Get, Ok, Set, Value
@@ -32,6 +34,7 @@ async def assert_refuses_reads(node, reason: str) -> None:
         assert reason in reply.message
 
 
+@pytest.mark.medium
 async def test_a_node_that_is_out_of_service_refuses_data_in_every_role(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.roles()
@@ -50,6 +53,7 @@ async def test_a_node_that_is_out_of_service_refuses_data_in_every_role(tmp_path
         assert await follower.ask(vtp.BackupTo("latest.json")) == Ok()
 
 
+@pytest.mark.medium
 async def test_a_wiped_node_refuses_reads_and_keeps_the_last_backup(tmp_path) -> None:
     async with LocalCluster(tmp_path, backup_dir=tmp_path / "backups") as cluster:
         leader, wiped, _ = await cluster.roles()
@@ -65,6 +69,7 @@ async def test_a_wiped_node_refuses_reads_and_keeps_the_last_backup(tmp_path) ->
         assert (tmp_path / "backups" / "latest.json").read_bytes() == dump
 
 
+@pytest.mark.medium
 async def test_a_node_with_part_of_the_data_refuses_reads_until_it_has_caught_up_once(
     tmp_path, monkeypatch
 ) -> None:
@@ -91,6 +96,7 @@ async def test_a_node_with_part_of_the_data_refuses_reads_until_it_has_caught_up
         assert await late.ask(Get(b"k")) == Value(b"v")
 
 
+@pytest.mark.medium
 async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
     tmp_path, monkeypatch
 ) -> None:
@@ -121,6 +127,7 @@ async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
         assert await behind.ask(Get(b"k")) == Value(b"v")
 
 
+@pytest.mark.medium
 async def test_a_follower_is_streaming_while_its_newest_entry_waits_for_the_commit(
     tmp_path, monkeypatch
 ) -> None:
@@ -140,6 +147,7 @@ async def test_a_follower_is_streaming_while_its_newest_entry_waits_for_the_comm
         monkeypatch.undo()
 
 
+@pytest.mark.medium
 async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> None:
     async with LocalCluster(tmp_path, count=2) as cluster:
         leader, alone = await cluster.roles()
@@ -163,6 +171,7 @@ async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> No
         assert isinstance(await leader.ask(vtp.Restore(dump)), vtp.CountReply)
 
 
+@pytest.mark.medium
 async def test_a_backup_says_that_it_may_be_old_as_soon_as_its_node_stops_following(
     tmp_path,
 ) -> None:
@@ -197,6 +206,7 @@ async def test_a_warning_does_not_hide_why_a_node_is_not_ready(tmp_path) -> None
     assert health["reason"] == "awaiting_leader; memory_low: little is left"
 
 
+@pytest.mark.medium
 async def test_a_node_that_hears_its_leader_and_falls_behind_is_not_ready(
     tmp_path, monkeypatch
 ) -> None:

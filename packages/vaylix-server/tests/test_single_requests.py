@@ -25,6 +25,7 @@ async def test_a_value_that_looks_like_a_request_and_arrives_separately_stays_a_
         assert await other.ask(vtp.Get(b"inner")) == vtp.NotFound()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("change", "command"),
     [

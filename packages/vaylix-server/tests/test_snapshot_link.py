@@ -79,6 +79,7 @@ async def test_another_file_of_that_name_is_kept(data: Path) -> None:
     assert (data / "snapshot.bin").read_bytes() == b"of 0.9"
 
 
+@pytest.mark.medium
 async def test_a_file_system_without_links_takes_snapshots(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -93,6 +94,7 @@ async def test_a_file_system_without_links_takes_snapshots(
     assert await value_in(data) == vtp.Value(b"2")
 
 
+@pytest.mark.medium
 async def test_the_tools_take_no_notice_of_it(tmp_path: Path) -> None:
     data = tmp_path / "data"
     await write_and_save(data, b"1")

@@ -318,6 +318,7 @@ def small_disk(monkeypatch: pytest.MonkeyPatch, free: Callable[[], int]) -> None
     monkeypatch.setattr(RealVfs, "disk_space", lambda *_: DiskSpace(100_000_000, free()))
 
 
+@pytest.mark.medium
 async def test_a_disk_that_gets_full_loses_history_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -273,6 +273,7 @@ async def test_bytes_after_close_notify_close_only_that_connection(files):
         assert await (await running.connect()).ask(Set(b"k", b"v")) == Ok()
 
 
+@pytest.mark.medium
 async def test_more_clients_than_may_wait_in_one_turn_get_their_own_replies(files):
     async def talk(client, key):
         for _ in range(3):
@@ -364,6 +365,7 @@ async def test_a_bad_new_certificate_leaves_the_old_one_in_service(files: Files)
         assert (await facts(client))["status"] == "ready"
 
 
+@pytest.mark.medium
 async def test_changed_files_are_loaded_without_a_signal(
     files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -459,6 +461,7 @@ async def served_serial(running, issuer=AUTHORITY):
 YESTERDAY = datetime.now(UTC) - timedelta(days=1)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("spoil", "cause"),
     [
@@ -503,6 +506,7 @@ async def test_client_auth_is_needed_only_where_peers_ask_for_it(files, is_node)
         assert "certificate_" not in problems_of(running)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_at_once", [False, True])
 async def test_the_authority_of_a_running_node_can_be_changed(files, is_at_once):
     new = trustme.CA()
@@ -626,6 +630,7 @@ async def wait_for_contact(*nodes):
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.medium
 async def test_nodes_may_trust_only_the_authorities_of_each_other(tmp_path, monkeypatch):
     one, two = trustme.CA(), trustme.CA()
     async with two_nodes(tmp_path, (one, two), ([two], [one, two])) as nodes:
@@ -642,6 +647,7 @@ async def test_nodes_may_trust_only_the_authorities_of_each_other(tmp_path, monk
         assert "not valid for '127.0.0.1'" in problems_of(first)
 
 
+@pytest.mark.medium
 async def test_a_node_keeps_the_authority_that_its_peers_need(tmp_path):
     async with two_nodes(tmp_path, [AUTHORITY] * 2, [[AUTHORITY]] * 2) as nodes:
         running, own = nodes[0]
@@ -651,6 +657,7 @@ async def test_a_node_keeps_the_authority_that_its_peers_need(tmp_path):
         assert "certificate_not_loaded" in problems_of(running)
 
 
+@pytest.mark.medium
 async def test_a_node_that_its_peers_do_not_trust_is_degraded(tmp_path, monkeypatch):
     monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
     monkeypatch.setattr(tls, "ACCEPTANCE_SECONDS", 0.0)
@@ -660,6 +667,7 @@ async def test_a_node_that_its_peers_do_not_trust_is_degraded(tmp_path, monkeypa
         assert "certificate_refused" not in problems_of(nodes[1][0])
 
 
+@pytest.mark.medium
 async def test_nodes_that_trust_none_of_their_certificates_are_degraded(tmp_path, monkeypatch):
     monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
     monkeypatch.setattr(tls, "ACCEPTANCE_SECONDS", 0.0)
@@ -668,6 +676,7 @@ async def test_nodes_that_trust_none_of_their_certificates_are_degraded(tmp_path
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.medium
 async def test_a_failed_reload_is_repeated_and_audited_once(files, tmp_path, monkeypatch):
     read_bytes, refusals = Path.read_bytes, [PermissionError(13, "Permission denied")] * 2
 
@@ -691,6 +700,7 @@ async def test_a_failed_reload_is_repeated_and_audited_once(files, tmp_path, mon
     assert log.read_text().count('"result":"error"') == 1
 
 
+@pytest.mark.medium
 async def test_files_that_a_link_swaps_are_loaded(files, tmp_path, monkeypatch):
     def publish(name):
         (tmp_path / name).mkdir()

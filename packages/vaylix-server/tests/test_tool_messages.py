@@ -36,6 +36,7 @@ async def test_migrate_counts_no_keys_in_a_current_directory(tmp_path: Path) -> 
     assert (migration["outcome"], migration["key_count"]) == ("current", None)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("tool", "command"), TOOLS, ids=[name for name, _ in TOOLS])
 async def test_a_tool_recommends_only_flags_that_it_has(
     tmp_path: Path, tool: str, command: click.Command

@@ -180,6 +180,7 @@ async def test_users_outlive_a_restart_and_a_snapshot(tmp_path):
         assert (await shown(ann, vtp.ShowGrants()))["user.ann.roles"] == "app"
 
 
+@pytest.mark.medium
 async def test_a_container_with_other_credentials_rotates_the_administrator(tmp_path):
     async with serve_in_memory(tmp_path, Settings(user="root", password="first")) as server:
         assert await (await log_in(server, "root", "first")).ask(vtp.Ping())

@@ -37,6 +37,7 @@ def alike(*frames: bytes, **options) -> list[object]:
     return shapes(compare([terms.hello(), b"".join(frames)], terms))[1:-1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("damage", [0.0, 0.03, 0.3])
 def test_random_damaged_and_split_frames_give_the_same_events_commands_and_replies(damage):
     for seed in range(150):
@@ -58,6 +59,7 @@ def test_random_damaged_and_split_frames_give_the_same_events_commands_and_repli
             raise
 
 
+@pytest.mark.medium
 def test_every_truncation_and_changed_byte_of_a_request_is_treated_alike():
     expiration = vtp.Expiration(vtp.TimeUnit.SECONDS, 9)
     parts = (

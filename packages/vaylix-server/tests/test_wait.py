@@ -230,6 +230,7 @@ async def test_all_together_are_bounded_but_a_small_one_is_accepted(tmp_path, mo
         assert await second.ask(vtp.Wait(0, selectors[:4])) == NONE
 
 
+@pytest.mark.medium
 async def test_a_prefix_that_is_or_becomes_too_large_is_refused(tmp_path) -> None:
     async with serve_in_memory(tmp_path, OPEN) as server:
         watcher, writer = await server.handshake(), await server.handshake()
@@ -346,6 +347,7 @@ async def watch_on(node, command):
     return client
 
 
+@pytest.mark.medium
 async def test_every_node_is_current_and_wakes_at_a_write_and_at_an_expiry(tmp_path) -> None:
     async with LocalCluster(tmp_path, follower_mode="serve") as cluster:
         leader, *_ = await with_revisions(cluster)
@@ -364,6 +366,7 @@ async def test_every_node_is_current_and_wakes_at_a_write_and_at_an_expiry(tmp_p
             assert await node.client.ask_all(pipeline) == [vtp.CountReply(1), NONE]
 
 
+@pytest.mark.medium
 async def test_a_node_that_falls_behind_or_loses_its_leader_ends_it(tmp_path, monkeypatch) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, behind, other = await with_revisions(cluster)

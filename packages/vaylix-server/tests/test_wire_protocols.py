@@ -294,6 +294,7 @@ class Source:
     send_results = send_reply = requests = request_ids = fail
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "make_event",
     [
@@ -394,6 +395,7 @@ async def test_an_exception_in_the_callback_of_a_service_ends_its_connection(tmp
         assert await (await served.login()).ask("GET app:k") == ["VALUE v"]
 
 
+@pytest.mark.medium
 async def test_a_follower_serves_the_latest_data_and_rights_or_refuses(tmp_path, monkeypatch):
     settings = {"listen": LISTEN, "disable_auth": False, "replication_ack_timeout_ms": 1000}
     async with LocalCluster(tmp_path, plugins=[Lines()], **settings) as cluster:

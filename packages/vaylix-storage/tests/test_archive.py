@@ -273,6 +273,7 @@ def test_nothing_is_lost_by_a_crash_at_any_call() -> None:
                 break
 
 
+@pytest.mark.medium
 def test_nothing_is_lost_by_a_failure_at_any_call() -> None:
     """Whether the power is cut after it, after the next attempt, or never."""
     for cut_before in (False, True):

@@ -41,6 +41,7 @@ class Wal:
         return wal_storage(engine)
 
 
+@pytest.mark.medium
 @every_check
 @pytest.mark.parametrize(
     "retention",

@@ -345,6 +345,7 @@ HEADERS = st.builds(
 )
 
 
+@pytest.mark.medium
 @settings(deadline=None)
 @given(header=HEADERS, entries=ENTRIES)
 @example(BackupHeader(created_at_ms=0, source_sequence=0), [BackupEntry(b'},{"key":"', b"", 1, 1)])
@@ -366,6 +367,7 @@ def test_what_is_written_is_read_back_by_both_readers(
     assert data.startswith(json_head.encode() + b',"entries":[')
 
 
+@pytest.mark.medium
 @settings(max_examples=300, deadline=None)
 @given(
     entries=ENTRIES.filter(bool),
@@ -462,6 +464,7 @@ JSON_FRAGMENTS = [
 ]
 
 
+@pytest.mark.medium
 @settings(max_examples=300, deadline=None)
 @given(chunks=st.lists(st.sampled_from(JSON_FRAGMENTS), max_size=12))
 def test_garbage_is_a_document_or_an_error_of_this_package(chunks: list[bytes]) -> None:

@@ -313,6 +313,7 @@ def crash_everywhere(disk_type: type[MemoryVfs], *, with_old: bool) -> set[Conte
     return seen
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("with_old", [False, True])
 def test_a_crash_leaves_the_old_dump_or_the_new_one_and_no_foreign_sidecar(
     *, with_old: bool

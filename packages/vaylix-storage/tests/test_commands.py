@@ -139,6 +139,7 @@ def test_a_list_of_another_length_is_refused() -> None:
     assert decode_commands(encode_commands([]), 0) == []
 
 
+@pytest.mark.medium
 @settings(max_examples=300, deadline=None)
 @given(payload=st.binary(max_size=60))
 @example(payload=b"")

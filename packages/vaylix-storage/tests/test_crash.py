@@ -186,6 +186,7 @@ def test_the_workload_makes_enough_calls_to_prove_something() -> None:
     assert vfs.call_count > 50
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_power_cut_at_every_call(
     make_vfs: type[MemoryVfs], data: Survival, names: Survival
@@ -193,10 +194,12 @@ def test_power_cut_at_every_call(
     stop_at_every_call(make_vfs, lambda vfs: vfs.power_cut(data, names))
 
 
+@pytest.mark.medium
 def test_kill_at_every_call(make_vfs: type[MemoryVfs]) -> None:
     stop_at_every_call(make_vfs, MemoryVfs.kill)
 
 
+@pytest.mark.medium
 def test_power_cut_after_a_kill_and_a_start(make_vfs: type[MemoryVfs]) -> None:
     """What a start has found and served must survive the power cut that follows."""
     stop_at_every_call(make_vfs, MemoryVfs.kill, start_and_cut_power)
@@ -207,6 +210,7 @@ def fail_at_every_call(make_vfs: Callable[[], MemoryVfs]) -> None:
     stop_at_every_call(make_vfs, MemoryVfs.kill, start_and_cut_power, arm=MemoryVfs.fail_at)
 
 
+@pytest.mark.medium
 def test_failure_at_every_call(make_vfs: type[MemoryVfs]) -> None:
     fail_at_every_call(make_vfs)
 
@@ -261,6 +265,7 @@ def test_buffered_keeps_a_prefix_whatever_order_the_disk_writes_in(
         continue_after(vfs, history)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_buffered_power_cut_at_every_call(
     make_vfs: type[MemoryVfs], data: Survival, names: Survival

@@ -202,6 +202,7 @@ def test_power_cut_at_every_call(data: Survival, names: Survival) -> None:
     stop_at_every_call(MemoryVfs, lambda vfs: vfs.power_cut(data, names))
 
 
+@pytest.mark.medium
 def test_power_cut_at_every_call_with_reserved_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("vaylix_storage.log._segment.PREALLOCATE_BYTES", 4096)
     for survival in (Survival.NOTHING, Survival.EVEN_SECTORS):
@@ -211,10 +212,12 @@ def test_power_cut_at_every_call_with_reserved_space(monkeypatch: pytest.MonkeyP
         )
 
 
+@pytest.mark.medium
 def test_kill_at_every_call() -> None:
     stop_at_every_call(MemoryVfs, MemoryVfs.kill)
 
 
+@pytest.mark.medium
 def test_failure_at_every_call() -> None:
     """After a failure nothing more is acknowledged, and neither restart nor power cut hurts."""
     for attempt in stops(MemoryVfs.fail_at):
@@ -227,6 +230,7 @@ def test_failure_at_every_call() -> None:
         continue_after(machine)
 
 
+@pytest.mark.medium
 def test_crash_during_the_start_that_resets_the_log_at_every_call() -> None:
     """The manifest names a snapshot from elsewhere, but the log was not reset before the crash."""
     for data, names in SURVIVALS:

@@ -102,6 +102,7 @@ def open_damaged(files: Files) -> list[Batch] | None:
     return held
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("flip", [0xFF, 0x01, 0x80])
 def test_every_flipped_byte_is_detected(*, clean: bool, flip: int) -> None:
@@ -114,6 +115,7 @@ def test_every_flipped_byte_is_detected(*, clean: bool, flip: int) -> None:
             assert found is None, f"{path} at byte {offset}: the damage was not detected"
 
 
+@pytest.mark.medium
 def test_every_flipped_byte_of_reserved_space_is_harmless_or_detected() -> None:
     files = written_files(clean=False)
     path = DIRECTORY / "active-5.wal"
@@ -135,6 +137,7 @@ def test_every_zeroed_sector_is_detected_once_it_was_synced() -> None:
             assert open_damaged({**files, path: bytes(damaged)}) is None
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("clean", [True, False])
 def test_every_cut_length_is_detected_or_leaves_a_prefix(*, clean: bool) -> None:
     files = written_files(clean=clean)

@@ -230,6 +230,7 @@ def test_after_a_commit_that_failed_the_same_snapshot_or_a_later_one_is_taken() 
     assert call > 4
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_a_crash_while_it_is_taken_again_leaves_the_state_whole(
     data: Survival, names: Survival
@@ -277,6 +278,7 @@ def test_an_installed_snapshot_keeps_a_log_that_matches() -> None:
     assert list(engine.read_behind_snapshot()) == history.appended[2:]
 
 
+@pytest.mark.medium
 def test_an_install_that_crashes_anywhere_leaves_the_old_or_the_new_state() -> None:
     peer = [make_batch(index, term=4) for index in (1, 3, 5, 7, 9)]
     call = 0

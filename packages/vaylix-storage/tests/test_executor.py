@@ -256,6 +256,7 @@ def assert_describes(span, commands, offset):
     assert span.queued_count == sum(len(each.commands) for each in transactions)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_admission_takes_exactly_what_its_rules_allow(seed):
     chance, seen = random.Random(seed), set()
@@ -373,6 +374,7 @@ def test_a_span_shrinks_to_the_commands_whose_values_reach_a_size():
 # Execution
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 def test_both_forms_give_the_same_results_and_state(seed):
     """Objects on either table, spans, and a replay of what the spans logged."""
@@ -420,6 +422,7 @@ def test_both_forms_give_the_same_results_and_state(seed):
     assert FailureCode.VALUE_TOO_LARGE in failures
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_damaged_commands_are_refused_or_mean_the_same_to_both_forms(seed):
     chance, taken = random.Random(seed), 0
@@ -470,6 +473,7 @@ def test_a_value_of_any_type_is_skipped():
     assert encoded.skip_command(b"\xdf\xff\xff\xff\xff\0\0", 0) == 7
 
 
+@pytest.mark.medium
 def test_a_bound_holds_to_the_byte():
     setup = [c.MSet(((b"k", b"value"), (b"n", b"1")))]
     reads = (c.MGet((b"k", b"none")), c.Add(b"n", 1), c.Add(b"n", 1, 9), c.Ttl(b"k"))

@@ -94,6 +94,7 @@ def is_prefix_of(found: Format3Contents, whole: Format3Contents) -> bool:
     )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "file"),
     [
@@ -132,6 +133,7 @@ def _borders(content: bytes) -> list[int]:
     return borders
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "file"),
     [
@@ -197,6 +199,7 @@ GARBAGE = st.one_of(
 )
 
 
+@pytest.mark.medium
 @given(files=st.dictionaries(st.sampled_from(FILES), GARBAGE, min_size=1))
 @settings(max_examples=400, deadline=None)
 def test_garbage_never_gives_anything_but_a_storage_error(files: dict[str, bytes]) -> None:
@@ -206,6 +209,7 @@ def test_garbage_never_gives_anything_but_a_storage_error(files: dict[str, bytes
     outcome(vfs)
 
 
+@pytest.mark.medium
 @given(st.binary(max_size=300))
 @example(b"\x91" * 100_000)
 @example(b"\x81\xa1a" * 100_000)

@@ -99,6 +99,7 @@ def test_the_first_read_opens_no_segment_and_the_second_does() -> None:
     assert vfs.opened_count == opened + log.segment_count - 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kept_count", range(len(BATCHES) + 1))
 @pytest.mark.parametrize("missing", [0, 1])
 def test_with_capacity_for_a_part_the_rest_comes_from_the_segments(
@@ -145,6 +146,7 @@ def test_nothing_is_kept_after_what_did_not_fit() -> None:
     assert list(kept.read(1, LAST_INDEX)) == BATCHES[:1]
 
 
+@pytest.mark.medium
 def test_small_frames_take_no_more_memory_than_their_bound() -> None:
     assert KEPT_BYTES_MAX == 64 * 1024 * 1024
     bytes_max = 2 * 1024 * 1024

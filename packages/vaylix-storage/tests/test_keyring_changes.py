@@ -270,6 +270,7 @@ def check_that_it_opens(vfs: Disk, ways: Ways, before: Keyring) -> None:
         assert opens(vfs, old, before) or opens(vfs, new, before)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ways", WAYS)
 def test_a_rewrap_survives_a_crash_at_every_call_and_continues(ways: Ways) -> None:
     for data, names in itertools.product(Survival, Survival):
@@ -286,6 +287,7 @@ def test_a_rewrap_survives_a_crash_at_every_call_and_continues(ways: Ways) -> No
             check_rewrapped(vfs, ways, before, old_key)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ways", WAYS)
 def test_a_rewrap_survives_a_failure_at_every_call_and_continues(ways: Ways) -> None:
     """Whether the power is cut before it continues, after, or never."""
@@ -307,6 +309,7 @@ def test_a_rewrap_survives_a_failure_at_every_call_and_continues(ways: Ways) -> 
             check_rewrapped(vfs, ways, before, old_key)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ways", [same_file, same_file_elsewhere])
 def test_a_rewrap_that_continues_survives_a_crash_at_every_call(ways: Ways) -> None:
     """Two crashes, or a failure and a crash, at any two calls."""
@@ -330,6 +333,7 @@ def test_a_rewrap_that_continues_survives_a_crash_at_every_call(ways: Ways) -> N
     assert vfs.call_count - calls < 18, "there are more calls than this test stops at"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("change", ["rotate", "drop"])
 def test_other_changes_survive_a_crash_or_failure_at_every_call(change: str) -> None:
     for data, names in itertools.product(Survival, Survival):

@@ -171,6 +171,7 @@ def test_a_batch_with_a_wrong_checksum_is_refused() -> None:
     assert log.last_index == 0
 
 
+@pytest.mark.medium
 def test_the_largest_entry_fits_and_one_byte_more_does_not() -> None:
     vfs = MemoryVfs()
     log = open_log(vfs)
@@ -398,6 +399,7 @@ def test_reading_from_the_middle_of_a_large_segment() -> None:
     assert list(log.read(20)) == batches[19:25]
 
 
+@pytest.mark.medium
 def test_the_log_is_not_held_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writing, opening and reading take buffers only.
 

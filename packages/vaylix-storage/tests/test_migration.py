@@ -136,6 +136,7 @@ def contents_of(path: Path, vfs: Vfs) -> tuple[dict[bytes, Entry], int, bytes]:
 # What comes along
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", NAMES)
 def test_every_directory_migrates_to_what_it_holds_or_is_left_alone(
     name: str, tmp_path: Path
@@ -348,6 +349,7 @@ def test_a_mount_point_is_migrated_within() -> None:
     assert run(DATA, vfs).outcome is MigrationOutcome.CURRENT
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arm", "data", "names"),
     [
@@ -486,10 +488,12 @@ def test_a_power_cut_at_every_call_loses_nothing(data: Survival, names: Survival
     assert stop_at_every_call(MemoryVfs.crash_at, lambda vfs: vfs.power_cut(data, names)) > 60
 
 
+@pytest.mark.medium
 def test_a_kill_at_every_call_loses_nothing() -> None:
     assert stop_at_every_call(MemoryVfs.crash_at, MemoryVfs.kill) > 60
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restart", [MemoryVfs.kill, MemoryVfs.power_cut])
 def test_a_failure_of_every_call_loses_nothing(restart: Callable[[MemoryVfs], None]) -> None:
     assert stop_at_every_call(MemoryVfs.fail_at, restart) > 60

@@ -227,6 +227,7 @@ def test_a_copy_that_fails_in_a_volume_removes_only_its_own_files(sample: Sample
     assert vfs.exists(dump)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("cut", [None, *Survival])
 def test_a_crash_at_every_call_leaves_nothing_that_looks_whole(cut: Survival | None) -> None:
     for attempt in stops(MemoryVfs.crash_at):
@@ -299,6 +300,7 @@ def test_what_cannot_be_read_is_attributed_to_the_source(
     assert not sample.vfs.exists(TARGET)
 
 
+@pytest.mark.medium
 def test_a_real_directory_is_copied_while_a_thread_writes(tmp_path: Path) -> None:
     sample = Sample(tmp_path / "data", RealVfs())
     engine = sample.open(segment_bytes_max=20_000)

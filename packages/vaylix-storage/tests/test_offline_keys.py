@@ -177,6 +177,7 @@ REWRAPS = [
 ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("change", "new"), REWRAPS)
 @pytest.mark.parametrize("survival", Survival)
 def test_a_rewrap_retires_the_storage_key_wherever_it_crashes(change, new, survival) -> None:

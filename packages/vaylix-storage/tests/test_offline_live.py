@@ -98,6 +98,7 @@ def test_a_log_whose_files_change_with_every_read_is_clean(sample: Sample) -> No
     assert calls > 25
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("shown", [0, 1, 8, 15, 16, 17, 100, 300, 511, 512, 700, 1999])
 def test_a_frame_that_is_being_written_is_no_damage(sample: Sample, shown: int) -> None:
     """At the first attempt, only the beginning of the last frame is there, and then all of it."""
@@ -136,6 +137,7 @@ def test_damage_is_found_although_the_log_grows_after_it(sample: Sample) -> None
     assert [problem.path for problem in found.problems] == [path]
 
 
+@pytest.mark.medium
 def test_a_dump_shows_the_log_as_it_was_when_it_began(sample: Sample) -> None:
     engine = sample.open(segment_bytes_max=5000)
     records = dump_log(
@@ -156,6 +158,7 @@ def test_a_dump_shows_the_log_as_it_was_when_it_began(sample: Sample) -> None:
     assert len(indexes) >= 16
 
 
+@pytest.mark.medium
 def test_what_can_be_restored_can_be_asked_while_it_changes(sample: Sample) -> None:
     engine = sample.open(segment_bytes_max=5000)
     busy = BusyVfs(sample.vfs, lambda: sample.append(engine))

@@ -38,6 +38,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(STEPS)
 def test_every_entry_of_any_history_can_be_restored(steps: list[list[bytes] | str]) -> None:
@@ -191,6 +192,7 @@ def long_history(vfs: MemoryVfs) -> PastWriter:
     return writer
 
 
+@pytest.mark.medium
 def test_a_hole_in_the_archive_is_a_hole_in_the_window_and_nothing_else() -> None:
     vfs = MemoryVfs()
     writer = long_history(vfs)
@@ -283,6 +285,7 @@ def test_histories_are_never_mixed() -> None:
     assert state_of(vfs, TARGET) == writer.states[3]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("moment", range(1, 20))
 def test_an_old_copy_reaches_as_far_as_the_archive(moment: int) -> None:
     """The node went on after the copy, so the archive has more of the copy's newest segment."""

@@ -58,6 +58,7 @@ def change(keyspace, chance, now_ms) -> None:
         apply(keyspace, *chance.choice(rare if chance.random() < 0.04 else usual), now_ms=now_ms)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 def test_pages_and_tags_match_the_entries_while_the_index_is_built_and_after(seed: int) -> None:
     chance, keyspace = Random(seed), filled([b"a"])

@@ -17,6 +17,7 @@ PROGRAMS = re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL)
 OUTPUTS = re.findall(r"```text\n(.*?)```", TEXT, re.DOTALL)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("number", range(4))
 def test_the_examples_run(number: int) -> None:
     assert len(PROGRAMS) == len(OUTPUTS) == 4

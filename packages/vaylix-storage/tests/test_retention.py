@@ -163,6 +163,7 @@ def droppable(
     return any(reasons)
 
 
+@pytest.mark.medium
 @given(
     log=logs(),
     policy=policies,

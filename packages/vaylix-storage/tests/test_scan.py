@@ -164,6 +164,7 @@ def test_keys_with_equal_crc_are_paged_too() -> None:
     assert sorted(found) == sorted(keys)
 
 
+@pytest.mark.medium
 def test_clients_that_hold_cursors_as_doubles_miss_no_key() -> None:
     chance = random.Random(1)
     keys = {chance.randbytes(16) for _ in range(300_000)}
@@ -218,6 +219,7 @@ def test_a_transaction_of_scans_sorts_no_more_than_one_scan() -> None:
     assert [len(page.keys) for page in pages] == [1] * 5 + [0] * 995
 
 
+@pytest.mark.medium
 @settings(max_examples=10, deadline=None)
 @given(seed=st.integers(0, 1000))
 def test_a_crowded_shard_stays_in_order_whatever_is_written(seed: int) -> None:
@@ -313,6 +315,7 @@ def test_patterns(pattern: str, matching: list[str], others: list[str]) -> None:
     assert [key for key in others if glob.matches(key.encode())] == []
 
 
+@pytest.mark.medium
 @settings(max_examples=500, deadline=None)
 @given(pattern=st.text("ab?*ä", max_size=8), key=st.text("abä?", max_size=10))
 def test_patterns_mean_what_a_regular_expression_means(pattern: str, key: str) -> None:

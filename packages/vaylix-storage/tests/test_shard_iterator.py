@@ -154,6 +154,7 @@ def test_an_abandoned_iterator_does_not_end_the_next_one() -> None:
     assert sum(map(len, iter(iterator.next_shard, None))) == 3
 
 
+@pytest.mark.medium
 def test_a_shard_larger_than_a_chunk_is_spread() -> None:
     keyspace = filled(3, b"x" * (2 * CHUNK_BYTES))
     rivals = [

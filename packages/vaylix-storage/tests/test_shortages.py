@@ -48,6 +48,7 @@ def write_with_snapshots(engine: Engine, count: int) -> Batch:
     return last
 
 
+@pytest.mark.medium
 def test_history_goes_before_a_write_is_refused() -> None:
     vfs = MemoryVfs(reserves_space=True)
     vfs.capacity_bytes = 12 * MIB
@@ -61,6 +62,7 @@ def test_history_goes_before_a_write_is_refused() -> None:
     assert state_of(engine) == [last]
 
 
+@pytest.mark.medium
 def test_what_no_snapshot_holds_stays_and_the_write_is_refused() -> None:
     vfs = MemoryVfs(reserves_space=True)
     vfs.capacity_bytes = 12 * MIB
@@ -75,6 +77,7 @@ def test_what_no_snapshot_holds_stays_and_the_write_is_refused() -> None:
     assert engine.log.last_index == durable_index
 
 
+@pytest.mark.medium
 def test_a_node_whose_followers_may_need_the_log_keeps_it() -> None:
     options = msgspec.structs.replace(OPTIONS, keeps_history=True)
     vfs = MemoryVfs(reserves_space=True)
@@ -136,6 +139,7 @@ def filled(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> tuple[Engine, Ba
     return engine, last
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_a_start_on_a_full_disk_reclaims_space_in_the_same_way(is_clean: bool) -> None:
     vfs = MemoryVfs(reserves_space=True)

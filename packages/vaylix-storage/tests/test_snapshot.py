@@ -119,6 +119,7 @@ def write_golden() -> bytes:
     return vfs.content(PATH)
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(
     st.dictionaries(
@@ -411,6 +412,7 @@ def test_reading_and_writing_hold_a_chunk_and_not_the_snapshot(tmp_path: Path) -
         tracemalloc.stop()
 
 
+@pytest.mark.medium
 def test_the_largest_chunk_fits_whatever_is_in_it() -> None:
     packer = DataPacker()
     largest = hashlib.shake_128(b"noise").digest(PLAIN_BYTES_MAX)

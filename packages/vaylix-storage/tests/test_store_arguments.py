@@ -150,6 +150,7 @@ def test_all_methods_are_among_those_that_are_tried() -> None:
     assert {"set", "expire", "clear"} <= {*BATCH_METHODS}
 
 
+@pytest.mark.medium
 @given(st.lists(calls(Store, METHODS), min_size=1, max_size=12))
 def test_whatever_is_refused_has_changed_nothing(
     plan: list[Callable[[object], object]],
@@ -169,6 +170,7 @@ def test_whatever_is_refused_has_changed_nothing(
     check_that_it_comes_back(vfs, store)
 
 
+@pytest.mark.medium
 @given(st.lists(calls(StoreBatch, BATCH_METHODS), min_size=1, max_size=12))
 def test_whatever_a_batch_refuses_is_no_part_of_it(
     plan: list[Callable[[object], object]],

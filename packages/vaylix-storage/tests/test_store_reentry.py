@@ -207,6 +207,7 @@ def test_a_handler_does_not_wait_for_a_snapshot_that_waits_for_it() -> None:
     assert store.get(b"k") == b"v"
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("collector_off")
 def test_a_signal_that_ends_a_read_leaves_the_store_unlocked(tmp_path):
     # Not SIGALRM, with which pytest ends a test that hangs.

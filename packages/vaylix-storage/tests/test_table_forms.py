@@ -151,6 +151,7 @@ class Pair:
                 assert sorted(key for _, key in order.items()) == sorted(table.keys_in(CROWDED))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_random_changes_leave_both_tables_equal(seed: int, *, fails: bool) -> None:
@@ -233,6 +234,7 @@ def test_each_form_loads_the_snapshot_of_each(*, native: bool) -> None:
     assert loaded(chunks, native=True) == loaded(chunks, native=False) == keyspace.table.entries()
 
 
+@pytest.mark.medium
 def test_both_forms_refuse_the_same_damaged_chunks() -> None:
     entries = {crowd()[0]: (b"value", 300, 70_000, 5), crowd()[900]: (b"", 1, 0)}
     counter, chunk = msgspec.msgpack.encode(9), msgspec.msgpack.encode([(CROWDED, entries)])
@@ -242,6 +244,7 @@ def test_both_forms_refuse_the_same_damaged_chunks() -> None:
             assert loaded(chunks, native=True) == loaded(chunks, native=False)
 
 
+@pytest.mark.medium
 def test_a_key_with_an_expiry_takes_less_than_a_hundred_bytes_beside_its_data() -> None:
     table = new_table(native=True)
     tracemalloc.start()

@@ -38,6 +38,7 @@ def distribution(tmp_path):
     return distribution
 
 
+@pytest.mark.medium
 def test_the_command_finds_a_panel_among_all_that_is_installed(distribution):
     found = subprocess.run(
         [sys.executable, "-c", "from vaylix_tui.panels import *; print(load_panels())"],
@@ -49,6 +50,7 @@ def test_the_command_finds_a_panel_among_all_that_is_installed(distribution):
     assert "name='busy'" in found.stdout
 
 
+@pytest.mark.medium
 async def test_the_sample_lists_connections_and_closes_one_after_confirmation(
     distribution, monkeypatch
 ):
@@ -122,6 +124,7 @@ class WithAliases(TableScreen):
         self.console.take_line("users")
 
 
+@pytest.mark.medium
 async def test_a_panel_may_use_the_aliases_of_renamed_names():
     panels = Panels(panels=(Panel(name="aliases", screen=WithAliases),))
     async with ToyCluster() as toys:

@@ -75,6 +75,7 @@ def test_the_locale_says_whether_symbols_can_be_shown(environment, is_ascii):
     assert is_ascii_terminal(environment) is is_ascii
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("password", [None, "old"])
 async def test_a_missing_or_refused_password_is_asked_for_once(password):
     async with ToyCluster() as toys:
@@ -147,6 +148,7 @@ def settings_of(monkeypatch, *arguments):
     return console.call_args.args[0]
 
 
+@pytest.mark.medium
 async def test_the_tls_flags_of_the_shell_reach_a_server_with_mutual_tls(tmp_path, monkeypatch):
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)

@@ -231,6 +231,7 @@ async def test_tabs_stay_apart_at_80_columns(name, tabs):
         assert tabs in driver.screen
 
 
+@pytest.mark.medium
 async def test_the_screens_are_drawn_as_before(tmp_path):
     parts = await drawn(SITUATIONS, (80, 10))
     for size in ((40, 10), (80, 24), (120, 40)):
@@ -285,6 +286,7 @@ CLUSTERS = st.builds(
 )
 
 
+@pytest.mark.medium
 @given(facts=CLUSTERS)
 @example(
     facts=ClusterFacts(nodes=(NodeFacts(address="a:1", health={"status": ""}, age_seconds=0.0),))
@@ -301,6 +303,7 @@ def test_any_replies_have_a_verdict_and_writes_continue_only_with_a_leader(facts
         assert leads or follows
 
 
+@pytest.mark.medium
 @given(views=st.lists(CLUSTERS, max_size=5))
 def test_the_journal_accepts_any_replies(views):
     journal = Journal()
