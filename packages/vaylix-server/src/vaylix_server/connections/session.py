@@ -447,7 +447,7 @@ class Session:
         self._registry.value_gate.when_open(partial(self._release, Hold.VALUES))
 
     def _handle_request(self, request: Request, now_ms: int) -> None:
-        run = self._data_path.run
+        run, earlier_kind = self._data_path.run, self._latency.kind
         self._data_path.last_kind = self._latency.kind = type(request.command)
         if run is not None and run.cursor is not None:
             self._close_run()
@@ -459,7 +459,11 @@ class Session:
         ):
             self._pending.append(request)
         else:
-            self._act(request, self._dispatcher.handle(request), now_ms)
+            action = self._dispatcher.handle(request)
+            if isinstance(action, Submit):
+                # A write is measured with its run, and must not lend its name to earlier reads.
+                self._latency.kind = earlier_kind
+            self._act(request, action, now_ms)
 
     def _handle_other(self, event: object) -> None:
         if isinstance(event, Answer):
