@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from itertools import product
 
 import vaylix_protocol as vtp
-from support.http_port import LISTEN, HttpClient, request, serve_http
+from support.http_port import ADMIN, LISTEN, HttpClient, request, serve_http
 from support.local_cluster import LocalCluster
 from vaylix_storage.encoded import IS_NATIVE
 
@@ -41,6 +41,17 @@ async def test_a_plain_get_follows_the_grants_of_its_user(tmp_path):
         assert statuses == [200, 200, 403]
         await server.admin.ask(vtp.RevokePermission("read", "app/*", "app"))
         assert (await ann.ask("GET kv/app/k")).status == 403
+
+
+async def test_repeated_headers_do_not_get_the_login_of_a_request_in_between(tmp_path):
+    async with serve_http(tmp_path) as server:
+        client = await server.user(read="app/*")
+        ann = client.token
+        assert [(await client.ask("GET kv/app/k")).status for _ in range(3)] == [404] * 3
+        client.token = ADMIN
+        await client.put("kv/secret")
+        client.token = ann
+        assert (await client.ask("GET kv/secret")).status == 403
 
 
 async def connect(stack, node):
