@@ -14,9 +14,8 @@ from support.http_port import (
     waiting,
 )
 from vaylix_consul._blocking import blocking_query
-from vaylix_consul._core.indexes import index_of
-from vaylix_consul._core.reading import Reading
 from vaylix_consul._core.responses import Response
+from vaylix_consul._indexes import Reading, index_of
 from vaylix_server import Settings
 from vaylix_server.testing import (
     serve_in_memory,

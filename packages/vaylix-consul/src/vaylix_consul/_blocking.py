@@ -15,7 +15,7 @@ from vaylix_consul._core.responses import HttpError, Response
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from vaylix_consul._core.reading import Reading
+    from vaylix_consul._indexes import Reading
     from vaylix_consul._store import Store
 
 _WAIT_MS_DEFAULT: Final = 300_000

@@ -10,9 +10,8 @@ from msgspec.json import encode
 import vaylix_protocol as vtp
 from vaylix_consul._blocking import blocking_query
 from vaylix_consul._core.entries import META, Entry, check_key, entry_of, is_visible, names_of
-from vaylix_consul._core.indexes import Index, index_of, index_of_present, last_change_of
-from vaylix_consul._core.reading import Reading
 from vaylix_consul._core.responses import TEXT, Response
+from vaylix_consul._indexes import Index, Reading, index_of, index_of_present, last_change_of
 from vaylix_consul._shared_readings import shared_reading
 
 if TYPE_CHECKING:

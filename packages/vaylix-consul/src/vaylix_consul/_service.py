@@ -13,8 +13,8 @@ from vaylix_consul._listing_queue import ListingQueue
 from vaylix_consul._read_batches import ReadBatches
 
 if TYPE_CHECKING:
-    from vaylix_consul._core.reading import Reading
     from vaylix_consul._core.responses import HttpError
+    from vaylix_consul._indexes import Reading
     from vaylix_consul._runner import Runner
     from vaylix_server.wire_protocols import ServiceContext
 

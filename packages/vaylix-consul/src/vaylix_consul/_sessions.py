@@ -13,8 +13,6 @@ from msgspec.structs import replace
 import vaylix_protocol as vtp
 from vaylix_consul._blocking import blocking_query
 from vaylix_consul._core.entries import LOCK, META, decoded, entry_of
-from vaylix_consul._core.indexes import index_of, index_of_present
-from vaylix_consul._core.reading import Reading
 from vaylix_consul._core.responses import HttpError, Response, json_response
 from vaylix_consul._core.sessions import (
     SESSIONS,
@@ -25,6 +23,7 @@ from vaylix_consul._core.sessions import (
     priority_name,
     record_name,
 )
+from vaylix_consul._indexes import Reading, index_of, index_of_present
 from vaylix_consul._shared_readings import shared_reading
 from vaylix_consul._store import KEY_WORK_BYTES, ConflictError, Store
 from vaylix_protocol import ErrorCode

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     import vaylix_protocol as vtp
-    from vaylix_consul._core.reading import Reading
+    from vaylix_consul._indexes import Reading
     from vaylix_consul._service import ReadingQueue
     from vaylix_consul._store import Store
 

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+import vaylix_protocol as vtp
 from vaylix_consul._core.entries import EMPTY_INDEX, LOCK, Lock, decoded
+from vaylix_consul._core.responses import Response
 
 if TYPE_CHECKING:
     from vaylix_consul._core.entries import Entry, Items
@@ -40,6 +42,17 @@ class Index(msgspec.Struct, frozen=True, gc=False):
     def is_in_doubt(self, known: int) -> bool:
         """Return whether `known` is outdated only because the server does not remember that far."""
         return known > 0 and self.last_change <= known < self.horizon
+
+
+class Reading(msgspec.Struct, frozen=True, gc=False):
+    """A response, and what to wait for until it changes. Many requests may share it."""
+
+    response: Response
+    index: Index
+    # Empty for a prefix with too many keys.
+    selectors: tuple[vtp.Selector, ...]
+    # When to read again although no selector has changed, as at the end of a holder; 0 means never.
+    valid_for_ms: int = 0
 
 
 def index_of_present(revision: int, removals: Removals) -> Index:
