@@ -2,12 +2,13 @@
 
 import socket
 import ssl
+from datetime import UTC, datetime
 
 import pytest
 import trustme
 from click.testing import CliRunner
 
-from vaylix_client import ClientError, blocking, connect
+from vaylix_client import ClientError, Pool, blocking, connect
 from vaylix_client.errors import server_error
 from vaylix_client.shell import main
 from vaylix_client.testing import ToyServer, toy_server_thread
@@ -38,6 +39,16 @@ async def test_a_client_without_tls_is_told_that_the_server_expects_it():
     with toy_server_thread(ToyServer(tls=context)) as server:
         for error in await failures(server.url):
             assert "expects TLS: use --ssl" in str(error)
+
+
+async def failures_of_pools(url, **options):
+    """Return what the first call raises in both pools."""
+    with pytest.raises(ClientError) as first:
+        async with Pool(url, **options) as pool:
+            await pool.get("k")
+    with pytest.raises(ClientError) as second, blocking.Pool(url, **options) as pool:
+        pool.get("k")
+    return first.value, second.value
 
 
 @pytest.fixture
@@ -75,10 +86,11 @@ async def test_a_node_that_is_down_does_not_hide_why_the_living_one_refuses(
         url = f"vaylix://vaylix:wrong@{','.join(hosts)}{query}"
         shell = CliRunner().invoke(main, ["--url", url, "get", "k"])
         errors = await failures(url, connect_timeout_seconds=0.3)
+        errors += await failures_of_pools(url, connect_timeout_seconds=0.3)
     for text in (shell.stderr, *map(str, errors)):
         assert told in text
     # The other node may come back.
-    assert [error.retryable for error in errors] == [fault != "password"] * 2
+    assert [error.retryable for error in errors] == [fault != "password"] * 4
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -89,6 +101,35 @@ async def test_a_follower_and_a_node_that_is_down_are_both_reported(down, order)
         for error in await failures(url, connect_timeout_seconds=0.3):
             assert "leads the cluster" in error.message
             assert f"cannot connect to {down}" in str(error)
+
+
+@pytest.mark.parametrize(
+    ("issued", "cause", "remedy"),
+    [
+        ({"not_after": datetime(2001, 1, 1, tzinfo=UTC)}, "certificate has expired", "renew it"),
+        ({"not_before": datetime(2200, 1, 1, tzinfo=UTC)}, "certificate is not yet valid", "clock"),
+    ],
+)
+async def test_the_remedy_for_a_certificate_is_in_the_text_and_not_in_the_message(
+    tmp_path, issued, cause, remedy
+):
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1", **issued).configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    with toy_server_thread(ToyServer(tls=context)) as server:
+        url = f"vaylix://127.0.0.1:{server.port}?ssl=true&ca_cert={tmp_path / 'ca'}"
+        for error in await failures(url):
+            assert error.message.endswith(f"i/o error: CERTIFICATE_VERIFY_FAILED: {cause}")
+            assert remedy in str(error)
+            assert str(error).endswith(cause)
+
+
+async def test_the_remedy_for_a_silent_server_is_in_the_text_and_not_in_the_message():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"vaylix://127.0.0.1:{silent.getsockname()[1]}"
+        for error in await failures(url, connect_timeout_seconds=0.05):
+            assert error.message.endswith("i/o error: not connected within 0.05 s")
+            assert str(error).endswith("its load and the network: not connected within 0.05 s")
 
 
 def test_every_message_of_a_server_that_is_always_the_same_gets_a_remedy():

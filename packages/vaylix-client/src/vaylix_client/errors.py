@@ -13,6 +13,7 @@ What an interruption means is decided by one question, whether bytes of the requ
 
 from __future__ import annotations
 
+import re
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
@@ -67,6 +68,9 @@ __all__ = [
     "WatchTimeoutError",
 ]
 
+# Programs expect these causes at the end of `str()`, so the remedy stands before them.
+_FINAL_CAUSE: Final = re.compile("CERTIFICATE_VERIFY_FAILED|not connected within")
+
 
 class ClientError(Exception):
     """Anything that went wrong in this package. Never raised itself, only its subclasses."""
@@ -74,7 +78,7 @@ class ClientError(Exception):
     hint: str = ""
     """The likely cause, if the client knows more than `message` says. `str()` ends with it.
 
-    Without one, `str()` ends with the usual remedy for the code, unless `message` names a remedy.
+    Without one, `str()` has the usual remedy for the code, unless `message` names a remedy.
     """
 
     def __init__(self, code: str, name: str, message: str, *, retryable: bool = False) -> None:
@@ -92,8 +96,10 @@ class ClientError(Exception):
     def __str__(self) -> str:
         # Spelled out because TimeoutError, a base of some classes below, formats errors in its own
         # way.
-        text = describe_error(self.code, self.name, self.message)
-        hint = self.hint or remedy_for(self.code, self.message)
+        message, remedy = self.message, remedy_for(self.code, self.message)
+        if remedy and (cause := _FINAL_CAUSE.search(message)):
+            message, remedy = f"{message[: cause.start()]}{remedy}: {message[cause.start() :]}", ""
+        text, hint = describe_error(self.code, self.name, message), self.hint or remedy
         return f"{text}; {hint}" if hint else text
 
     def __reduce__(

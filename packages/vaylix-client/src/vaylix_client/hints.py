@@ -54,8 +54,19 @@ _REMEDIES: Final = {
     ErrorCode.NUMERIC_OVERFLOW: "a counter has 64 bits, so reset it",
     ErrorCode.UNSUPPORTED_IN_TRANSACTION: "send it outside of the transaction",
 }
-# By what the system or OpenSSL says. A connection that this side has closed needs no remedy.
+# By what the system or OpenSSL says; the first match counts. A connection that this side has closed
+# needs no remedy.
 _TRANSPORT_REMEDIES: Final = {
+    "verify_failed.*(has expired|not yet valid)": "the server's certificate is not valid at this "
+    "time; renew it, or correct the clock",
+    "verify_failed.*is not valid for": "the server's certificate is for another host; connect by a "
+    "name that it has, or issue one for this name",
+    "verify_failed.*purpose": "the server's certificate is not for servers; issue one with "
+    "extendedKeyUsage=serverAuth,clientAuth",
+    "verify_failed": "the server's certificate is not trusted; name its CA with --tls-ca-cert, or "
+    "ca_cert in the URL",
+    "not connected within": "the server does not answer; check its address, its load and the "
+    "network",
     "tls|ssl": "check the certificate of the client, and the log of the server",
     "no reply within": "check the network and the HEALTH of the server, or allow more time",
     "reset|abort|broken pipe|timed out|no route": "check the network, and the log of the server",

@@ -76,13 +76,6 @@ _ENDED = frozenset((ErrorCode.UNEXPECTED_END_OF_FRAME.code, ErrorCode.TRANSPORT_
 # What versions of OpenSSL say about an answer in plaintext.
 _AT_PLAIN_SERVER = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
-# By the codes X509_V_ERR_*: not yet valid, expired, another host name, another IP address.
-_OUTDATED = "is not valid at this time; renew it, or correct the clock"
-_MISNAMED = "is for another host; connect by a name that it has, or issue one for this name"
-_VERIFY_REMEDIES = {9: _OUTDATED, 10: _OUTDATED, 62: _MISNAMED, 64: _MISNAMED}
-_SILENT = "the server does not answer; check its address, its load and the network"
-_UNTRUSTED = "is not trusted; name its CA with --tls-ca-cert, or ca_cert in the URL"
-
 # What OpenSSL finds only under X509_V_FLAG_X509_STRICT, which Python sets from 3.13 on: from
 # X509_V_ERR_PATHLEN_INVALID_FOR_NON_CA to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
 _STRICT_CODES = range(80, 94)
@@ -184,11 +177,8 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
     if isinstance(error, ssl.SSLCertVerificationError):
         # It will be the same certificate the next time.
         why = f"{describe_os_error(error)}: {error.verify_message.removesuffix('.')}"
-        if error.verify_code in _STRICT_CODES:
-            return transport_error(f"{why}{_STRICT_REMEDY}", retryable=False)
-        # Programs may expect the words of OpenSSL at the end.
-        remedy = _VERIFY_REMEDIES.get(error.verify_code, _UNTRUSTED)
-        return transport_error(f"the server's certificate {remedy}. {why}", retryable=False)
+        remedy = _STRICT_REMEDY if error.verify_code in _STRICT_CODES else ""
+        return transport_error(f"{why}{remedy}", retryable=False)
     if isinstance(error, ssl.SSLError):
         failure = transport_error(describe_os_error(error))
         if error.reason in _AT_PLAIN_SERVER:
@@ -196,7 +186,7 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
         return failure
     if isinstance(error, TimeoutError) and error.errno is None:
         seconds = round(settings.connect_timeout_seconds, 3)
-        return transport_error(f"{_SILENT}: not connected within {seconds:g} s")
+        return transport_error(f"not connected within {seconds:g} s")
     if isinstance(error, ConnectionResetError | ConnectionAbortedError):
         return transport_error(describe_os_error(error))
     if isinstance(error, OSError):
