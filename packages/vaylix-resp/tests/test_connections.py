@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import random
+import re
 import ssl
 import sys
 from dataclasses import replace
@@ -144,6 +145,10 @@ async def test_a_user_with_patterns_reaches_only_those_keys(tmp_path):
             *("KEYS *", "SCAN 0", "FLUSHALL", "KEYS app:[^a]", "SCAN 0 MATCH app:?b", "GET app:c"),
         )
         assert words(replies) == [2, *["NOPERM"] * 7, [b"app:b"], [b"0", []], None]
+        for refusal in replies[1:8]:
+            assert re.fullmatch(
+                r"NOPERM permission denied; .*(GRANT|grant|needs).* \[SRV-017]", refusal.text
+            )
         info = await client.ask("INFO")
         assert b"loading:0\r\n" in info
         assert b"used_memory" not in info

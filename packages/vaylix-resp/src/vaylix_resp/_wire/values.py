@@ -85,8 +85,12 @@ _REDIS_PREFIXES: Final = {
 _WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "TRN-012", "ENG-015", "ENG-016"})
 # The server reports these with the code of all quotas.
 _MEMORY_LIMIT: Final = "memory limit"
-_SOME_QUOTA: Final = "request exceeds configured quotas"
-_QUOTA_FLAGS: Final = "--max-key-bytes, --max-value-bytes or --max-keys-per-batch"
+# For the messages of the server that name no remedy. Vaylix's own clients add one themselves.
+_REMEDIES: Final = {
+    "request exceeds configured quotas": "send less, or raise --max-key-bytes, --max-value-bytes "
+    "or --max-keys-per-batch",
+    "permission denied": "an administrator can GRANT PERMISSION with vaylix-client",
+}
 # The limits for which the port has flags of its own.
 _PORT_LIMITS: Final = (
     "raise --max-request-payload-bytes",
@@ -102,8 +106,8 @@ def error_of(reply: ErrorReply) -> Error:
     prefix = _REDIS_PREFIXES.get(code, "ERR")
     if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
         prefix = "OOM"
-    if reply.message == _SOME_QUOTA:
-        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
+    if (remedy := _REMEDIES.get(reply.message)) is not None:
+        return Error(f"{prefix} {reply.message}; {remedy} [{code}]", reply)
     if code == "SRV-013" and reply.message.endswith(_PORT_LIMITS):
         # Programs compare the start and the end of these messages.
         start, _, name = reply.message.rpartition("--")
