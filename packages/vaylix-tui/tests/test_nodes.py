@@ -90,14 +90,16 @@ async def test_a_node_that_hangs_and_one_that_is_down_do_not_hold_up_the_third()
         toys.nodes["node-3"].faults[vtp.Health] = Fault.HOLD
         await toys.nodes["node-2"].stop()
         asked = len(toys.nodes["node-1"].received)
-        facts = await fleet.until(lambda cluster: len(cluster.answering) == 1)
-        assert {node.name: node.failure for node in facts.nodes} == {
-            "node-1": None,
-            "node-2": "connection refused",
-            "node-3": "timed out",
-        }
+        # A poll that the stop interrupts says "connection lost", and a dial has no retry time.
+        facts = await fleet.until(
+            lambda cluster: (
+                [node.failure for node in cluster.nodes]
+                == [None, "connection refused", "timed out"]
+                and cluster.find("node-2").retry_seconds is not None
+            )
+        )
+        assert [node.name for node in facts.answering] == ["node-1"]
         assert len(toys.nodes["node-1"].received) > asked
-        assert facts.find("node-2").retry_seconds is not None
         toys.nodes["node-3"].release()
         await toys.nodes["node-2"].start()
         fleet.wake()

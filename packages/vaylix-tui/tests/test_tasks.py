@@ -518,6 +518,16 @@ async def test_passwords_are_hidden_and_a_refusal_is_shown_whole_in_its_form():
         assert "digit" in driver.screen
 
 
+async def test_a_refusal_that_names_no_remedy_gets_one():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        refusal = vtp.error_reply(vtp.ErrorCode.USER_EXISTS, name="bob")
+        toys.nodes["node-1"].replies |= {vtp.ShowUsers: entries({}), vtp.CreateUser: refusal}
+        await driver.press("4", "n")
+        await driver.see("New user")
+        await driver.press(*"bob", "enter", "q", "enter", "q", "enter")
+        await driver.see("; choose another")
+
+
 async def test_members_join_and_are_removed_through_forms():
     async with ToyCluster() as toys, console_on(toys) as driver:
         toys.nodes["node-1"].replies |= {vtp.ClusterJoin: vtp.Ok(), vtp.ClusterRemove: vtp.Ok()}

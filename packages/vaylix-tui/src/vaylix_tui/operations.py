@@ -103,14 +103,13 @@ class Operations:
         except OutcomeUnknownError as error:
             failure = f"outcome unknown: {error.message}"
         except ClientError as error:
-            failure = error.message
+            failure = _with_remedy(error)
         else:
             if not isinstance(reply, vtp.ErrorReply):
                 if not reads_only(command):
                     console.ask_anew()
                 return reply
-            remedy = remedy_for(reply.code, reply.message)
-            failure = f"{reply.code}, {reply.message}{remedy and '; '}{remedy}"
+            failure = f"{reply.code}, {_with_remedy(reply)}"
         console.report(f"{title}: {failure}")
         raise InputError(failure)
 
@@ -367,7 +366,7 @@ class Operations:
         try:
             replies = await console.runner.run_as_one(node.address, commands)
         except ClientError as error:
-            console.report(f"{title}: {error.message}")
+            console.report(f"{title}: {_with_remedy(error)}")
             return
         console.read(title, "\n".join(format_reply(reply) for reply in replies))
 
@@ -377,3 +376,7 @@ def _title(line: str, command: vtp.Command) -> str:
     if isinstance(command, vtp.CreateUser | vtp.AlterUserPassword):
         return f"{command_phrase(line)} {command.username}"
     return fit(line, 48)
+
+
+def _with_remedy(error: ClientError | vtp.ErrorReply) -> str:
+    return "; ".join(filter(None, (error.message, remedy_for(error.code, error.message))))
