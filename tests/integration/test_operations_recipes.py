@@ -582,6 +582,7 @@ def keep_keys(recipe: Recipe) -> None:
     before = contents(data)
     code, refusal = ServerProcess(data, old).wait()
     assert (code, refusal[:9], contents(data)) == (1, "[ENG-008]", before)
+    assert "to change to another key, run `vaylix keys rewrap`" in refusal
     assert len(keys_of(recipe.path("/backup/vaylix"), old)) == 10
     with recipe.serve() as server, admin(server) as client:
         assert get(client, b"k9") is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import signal
@@ -14,7 +15,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from support.processes import eventually
 from vaylix_node.internal.member import Member
-from vaylix_replication.messages import Append
+from vaylix_replication.messages import Append, TimeoutNow
 from vaylix_server.testing import ClusterProcesses
 
 LAST_SPARE = "the next failure of a voter stops writes"
@@ -165,3 +166,15 @@ def test_a_frozen_voter_is_unreachable_although_its_connections_stay_open(tmp_pa
             finally:
                 os.kill(cluster.nodes[frozen].pid, signal.SIGCONT)
             eventually(lambda: state() == b"ok")
+
+
+@pytest.mark.medium
+async def test_a_second_promotion_is_told_of_the_first(tmp_path, monkeypatch) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        _, follower, _ = await cluster.roles()
+        # The leader's call to begin an election is lost, so the promotion that came first waits.
+        lose_messages(monkeypatch, follower, lambda message: isinstance(message, TimeoutNow))
+        clients = [await follower.connect() for _ in range(2)]
+        replies = await asyncio.gather(*(each.ask(vtp.PromoteFollower()) for each in clients))
+        told = "another promotion of this node is under way; SHOW CLUSTER shows its outcome"
+        assert replies.count(vtp.error_reply(vtp.ErrorCode.PROMOTION_DENIED, detail=told)) == 1

@@ -267,5 +267,6 @@ def _unwrap(wrapping_key: bytes, wrapped: bytes, context: bytes, source: str) ->
     except (InvalidTag, ValueError):
         raise KeyringError(
             f"{source} holds another key than the one that wrapped the keyring",
-            remedy="supply the key this data was written with; `vaylix keys rewrap` changes it",
+            remedy="supply the key this data was written with; to change to another key, run "
+            "`vaylix keys rewrap`",
         ) from None
