@@ -128,7 +128,7 @@ def _returned_keys(command: log.Command) -> list[bytes]:
     if isinstance(command, log.Exec | log.ExecEach | log.Atomic):
         guarded = [guard.key for guard in getattr(command, "guards", ())]
         return guarded + [key for part in command.commands for key in _returned_keys(part)]
-    return list(keys_of(command)) if returns_data(command) else []
+    return list(keys_of(command)) if returns_data(command) and type(command) is not log.Stat else []
 
 
 def _check_limited_values(

@@ -64,7 +64,8 @@ async def test_a_transaction_is_one_log_command_in_any_database(tmp_path, logged
     assert replies == ["OK", *["QUEUED"] * 3, [1, 1, 60]]
     key = b"@db3/n"
     expire = log.ExpireIf(key, 60_000, False, log.ExpireCondition.NX)
-    assert logged == [log.ExecEach((log.Add(key, 1), expire, log.Stat((key,))))]
+    (bounded,) = logged
+    assert bounded.command == log.ExecEach((log.Add(key, 1), expire, log.Stat((key,))))
 
 
 @pytest.mark.usefixtures("before_version_8")

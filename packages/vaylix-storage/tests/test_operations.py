@@ -23,8 +23,8 @@ NOW = 1_000_000
 KEYS = (b"a", b"b", b"c", b"d")
 LONG = b"v" * 500
 VALUES = (b"", b"9", b"-9", b"%d" % (2**63 - 1), LONG)
-SIMPLE = (*get_args(c.SimpleCommand), c.Read, c.PartialRead)
-CONTAINERS = (c.Exec, c.Atomic, c.Bounded)
+SIMPLE = (*get_args(c.SimpleCommand | c.EachPart), c.Read, c.PartialRead)
+CONTAINERS = (c.Exec, c.ExecEach, c.Atomic, c.Bounded)
 TRIALS = 200
 
 
@@ -89,7 +89,7 @@ def trials(request: pytest.FixtureRequest) -> list[Trial]:
 def parts_of(command: c.Command) -> list[c.Command]:
     if isinstance(command, c.Bounded):
         return parts_of(command.command)
-    return list(command.commands) if isinstance(command, c.Exec | c.Atomic) else [command]
+    return list(command.commands) if isinstance(command, CONTAINERS) else [command]
 
 
 def test_every_command_class_has_a_record() -> None:

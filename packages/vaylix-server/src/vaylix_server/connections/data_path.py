@@ -27,7 +27,7 @@ from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.run import KINDS, Run
 from vaylix_storage.commands import Exec, ExecEach, MGet, ReadPrefix
 from vaylix_storage.encoded import skip_command
-from vaylix_storage.operations import keys_of, returns_data
+from vaylix_storage.operations import keys_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -272,7 +272,8 @@ class DataPath:
         keys: Sequence[bytes] = ()
         if type(command) is ExecEach:
             self._latency.deferred_count += len(command.commands)
-            keys = [key for part in command.commands if returns_data(part) for key in keys_of(part)]
+            parts = [part for part in command.commands if command_weight(part) >= VALUE_WEIGHT]
+            keys = [key for part in parts for key in keys_of(part)]
         elif VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX or type(command) is MGet:
             keys = keys_of(command)
         if keys:

@@ -139,7 +139,7 @@ _OF_PARTS: Final = _only_keys(
 _PREFIX: Final = _only_keys(lambda command: (command.prefix, command.after or b""), is_batch=False)
 _OF_INNER: Final = _only_keys(lambda command: keys_of(command.command), is_batch=False)
 
-# OK, a boolean, an integer, or items without values.
+# OK, a boolean or an integer.
 _SCALAR: Final = Returns(data=False, values_max=0, is_count=False)
 _COUNT: Final = Returns(data=False, values_max=0, is_count=True)
 _VALUE: Final = Returns(data=True, values_max=1, is_count=False)
@@ -316,7 +316,7 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         value_keys=lambda command: command.keys[: command.value_count],
     ),
     Operation(
-        c.Stat, semantics.stat, operands=_KEYS, returns=_SCALAR,
+        c.Stat, semantics.stat, operands=_KEYS, returns=_ECHO,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=8,
         value_keys=_nothing,
     ),
@@ -394,7 +394,7 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     ),
     Operation(
         c.ExecEach, None, operands=_OF_PARTS, returns=_RESULTS,
-        access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=8,
+        access=Access.NONE, writes=_has_write, grows=True, can_fail=False, since=8,
         value_keys=_value_keys_of_parts,
     ),
     Operation(

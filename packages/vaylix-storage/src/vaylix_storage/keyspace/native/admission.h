@@ -162,10 +162,14 @@ static inline unsigned kinds_of(const Command *command) {
     return command->traits & TRAIT_NEEDS_REVISIONS ? kinds | KIND_NEEDS_REVISIONS : kinds;
 }
 
+/* `Stat` returns its keys, and no value. */
+static inline bool returns_values(const Command *command) {
+    return command->traits & TRAIT_RETURNS_DATA && command->tag != TAG_STAT;
+}
+
 static uint64_t weight_of(const Command *command, uint64_t value_weight) {
     if (!is_transaction(command)) {
-        bool returns_data = command->traits & TRAIT_RETURNS_DATA;
-        uint64_t weight = returns_data ? value_weight * key_count_of(command) : 0;
+        uint64_t weight = returns_values(command) ? value_weight * key_count_of(command) : 0;
         return weight ? weight : 1;
     }
     Items parts = command->items;
@@ -229,7 +233,7 @@ static inline uint64_t value_bytes_of(const vx_table *table, Slice name, uint64_
 
 /* The size of the values that are stored under the keys of a command that returns data. */
 static uint64_t returned_bytes(const vx_table *table, const Command *command, uint64_t now_ms) {
-    if (!(command->traits & TRAIT_RETURNS_DATA)) return 0;
+    if (!returns_values(command)) return 0;
     if (command->key.data != NULL) return value_bytes_of(table, command->key, now_ms);
     Items items = command->items;
     uint64_t total = 0;
