@@ -338,7 +338,10 @@ async def compare_servers(seed, count, reference, others, *, with_messages=False
 
     for server in servers:
         for client in server:
-            opening = await client.ask_all(["HELLO", 2 + seed % 2], "SELECT 0", "FLUSHALL")
+            # With the name already set: a queued SETNAME acts here, though EXEC may never come.
+            hello = ["HELLO", 2 + seed % 2, "SETNAME", "me"]
+            opening = await client.ask_all(hello, "SELECT 0", "FLUSHALL")
+            assert not isinstance(opening[0], Failure)
             assert opening[1:] == ["OK", "OK"]
     for _ in range(count):
         for number, sent in commands.exchanges():
