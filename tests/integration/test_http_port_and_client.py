@@ -27,11 +27,14 @@ async def running(directory):
                 yield server, http, client
 
 
-@pytest.mark.parametrize("end", ["kv/job?release=", "session/destroy/"])
-async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, end):
+@pytest.mark.parametrize(
+    ("flags", "value", "end"),
+    [(0, b"", "kv/job?release="), (LOCK_FLAGS, b"me", "session/destroy/")],
+)
+async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, flags, value, end):
     async with running(tmp_path) as (server, http, client):
         first, second = [await http.session(LockDelay="50ms") for _ in range(2)]
-        assert await http.put(f"kv/job?acquire={first}&flags=7")
+        assert await http.put(f"kv/job?acquire={first}&flags={flags}", value)
         with pytest.raises(LockTimeoutError, match="HTTP port"):
             async with client.lock("job", wait=0):
                 pass
@@ -48,25 +51,31 @@ async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, end):
         assert await http.put(f"kv/job?acquire={second}")
 
 
-async def test_a_lock_replaces_no_value_that_was_written_after_a_release(tmp_path):
+async def test_a_lock_replaces_no_data_that_a_holder_or_a_later_write_has_left(tmp_path):
     async with running(tmp_path) as (server, http, client):
-        session = await http.session()
+        session = await http.session(LockDelay="0s")
         for key in "abc":
             for verb in ("acquire", "release"):
-                assert await http.put(f"kv/{key}?{verb}={session}", b"data")
+                assert await http.put(f"kv/{key}?{verb}={session}&flags={LOCK_FLAGS}", b"data")
         await http.put("kv/a?flags=1", b"data")
         await client.set("b", "data")
+        for path in ("released?acquire", "released?release", "ended?acquire"):
+            assert await http.put(f"kv/{path}={session}", b"data")
+        assert await http.put(f"kv/flagged?acquire={session}&flags=7")
+        assert await http.put(f"session/destroy/{session}")
         await client.create_user("ann", PASSWORD)
         await client.create_role("app")
         await client.grant_role("app", "ann")
         for permission in ("read", "write"):
             await client.grant_permission(permission, "app", pattern="c")
         async with await aio.connect(f"vaylix://ann:{PASSWORD}@{server.address}") as ann:
-            for key, user in (("a", client), ("b", client), ("c", ann)):
+            users = dict.fromkeys(("a", "b", "released", "ended", "flagged"), client) | {"c": ann}
+            before = (await http.ask("GET kv/?recurse")).json
+            for key, user in users.items():
                 with pytest.raises(NotALockError):
                     async with user.lock(key):
                         pass
-                assert (await client.read(key)).value == b"data"
+            assert (await http.ask("GET kv/?recurse")).json == before
 
 
 @pytest.mark.medium

@@ -63,11 +63,17 @@ async def test_users_with_the_same_rights_share_a_session_which_outlasts_its_cre
         assert await second.put(f"session/renew/{session}")
 
 
-async def test_a_key_that_another_port_has_set_with_an_expiry_counts_as_held(tmp_path):
+async def test_an_acquire_removes_a_time_to_live_unless_the_key_is_a_lock_of_the_client(tmp_path):
     lifetime = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, 100_000)
+    owner = b"0123456789abcdef" * 2 + b":"
     async with serve_http(tmp_path) as server:
         client, session = server.client, await server.client.session()
-        await server.admin.ask(vtp.Set(b"k", b"token", vtp.SetCondition.NX, lifetime))
+        await server.admin.ask(vtp.Set(b"cached", b"token", expiration=lifetime))
+        await server.admin.ask(vtp.Set(b"lasting", owner))
+        await server.admin.ask(vtp.Set(b"k", owner, expiration=lifetime))
+        for key in ("cached", "lasting"):
+            assert await client.put(f"kv/{key}?acquire={session}")
+            assert (await server.expiries())[key] == 0
         before = await server.admin.ask(vtp.Read((b"k",)))
         assert not await client.put(f"kv/k?acquire={session}")
         assert (
@@ -76,8 +82,6 @@ async def test_a_key_that_another_port_has_set_with_an_expiry_counts_as_held(tmp
         assert (await server.admin.ask(vtp.Read((b"k",)))).items == before.items
         await server.age(100_000)
         assert await client.put(f"kv/k?acquire={session}")
-        taken = await server.admin.ask(vtp.Set(b"k", b"token", vtp.SetCondition.NX, lifetime))
-        assert taken == vtp.Bool(value=False)
 
 
 @pytest.mark.parametrize("verb", ["renew", "destroy"])

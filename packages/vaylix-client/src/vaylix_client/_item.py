@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field
-from typing import Final, Protocol, Self
+from typing import Protocol, Self
 
 import vaylix_protocol as vtp
-
-_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
+from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
 
 class Guarded(Protocol):
@@ -44,7 +42,7 @@ class Item:
     @property
     def lock_value(self) -> bytes | None:
         """The `value` that the holder of this lock gave; `None` if the key is no held lock."""
-        owner = _LOCK_OWNER.match(self.value or b"")
+        owner = CLIENT_LOCK_OWNER.match(self.value or b"")
         return None if owner is None else owner.string[owner.end() :]
 
     @property

@@ -5,16 +5,19 @@ They are a stored format. The HTTP port shares it with the import and the locks 
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
 
-__all__ = ["LOCK", "META", "Meta", "meta_of"]
+__all__ = ["CLIENT_LOCK_OWNER", "LOCK", "META", "Meta", "meta_of"]
 
 META: Final = "␛meta".encode()
 """The suffix of the key that holds a `Meta`."""
 LOCK: Final = "␛lock".encode()
 """The suffix of the key that exists while a session holds the lock, and during its lock delay."""
+CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
+"""How the value of `K` begins while a lock of the client holds it, in all releases."""
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):

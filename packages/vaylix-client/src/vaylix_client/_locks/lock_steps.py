@@ -7,8 +7,8 @@
 3. Until the server has answered or may have acted, errors are those of any call. From then on an
    acquire outlasts a failover or a restart, but not its wait and the time of one request.
 4. A release that fails is no error: the lock expires.
-5. A lock of the HTTP port keeps its key after the release. So that key is free if only the HTTP
-   port has written it, as a lock, and no session or lock delay holds it.
+5. A lock of the HTTP port keeps its key after the release. That key is free if no session or lock
+   delay holds it, and it has no data: programs also acquire keys that hold their state.
 
 A lease counts in `boot_time` of the runtime, a deadline in its `now`.
 """
@@ -51,6 +51,8 @@ _OVERTAKEN_SECONDS: Final = 0.05
 # Without that, a process that is farther from the server would lose every race for it.
 _LOCAL_SECONDS_MAX: Final = 1.0
 _YIELD_SECONDS: Final = 0.05
+# Consul's clients mark a mere lock with these flags, and delete it whatever its value is.
+_CONSUL_LOCK_FLAGS: Final = 0x2DDCCBC058A50C18
 _NOT_RELEASED: Final = (
     "the caller already holds it and has not released it; locks are not reentrant"
 )
@@ -146,6 +148,14 @@ def _delete(runtime: Runtime, lease: Lease, deadline: float) -> Steps[None]:
             yield Pause(_OVERTAKEN_SECONDS)
         else:
             lease.may_be_stored = False
+
+
+def _is_leftover(item: Item, meta_item: Item) -> bool:
+    """Return whether the HTTP port has last written a key, as a lock and nothing else."""
+    meta = meta_of(meta_item.value)
+    if meta is None or not meta.lock_index or meta_item.revision < item.revision:
+        return False
+    return meta.flags == _CONSUL_LOCK_FLAGS or not (meta.flags or item.value)
 
 
 class Acquisition:
@@ -267,12 +277,11 @@ class Acquisition:
             return
         if item.value is None or item.lock_value is not None:
             return
-        meta = meta_of(meta_item.value)
         if holder.value is not None:
             self._is_http_lock, self._queue.local_since = True, None
             self._check_deadline("a session of the HTTP port holds it, or its lock delay")
             yield from self._wait_for_change(Selector(key + LOCK, holder.tag))
-        elif meta is not None and meta.lock_index and meta_item.revision >= item.revision:
+        elif _is_leftover(item, meta_item):
             self._leftover_revision = item.revision
         else:
             raise not_a_lock

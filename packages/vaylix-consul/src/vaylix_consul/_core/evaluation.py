@@ -30,6 +30,7 @@ from vaylix_consul._core.entries import (
 )
 from vaylix_consul._core.operations import ON_TREES, UNCONDITIONAL, Operation, Verb
 from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, record_name
+from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -146,10 +147,8 @@ class Evaluation:
         if (session := self._sessions.get(session_id)) is None:
             # Patroni makes a new session after this status and these words.
             return Failure(f'invalid session "{session_id[:40]}"', 500)
-        # A lock of the Python client or of a Redis client is a key with an expiry. This port
-        # lets only held keys expire.
-        is_foreign_lock = not entry.session and entry.expires_at_ms
-        if is_foreign_lock or entry.session not in {"", session_id}:
+        is_client_lock = entry.expires_at_ms and CLIENT_LOCK_OWNER.match(entry.value or b"")
+        if entry.session != session_id and (entry.session or is_client_lock):
             return Failure(f"failed to lock key {_quoted(entry)}, lock is already held")
         end_ms = self._items[record_name(session_id)].expires_at_ms
         if not entry.session:
