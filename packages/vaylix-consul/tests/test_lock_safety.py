@@ -24,31 +24,75 @@ async def user(server, name, prefix):
     return server.connect(f"{name}:{PASSWORD}")
 
 
+async def renewed_keys(server, client, session):
+    """Renew a session, and return the keys whose locks last longer after that."""
+    await server.age(1000)
+    before = await server.expiries()
+    assert await client.put(f"session/renew/{session}")
+    after = (await server.expiries()).items()
+    return {name[:-5] for name, end in after if name.endswith("␛lock") and end > before[name]}
+
+
 @pytest.mark.medium
-async def test_no_user_can_add_a_key_that_keeps_another_from_renewing(tmp_path):
+@pytest.mark.parametrize("creator", ["owner", "administrator", "other"])
+async def test_no_key_of_another_user_makes_a_renewal_or_a_destroy_fail(tmp_path, creator):
     async with serve_http(tmp_path) as server:
         owner, other = await user(server, "db", "db/"), await user(server, "jobs", "jobs/")
+        users = {"owner": owner, "administrator": server.client, "other": other}
+        session = await users[creator].session(TTL="1h")
+        assert await other.put(f"kv/jobs/a?acquire={session}")
+        assert await owner.put(f"kv/db/a?acquire={session}")
+        assert await other.put("txn", [operation("lock", "jobs/b", Session=session)])
+        assert await renewed_keys(server, owner, session) == {"db/a"}
+        assert await renewed_keys(server, other, session) == {"jobs/a", "jobs/b"}
+        assert await renewed_keys(server, server.client, session) == {"db/a", "jobs/a", "jobs/b"}
 
-        async def refuses(client, session):
-            lock = operation("lock", "jobs/a", Session=session)
-            for call in ((f"PUT kv/jobs/a?acquire={session}",), ("PUT txn", [lock])):
-                reply = await client.ask(*call)
-                assert (reply.status, b"session of your own" in reply.body) == (403, True)
+        assert await owner.put(f"session/destroy/{session}")
+        assert "Session" not in await owner.entry("db/a")
+        assert (await other.entry("jobs/a"))["Session"] == session
+        has_ended = (await owner.ask(f"GET session/info/{session}")).json == []
+        assert has_ended == (creator == "owner")
+        if not has_ended:
+            assert await renewed_keys(server, other, session) == {"jobs/a", "jobs/b"}
+            assert await other.put(f"session/destroy/{session}")
+            assert (await other.ask(f"GET session/info/{session}")).json == []
 
-        own, handed, of_release = [
-            await each.session(TTL="1h") for each in (owner, server.client, owner)
-        ]
-        name = f"@consul/sessions/{of_release}".encode()
+
+@pytest.mark.medium
+async def test_a_renewal_is_refused_if_it_would_skip_keys_on_which_its_sender_relies(tmp_path):
+    async with serve_http(tmp_path) as server:
+        owner, other = await user(server, "db", "db/"), await user(server, "jobs", "jobs/")
+        session = await owner.session(TTL="1h")
+
+        async def status(client):
+            return (await client.ask(f"PUT session/renew/{session}")).status
+
+        assert await owner.put(f"kv/db/a?acquire={session}")
+        assert await status(other) == 403
+        # Version 0.1 records no users.
+        name = f"@consul/sessions/{session}".encode()
         record = json.loads((await server.admin.ask(vtp.Get(name))).data)
-        del record["creator"]
+        del record["creator"], record["acquirers"]
         await server.admin.ask(vtp.Set(name, json.dumps(record).encode(), keep_ttl=True))
-        await refuses(other, own)
-        await refuses(server.client, own)
-        for session in (own, handed, of_release):
-            assert await owner.put(f"kv/db/{session}?acquire={session}")
-            await refuses(other, session)
-            assert await owner.put(f"session/renew/{session}")
-            assert await owner.put(f"session/destroy/{session}")
+        assert await other.put(f"kv/jobs/a?acquire={session}")
+        assert (await status(owner), await status(other)) == (200, 403)
+
+        session = await owner.session(TTL="1h")
+        assert await owner.put(f"kv/db/b?acquire={session}")
+        assert await server.admin.ask(vtp.RevokePermission("write", "db/*", "db")) == vtp.Ok()
+        assert await status(owner) == 403
+
+
+@pytest.mark.medium
+async def test_a_user_with_more_rights_cannot_fill_a_session_until_its_renewal_fails(tmp_path):
+    async with serve_http(tmp_path, max_keys_per_batch=10) as server:
+        owner = await user(server, "db", "db/")
+        session = await owner.session(TTL="1h")
+        for key in ("db/b", *(f"jobs/{n}" for n in range(10))):
+            assert await server.client.put(f"kv/{key}?acquire={session}")
+        assert await owner.put(f"kv/db/a?acquire={session}")
+        assert await renewed_keys(server, owner, session) == {"db/a", "db/b"}
+        assert await owner.put(f"session/destroy/{session}")
 
 
 async def test_users_with_the_same_rights_share_a_session_which_outlasts_its_creator(tmp_path):

@@ -5,14 +5,12 @@ from __future__ import annotations
 import uuid
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
 
 from msgspec.json import encode
-from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from vaylix_consul._blocking import blocking_query
-from vaylix_consul._core.entries import LOCK, META, decoded, entry_of
+from vaylix_consul._core.entries import LOCK, META, Entry, decoded, entry_of
 from vaylix_consul._core.responses import HttpError, Response, json_response
 from vaylix_consul._core.sessions import (
     SESSIONS,
@@ -27,14 +25,6 @@ from vaylix_consul._indexes import Reading, index_of, index_of_present
 from vaylix_consul._shared_readings import shared_reading
 from vaylix_consul._store import KEY_WORK_BYTES, ConflictError, Store
 from vaylix_protocol import ErrorCode
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-_FOREIGN_SESSION: Final = ErrorCode.PERMISSION_DENIED.reply(
-    "the session is used by another user, and one of you could no longer renew it for lack of "
-    "write on its keys; create a session of your own"
-)
 
 
 async def create(store: Store, _name: bytes, _query: dict[str, str], body: bytes) -> Response:
@@ -88,38 +78,22 @@ async def admit_change(store: Store) -> None:
     store.require("write", SESSIONS)
 
 
-async def admit_acquires(
-    store: Store, item: vtp.Item, session: Session, keys: Sequence[bytes]
-) -> None:
-    """Raise if a user other than the creator would add keys that make renewals fail.
-
-    A renewal and a destroy write to each held key, with the rights of the user who sends them.
-    """
-    if session.creator == store.username:
-        return
-    status = store.context.status
-    if store.has_user(session.creator) and not all(
-        status.permits_user(session.creator, "write", key) for key in keys
-    ):
-        raise HttpError.of(_FOREIGN_SESSION)
-    # The creator may be unknown, or may have handed the session to the user who renews it.
-    foreign = [key for key in session.keys if not store.permits("write", key.encode())]
-    if foreign and (await holdings_of(store, item, replace(session, keys=tuple(foreign)))).held:
-        raise HttpError.of(_FOREIGN_SESSION)
-
-
 async def holdings_of(store: Store, item: vtp.Item, session: Session) -> Holdings:
     """Read which keys a session still holds."""
-    keys = tuple(key.encode() for key in session.keys)
-    if not keys:
-        return Holdings(item, session, [], {})
-    view = await store.read(tuple(key + end for key in keys for end in (META, LOCK)))
-    await store.turns.take(KEY_WORK_BYTES * len(keys))
-    # A key that another port has deleted counts as held, since that port may set it again.
-    items = view.items | {key: vtp.Item(key, b"", 1, 0) for key in keys}
     session_id = item.key.removeprefix(SESSIONS).decode()
-    entries = [entry_of(key, items, view.now_ms) for key in keys]
-    return Holdings(item, session, [each for each in entries if each.session == session_id], items)
+    held: list[Entry] = []
+    items: dict[bytes, vtp.Item] = {}
+    # In parts, so that the keys of other users cannot exceed a lowered limit.
+    size = max(1, store.context.settings.max_keys_per_batch // 2)
+    for start in range(0, len(session.keys), size):
+        keys = [key.encode() for key in session.keys[start : start + size]]
+        view = await store.read(tuple(key + end for key in keys for end in (META, LOCK)))
+        await store.turns.take(KEY_WORK_BYTES * len(keys))
+        # A key that another port has deleted counts as held, since that port may set it again.
+        items |= view.items | {key: vtp.Item(key, b"", 1, 0) for key in keys}
+        entries = [entry_of(key, items, view.now_ms) for key in keys]
+        held += [each for each in entries if each.session == session_id]
+    return Holdings(item, session, held, items)
 
 
 def _id_of(name: bytes) -> str:
@@ -129,11 +103,17 @@ def _id_of(name: bytes) -> str:
 
 
 async def _find(store: Store, session_id: str) -> tuple[Holdings | None, vtp.Item]:
-    """Read a session and its priority mark."""
+    """Read the user's share of a session, and its priority mark."""
     view = await store.read((record_name(session_id), priority_name(session_id)))
     item, mark = view.items.values()
-    session = decoded(item, Session)
-    return None if session is None else await holdings_of(store, item, session), mark
+    if (session := decoded(item, Session)) is None:
+        return None, mark
+
+    def is_permitted(key: bytes) -> bool:
+        # The guard on the lock needs the right to read.
+        return store.permits("write", key) and store.permits("read", key + LOCK)
+
+    return (await holdings_of(store, item, session)).share_of(store.username, is_permitted), mark
 
 
 async def _commit_before_acquires(store: Store, atomic: vtp.Atomic, mark: vtp.Item) -> None:

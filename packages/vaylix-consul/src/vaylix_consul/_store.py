@@ -118,10 +118,6 @@ class Store:
         """Who has sent the request; empty without authentication."""
         return self._client.username or ""
 
-    def has_user(self, username: str) -> bool:
-        """Return whether a user exists."""
-        return self._client.has_user(username)
-
     def permits(self, permission: str, prefix: bytes) -> bool:
         """Return whether the user has a permission on all keys under a prefix."""
         return self.context.status.permits(self._client, permission, prefix)

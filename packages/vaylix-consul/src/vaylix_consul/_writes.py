@@ -19,7 +19,7 @@ from vaylix_consul._core.operations import (
 )
 from vaylix_consul._core.responses import HttpError, Response, json_response, too_large
 from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, priority_name, record_name
-from vaylix_consul._sessions import admit_acquires, admit_change, holdings_of
+from vaylix_consul._sessions import admit_change, holdings_of
 from vaylix_consul._store import ITEM_BYTES, KEY_WORK_BYTES, ConflictError, Store, View
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ async def _transact(
                 session = (await holdings_of(store, item, session)).pruned()
             sessions[session_id] = session
     step = store.clock.latest_step(view.now_ms) if sessions else None
-    evaluation = Evaluation(operations, view.items, sessions, view.now_ms, step)
+    evaluation = Evaluation(operations, view.items, sessions, view.now_ms, step, store.username)
     if len(operations) > 1:
         # Many operations can return the same value.
         size = sum(
@@ -154,8 +154,6 @@ async def _transact(
         await store.turns.take(size)
     if (atomic := evaluation.atomic()) is None:
         return evaluation, 0
-    for session_id, keys in evaluation.acquired.items():
-        await admit_acquires(store, view.items[record_name(session_id)], sessions[session_id], keys)
     try:
         return evaluation, await store.commit(atomic)
     except HttpError as error:

@@ -445,10 +445,6 @@ class ServerStatus:
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
         return False
 
-    def permits_user(self, username: str, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
-        """Return what `permits` would for a client of this user; False for an unknown user."""
-        return False
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceContext:

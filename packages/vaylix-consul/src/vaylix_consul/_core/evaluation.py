@@ -59,18 +59,19 @@ class Evaluation:
         sessions: Mapping[str, Session],
         now_ms: int,
         clock_step: ClockStep | None = None,
+        username: str = "",
     ) -> None:
         self._operations = operations
         self._items = items
         self._sessions = dict(sessions)
         self._now_ms = now_ms
         self._clock_step = clock_step
+        self._username = username
         self._entries: dict[bytes, Entry] = {}
-        # Ordered sets: the keys that the outcome depends on, and changed keys.
+        # Ordered sets: the keys that the outcome depends on, changed keys and sessions.
         self._guarded: dict[bytes, None] = {}
         self._changed: dict[bytes, None] = {}
-        # The keys that each session has gained.
-        self.acquired: dict[str, list[bytes]] = {}
+        self._changed_sessions: dict[str, None] = {}
         self.results: list[Entry] = []
         # Like Consul, report lock delays without any other failure.
         self.failures = {
@@ -101,7 +102,7 @@ class Evaluation:
         commands = [part for key in self._changed for part in self._writes(self._entries[key])]
         if self.failures or not commands:
             return None
-        for session_id in self.acquired:
+        for session_id in self._changed_sessions:
             record = encode(self._sessions[session_id])
             commands.append(vtp.Set(record_name(session_id), record, keep_ttl=True))
         return vtp.Atomic(self._guards(), tuple(commands))
@@ -152,11 +153,11 @@ class Evaluation:
             return Failure(f"failed to lock key {_quoted(entry)}, lock is already held")
         end_ms = self._items[record_name(session_id)].expires_at_ms
         if not entry.session:
-            keys = tuple(dict.fromkeys((*session.keys, entry.key.decode())))
+            keys = session.acquirer_by_key() | {entry.key.decode(): self._username}
             if len(keys) > HELD_KEYS_MAX:
                 return Failure(f"a session may hold {HELD_KEYS_MAX} keys; use another one", 413)
-            self._sessions[session_id] = replace(session, keys=keys)
-            self.acquired.setdefault(session_id, []).append(entry.key)
+            self._sessions[session_id] = session.with_keys(keys)
+            self._changed_sessions[session_id] = None
             entry = replace(
                 entry,
                 lock_index=entry.lock_index + 1,
@@ -241,7 +242,7 @@ class Evaluation:
             # The old value does not matter, so plain writers of one key never conflict.
             names = [first.key + META]
         else:
-            names = [*self._guarded, *map(record_name, self.acquired)]
+            names = [*self._guarded, *map(record_name, self._changed_sessions)]
         for key in self._guarded:
             if self._entries[key].session or self._exists(key + LOCK):
                 names.append(key + LOCK)

@@ -6,15 +6,20 @@ rewrites it. So a guard on its revision ensures that a renewal misses no key.
 A steady stream of acquires would make that guard fail each time. So a renewal or a destroy that has
 conflicted stores a priority mark, and acquires of the session wait until that is gone. The mark
 only decides the order: all guards are checked with or without it.
+
+A renewal and a destroy write to the held keys with the rights of their sender. So the record names
+the user who has acquired each key, and they skip the keys of other users that would fail them.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from msgspec.json import encode
+from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from vaylix_consul._core.entries import (
@@ -30,6 +35,9 @@ from vaylix_consul._core.entries import (
 )
 from vaylix_consul._core.fields import bad_body, duration_ms, json_of, record_of
 from vaylix_consul._core.responses import HttpError, not_offered
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
 
 SESSIONS: Final = RESERVED + b"sessions/"
 # A renewal needs a guard for each, and an ATOMIC has at most 256.
@@ -47,7 +55,7 @@ _Name = Annotated[str, msgspec.Meta(max_length=2048)]
 class Session(msgspec.Struct, frozen=True):
     """What `@consul/sessions/ID` holds. A lifetime of 0 has no end.
 
-    `creator` is a user name. Version 0.1 omits it, also when it rewrites a record.
+    `creator` and `acquirers` are user names. Version 0.1 drops them from what it writes.
     """
 
     name: str
@@ -58,6 +66,15 @@ class Session(msgspec.Struct, frozen=True):
     delay_ms: DelayMs
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=HELD_KEYS_MAX)] = ()
     creator: str = ""
+    acquirers: tuple[str, ...] = ()
+
+    def acquirer_by_key(self) -> dict[str, str]:
+        """Return who has acquired each key; the name is empty if that is unknown."""
+        return dict(zip_longest(self.keys, self.acquirers[: len(self.keys)], fillvalue=""))
+
+    def with_keys(self, acquirer_by_key: Mapping[str, str]) -> Session:
+        """Return the record with these keys."""
+        return replace(self, keys=tuple(acquirer_by_key), acquirers=tuple(acquirer_by_key.values()))
 
     def shown(self, item: vtp.Item) -> dict[str, object]:
         """Return the JSON object of the session that is stored in `item`."""
@@ -146,6 +163,23 @@ class Holdings(msgspec.Struct, frozen=True):
     session: Session
     held: list[Entry]
     items: Items
+    # False if only some of the keys are to be freed.
+    may_end: bool = True
+
+    def share_of(self, username: str, is_permitted: Callable[[bytes], bool]) -> Holdings:
+        """Leave out the keys that other users have acquired, and that this user may not change.
+
+        That is for the creator, and for a user who may change all keys of some acquirer. Anybody
+        else has no part in the session, and gets all keys, so that the write is refused.
+        """
+        acquirers = self.session.acquirer_by_key()
+        held = [(each, acquirers[each.key.decode()], is_permitted(each.key)) for each in self.held]
+        denied = {name for _, name, permitted in held if not permitted}
+        is_creator = username == self.session.creator
+        if not is_creator and all(name in denied for _, name, _ in held):
+            return self
+        share = [each for each, name, permitted in held if permitted or name in {username, ""}]
+        return replace(self, held=share, may_end=is_creator or len(share) == len(held))
 
     def renewal(self) -> vtp.Atomic:
         """Move all expiries. That keeps revisions, and works at the memory limit."""
@@ -164,7 +198,7 @@ class Holdings(msgspec.Struct, frozen=True):
     def destruction(self, *, may_store: bool) -> vtp.Atomic:
         """End the session, and begin the lock delays. The memory limit forbids to store."""
         guards = [self._guard()]
-        commands: list[vtp.AtomicPart] = [vtp.Del((self.item.key,))]
+        commands: list[vtp.AtomicPart] = [vtp.Del((self.item.key,))] if self.may_end else []
         for entry in self.held:
             key, lock = entry.key, entry.key + LOCK
             guards.append(vtp.RevisionGuard(lock, self.items[lock].revision))
@@ -182,8 +216,8 @@ class Holdings(msgspec.Struct, frozen=True):
 
     def pruned(self) -> Session:
         """Return the record without the keys that the session holds no longer."""
-        keys = tuple(entry.key.decode() for entry in self.held)
-        return msgspec.structs.replace(self.session, keys=keys)
+        acquirers, keys = self.session.acquirer_by_key(), [each.key.decode() for each in self.held]
+        return self.session.with_keys({key: acquirers[key] for key in keys})
 
     def _guard(self) -> vtp.RevisionGuard:
         return vtp.RevisionGuard(self.item.key, self.item.revision)

@@ -81,12 +81,9 @@ class LiveStatus(ServerStatus):
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
-        return self.permits_user(client.username, permission, prefix)
-
-    def permits_user(self, username: str | None, permission: str, prefix: bytes = b"") -> bool:
-        """See `ServerStatus`."""
         if self._services.settings.disable_auth:
             return True
+        username = client.username
         rights = None if username is None else self._services.access.rights(username)
         cover = None if rights is None else rights.cover(Permission(permission))
         return cover is not None and cover.has_prefix(prefix)
