@@ -51,6 +51,16 @@ async def failures_of_pools(url, **options):
     return first.value, second.value
 
 
+async def failures_at_timeout(fail, url, *expected, retryable=None):
+    """Return the errors of `fail`. A busy machine needs a longer timeout to try each node."""
+    for seconds in (0.3, 1, 3, 10):
+        errors = await fail(url, connect_timeout_seconds=seconds)
+        are_told = all(text in str(error) for error in errors for text in expected)
+        if are_told and all(retryable in (None, error.retryable) for error in errors):
+            break
+    return errors
+
+
 @pytest.fixture
 def down():
     """An address that refuses connections."""
@@ -85,12 +95,13 @@ async def test_a_node_that_is_down_does_not_hide_why_the_living_one_refuses(
         query = "" if fault == "no TLS" else f"?ssl=true&ca_cert={tmp_path / 'ca'}"
         url = f"vaylix://vaylix:wrong@{','.join(hosts)}{query}"
         shell = CliRunner().invoke(main, ["--url", url, "get", "k"])
-        errors = await failures(url, connect_timeout_seconds=0.3)
-        errors += await failures_of_pools(url, connect_timeout_seconds=0.3)
+        retryable = fault != "password"
+        errors = await failures_at_timeout(failures, url, told, retryable=retryable)
+        errors += await failures_at_timeout(failures_of_pools, url, told, retryable=retryable)
     for text in (shell.stderr, *map(str, errors)):
         assert told in text
     # The other node may come back.
-    assert [error.retryable for error in errors] == [fault != "password"] * 4
+    assert [error.retryable for error in errors] == [retryable] * 4
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -98,7 +109,7 @@ async def test_a_follower_and_a_node_that_is_down_are_both_reported(down, order)
     with toy_server_thread() as server:
         server.replies[Health] = Entries(((b"role", b"follower"), (b"ready", b"false")))
         url = "vaylix://" + ",".join([down, f"127.0.0.1:{server.port}"][::order])
-        for error in await failures(url, connect_timeout_seconds=0.3):
+        for error in await failures_at_timeout(failures, url, "leads the cluster", down):
             assert "leads the cluster" in error.message
             assert f"cannot connect to {down}" in str(error)
 
