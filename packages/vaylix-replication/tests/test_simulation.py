@@ -55,6 +55,7 @@ def test_disks_are_not_rolled_back_until_a_majority_has_lost_an_entry() -> None:
     assert report_of(664129652879).happenings[EventKind.ROLLBACK] > 0
 
 
+@pytest.mark.medium
 def test_99_of_100_seeds_have_a_leader_within_two_timeouts_of_the_healing() -> None:
     slow = [seed for seed in FIXED_SEEDS if not report_of(seed).is_quick]
     assert len(slow) <= 1, slow

@@ -35,6 +35,7 @@ async def scanned(client, pattern):
         *(pytest.param(2 + seed, 400, marks=pytest.mark.long) for seed in range(SEED_COUNT)),
     ],
 )
+@pytest.mark.medium
 async def test_commands_transactions_scripts_and_pipelines_get_the_replies_of_valkey(
     tmp_path, seed, count
 ):
