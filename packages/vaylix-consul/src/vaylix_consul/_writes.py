@@ -102,7 +102,8 @@ async def _admit(store: Store, operation: Operation, *, reveals_key: bool) -> No
 
 
 def _carry_out(store: Store, operations: Sequence[Operation]) -> Awaitable[tuple[Evaluation, int]]:
-    if session_ids := {each.session for each in operations if each.verb is Verb.LOCK}:
+    session_ids = {each.session for each in operations if each.verb is Verb.LOCK}
+    if session_ids and store.orders_acquires:
         return _acquire(store, operations, session_ids)
     return store.attempt(_transact, operations, session_ids)
 
