@@ -27,6 +27,19 @@ async def running(directory):
                 yield server, http, client
 
 
+async def imported(server, http, dump, *options, login=ADMIN):
+    """Run an import; return the flags of all keys, and the output."""
+    program = Path(sys.executable).with_name("vaylix-client")
+    process = await asyncio.create_subprocess_exec(
+        *(program, "--url", f"vaylix://{login}@{server.address}", "import", *options, dump),
+        stdout=asyncio.subprocess.PIPE,
+    )
+    output, _ = await process.communicate()
+    assert process.returncode == 0
+    entries = (await http.ask("GET kv/?recurse")).json
+    return {each["Key"]: each["Flags"] for each in entries}, output.decode()
+
+
 @pytest.mark.parametrize(
     ("flags", "value", "end"),
     [(0, b"", "kv/job?release="), (LOCK_FLAGS, b"me", "session/destroy/")],
@@ -81,18 +94,6 @@ async def test_a_lock_replaces_no_data_that_a_holder_or_a_later_write_has_left(t
 @pytest.mark.medium
 async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
     async with running(tmp_path) as (server, http, _):
-
-        async def imported(*options):
-            program = Path(sys.executable).with_name("vaylix-client")
-            process = await asyncio.create_subprocess_exec(
-                *(program, "--url", f"vaylix://{ADMIN}@{server.address}", "import", *options, dump),
-                stdout=asyncio.subprocess.PIPE,
-            )
-            output, _ = await process.communicate()
-            assert process.returncode == 0
-            entries = (await http.ask("GET kv/?recurse")).json
-            return {each["Key"]: each["Flags"] for each in entries}, output.decode()
-
         wanted = {f"new/{n}": 2**64 - 1 - n for n in range(150)}
         wanted |= {"held": LOCK_FLAGS, "other flags": 1, "other value": 2, "plain": 0}
         dump = tmp_path / "consul.json"
@@ -103,10 +104,28 @@ async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
         await http.put(f"kv/held?acquire={session}", b"v")
         await http.put("kv/other%20flags?flags=9", b"v")
         await http.put("kv/other%20value", b"w")
-        flags, output = await imported("--on-conflict=skip")
+        flags, output = await imported(server, http, dump, "--on-conflict=skip")
         assert flags == wanted | {"other flags": 9, "other value": 0}
         assert "Imported 151 keys" in output
         assert "got their flags: 151" in output
         assert "with other flags (--on-conflict replace changes them): 1" in output
-        assert (await imported("--on-conflict=replace"))[0] == wanted
+        assert (await imported(server, http, dump, "--on-conflict=replace"))[0] == wanted
         assert (await http.entry("held"))["Session"] == session
+
+
+@pytest.mark.medium
+async def test_flags_that_the_server_refuses_do_not_stop_an_import(tmp_path):
+    async with running(tmp_path) as (server, http, client):
+        await client.create_user("ann", PASSWORD)
+        await client.create_role("app")
+        await client.grant_role("app", "ann")
+        for permission in ("read", "write"):
+            for pattern in ("exact", "app/*"):
+                await client.grant_permission(permission, "app", pattern=pattern)
+        wanted = {"exact": 0, "app/".ljust(1024, "k"): 0, "app/k": 7}
+        dump = tmp_path / "consul.json"
+        dump.write_text(json.dumps([{"key": key, "flags": 7, "value": "dg=="} for key in wanted]))
+        flags, output = await imported(server, http, dump, login=f"ann:{PASSWORD}")
+        assert flags == wanted
+        assert "needs read and write on KEY*: 1" in output
+        assert "exceeds --max-key-bytes or the memory limit: 1" in output

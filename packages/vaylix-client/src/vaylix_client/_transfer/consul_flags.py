@@ -6,27 +6,43 @@ no flags gets them, also from a repeated import. Its holder and its lock index s
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections import Counter
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 import vaylix_protocol as vtp
+from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
 from vaylix_protocol.consul_keys import META, Meta, meta_of
 
 if TYPE_CHECKING:
-    from collections import Counter
-
     from vaylix_client._transfer.entries import Entry
     from vaylix_client._transfer.server import Server
 
+_NOT_KEPT: Final = "keys whose flags are not kept, since"
 
-def store_flags(
-    server: Server, entries: list[Entry], remarks: Counter[str], *, overwrites: bool
-) -> None:
-    """Store the flags of entries, and count the outcomes in `remarks`. Raise `ClientError`."""
+
+def store_flags(server: Server, entries: list[Entry], *, overwrites: bool) -> Counter[str]:
+    """Store the flags of entries, and return the counts of the outcomes. Raise `ClientError`.
+
+    Refused flags do not stop an import, since only the HTTP port needs them.
+    """
     if not server.has_atomic:
-        remarks["keys whose flags are not kept, since the server is too old"] += len(entries)
-        return
+        return Counter({f"{_NOT_KEPT} the server is too old": len(entries)})
+    try:
+        return _store_all(server, entries, overwrites=overwrites)
+    except (PermissionDeniedError, QuotaExceededError) as error:
+        if len(entries) > 1:
+            return sum(
+                (store_flags(server, [e], overwrites=overwrites) for e in entries), Counter()
+            )
+        if isinstance(error, PermissionDeniedError):
+            return Counter([f"{_NOT_KEPT} that needs read and write on KEY*"])
+        return Counter([f"{_NOT_KEPT} KEY␛meta exceeds --max-key-bytes or the memory limit"])
+
+
+def _store_all(server: Server, entries: list[Entry], *, overwrites: bool) -> Counter[str]:
+    remarks: Counter[str] = Counter()
     while entries:
         items = list(server.read([each.key + end for each in entries for end in (b"", META)]))
         changes = {}
@@ -44,3 +60,4 @@ def store_flags(
             )
         entries = list(server.commit(changes))
         remarks["keys that got their flags"] += len(changes) - len(entries)
+    return remarks

@@ -79,7 +79,7 @@ class Importer:
             self._store(entries)
             if not self._is_dry and (flagged := [each for each in entries if each.flags]):
                 overwrites = self._on_conflict == "replace"
-                store_flags(self._server, flagged, self._source.remarks, overwrites=overwrites)
+                self._source.remarks += store_flags(self._server, flagged, overwrites=overwrites)
             advance(len(window))
         if self._largest_oversized and not self._skips_oversized:
             raise self._size_error(self._oversized(self._largest_oversized))
