@@ -9,7 +9,8 @@ cannot be compiled is left out with a warning, since each package also works as 
     HATCH_BUILD_HOOK_ENABLE_MYPYC=1   fail instead of leaving something out
     CC, CFLAGS                        as usual; a level of optimization in CFLAGS counts
 
-Each compilation is a process that runs this file, so that several can use a core each.
+Each compilation is a process that runs this file, so that several can use a core each. pip builds
+one package at a time, so a compilation also spreads its C files over the cores.
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ TYPED = (".py", ".pyi")
 # Where an sdist has the sources of the packages that it needs. mypyc reads their types, and would
 # make slower code without them; a build from a checkout cannot get them from an index.
 NEEDED_SOURCES = "needed"
+# A C compiler takes up to 300 MB, and a container often sees all cores of its host.
+COMPILERS = min(os.cpu_count() or 1, 8)
 
 
 class Job(NamedTuple):
@@ -209,20 +212,43 @@ def _generate_c(tool: str, name: str, sources: list[str], work: Path) -> list[An
     # Types are checked elsewhere, with all dependencies installed.
     options = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
     options.append(f"--cache-dir={os.devnull}")
-    return mypycify([*options, *sources], target_dir=str(work), group_name=name)
+    # A C file for each module. They are linked into one library.
+    extensions = mypycify(
+        [*options, *sources], target_dir=str(work), group_name=name, multi_file=True
+    )
+    for extension in extensions:
+        # Calls within the library then bypass its symbol table, and can be inlined.
+        extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden"]
+    return extensions
 
 
 def _build(extensions: list[Any], level: str, result: Path, work: Path) -> None:
     from setuptools import Distribution
+    from setuptools.command.build_ext import build_ext
+
+    class ParallelBuild(build_ext):
+        """Compiles the files of one extension in parallel; setuptools takes them in turn."""
+
+        def build_extensions(self) -> None:
+            compile_in_turn = self.compiler.compile
+
+            def compile_in_parallel(files: list[str], **options: object) -> list[str]:
+                # The largest first, so that all cores finish at about the same time.
+                files = sorted(files, key=os.path.getsize, reverse=True)
+                return list(pool.map(lambda file: compile_in_turn([file], **options)[0], files))
+
+            self.compiler.compile = compile_in_parallel
+            with ThreadPoolExecutor(COMPILERS) as pool:
+                super().build_extensions()
 
     given = {flag[:2] for flag in os.environ.get("CFLAGS", "").split()}
     for extension in extensions:
         # mypyc asks for -Werror, with which a new compiler would leave its modules out.
         flags = [f for f in extension.extra_compile_args if not f.startswith(("-O", "-g", "-Werr"))]
         extension.extra_compile_args = flags + [f for f in (level, "-g0") if f[:2] not in given]
-    command = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
+    command = ParallelBuild(Distribution({"ext_modules": extensions}))
     command.build_lib, command.build_temp = str(result), str(work / "objects")
-    command.parallel = os.cpu_count()
+    command.parallel = COMPILERS
     command.ensure_finalized()
     command.run()
 
