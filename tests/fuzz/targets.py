@@ -30,6 +30,8 @@ _NOW_MS = 1_700_000_000_000
 _fields_of = attrgetter("value", "version", "expires_at_ms", "revision")
 # Small, so that spans shrink.
 _VALUES_BYTES_MAX = 8
+# Small, so that the notes of removed keys overflow.
+_REMOVED_BYTES_MAX = 600
 # Between the messages of one input. A mutation then moves no length that stands elsewhere.
 _SEPARATOR = b"\xfe|\xfd"
 
@@ -174,9 +176,11 @@ def _run_executor(data: bytes) -> None:
     reference, leader, *followers = keyspaces
     for keyspace in keyspaces:
         keyspace.enable_revisions()
-    admission, now_ms, pinned = _admission(), _NOW_MS, []
+        keyspace.table.removed, keyspace.table.removed_room_bytes = {}, _REMOVED_BYTES_MAX
+    admission, now_ms, pinned, stored = _admission(), _NOW_MS, [], set()
     for message in data.split(_SEPARATOR):
         now_ms += 100
+        stored.update(leader.table.entries())
         assert encoded.skip_command(message, 0) <= len(message)
         _check_single_read(admission, message, leader, reference, now_ms)
         take = partial(admission.take, message, 0, 1 << 40, 0, False)
@@ -199,6 +203,9 @@ def _run_executor(data: bytes) -> None:
     assert all(view == value for view, value in pinned)
     _check_same_state(leader, reference, now_ms)
     _check_same_state(followers[1], followers[0], now_ms)
+    for table in (leader.table, reference.table):
+        if table.removed_room_bytes >= 0 and not table.generation:
+            assert stored <= {*leader.table.entries(), *table.removed}
 
 
 def _executor_seeds() -> Iterator[bytes]:
