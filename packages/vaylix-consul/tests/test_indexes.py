@@ -10,6 +10,7 @@ import vaylix_protocol as vtp
 from support.http_port import LISTEN, HttpClient, serve_http, waiting
 from support.local_cluster import LocalCluster
 from vaylix_consul._core.doubts import NAMES_MAX, Doubts
+from vaylix_storage import Keyspace
 
 PATHS = ("kv/p/a/k?", "kv/p/a/k?raw", "kv/p/?recurse", "kv/p/?keys", "kv/p/?keys&separator=/")
 
@@ -50,6 +51,18 @@ async def test_each_way_to_remove_a_key_raises_the_index(tmp_path):
             # This write frees an expired key.
             await client.put("kv/foreign", str(removal))
             assert await indexes(client) == seen
+
+
+async def test_an_expiry_inside_of_a_folder_raises_the_index_of_the_folders(tmp_path, monkeypatch):
+    async with serve_http(tmp_path) as server:
+        # As in a cluster, where a dead key stays until the next write.
+        monkeypatch.setattr(Keyspace, "expire_step", lambda *_: False)
+        for key in ("p/a/first", "p/a/k"):
+            await server.client.put(f"kv/{key}")
+        seen = await indexes(server.client)
+        await server.admin.ask(vtp.Atomic((), (vtp.ExpireMs(b"p/a/k", 20),)))
+        await until_gone(server.client, "p/a/k")
+        await risen(server.client, seen)
 
 
 async def test_the_end_of_a_holder_and_of_a_session_raises_the_index(tmp_path):
@@ -146,12 +159,13 @@ async def test_few_deletes_are_remembered_and_those_of_other_keys_cause_no_busy_
             assert (await watcher.receive()).index > index
 
 
-async def test_a_client_that_keeps_returning_with_an_index_of_the_last_release_is_slowed(tmp_path):
+@pytest.mark.parametrize("index", [1, 2**60], ids=["last-release", "future"])
+async def test_a_client_that_keeps_returning_with_a_foreign_index_is_slowed(tmp_path, index):
     async with serve_http(tmp_path) as server:
         await server.client.put("kv/other")
         started = server.services.loop.time()
         for _ in range(3):
-            await server.client.ask("GET kv/none?index=1")
+            await server.client.ask(f"GET kv/none?index={index}")
         assert server.services.loop.time() - started > 0.25
         assert (await server.client.ask("GET kv/none?index=1&wait=1ms")).status == 404
 

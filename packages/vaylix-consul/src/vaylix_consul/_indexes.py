@@ -40,8 +40,8 @@ class Index(msgspec.Struct, frozen=True, gc=False):
         return max(self.last_change, self.horizon) <= known <= max(self.present, self.value)
 
     def is_in_doubt(self, known: int) -> bool:
-        """Return whether `known` is outdated only because the server does not remember that far."""
-        return known > 0 and self.last_change <= known < self.horizon
+        """Return whether an index that is not current is too old to judge, or from the future."""
+        return known > 0 and known >= self.last_change
 
 
 class Reading(msgspec.Struct, frozen=True, gc=False):

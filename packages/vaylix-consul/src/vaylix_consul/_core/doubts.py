@@ -1,7 +1,8 @@
 """Finds clients that are woken needlessly again and again.
 
 Behind a balancer, a node of release 0.13 and a later one each take the index of the other for
-outdated. Their clients would then send requests as fast as they are answered.
+outdated. A client that accepts only a higher index keeps one from another cluster. Such clients
+would send requests as fast as they are answered.
 """
 
 from __future__ import annotations

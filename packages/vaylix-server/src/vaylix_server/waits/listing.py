@@ -15,14 +15,18 @@ if TYPE_CHECKING:
 
 def listing_of(keyspace: Keyspace, log: RemovalLog, command: ListPrefix, now_ms: int) -> Listing:
     """Return the page. Raises what `command.is_auxiliary` raises."""
+    prefix = command.prefix
     items, has_more, last_expiry_ms = _page(keyspace, command, now_ms)
-    tag = keyspace.tag(command.prefix, now_ms, is_prefix=True)[0]
+    tag = keyspace.tag(prefix, now_ms, is_prefix=True)[0]
+    if command.separator and tag and keyspace.indexed_count(prefix, tag.count + 1) > tag.count:
+        # The tag covers the keys that the page has skipped, so their expiries must count, too.
+        last_expiry_ms = _last_expiry_ms(keyspace, prefix, now_ms)
     return Listing(
         now_ms,
         tuple(items),
         has_more,
         None if tag is None else vtp.Tag(tag.revision, tag.count),
-        log.of_prefix(command.prefix, now_ms, last_expiry_ms),
+        log.of_prefix(prefix, now_ms, last_expiry_ms),
     )
 
 
@@ -53,6 +57,17 @@ def _page(keyspace: Keyspace, command: ListPrefix, now_ms: int) -> tuple[list[vt
                 start = behind
                 break
     return items, False, last_expiry_ms
+
+
+def _last_expiry_ms(keyspace: Keyspace, prefix: bytes, now_ms: int) -> int:
+    """Return the last expiry of the dead keys below a prefix."""
+    table, start, last_ms = keyspace.table, prefix, 0
+    assert table.index is not None
+    while keys := [key for key in table.index.items_from(start) if key.startswith(prefix)]:
+        start = keys[-1] + b"\0"
+        ends = [stamp[1] for key in keys if (stamp := table.stamp(key, 0))]
+        last_ms = max([last_ms, *(end_ms for end_ms in ends if end_ms <= now_ms)])
+    return last_ms
 
 
 def _behind(command: ListPrefix, key: bytes) -> bytes:
