@@ -4,6 +4,8 @@ import asyncio
 from contextlib import ExitStack
 from itertools import product
 
+import pytest
+
 import vaylix_protocol as vtp
 from support.http_port import ADMIN, LISTEN, HttpClient, request, serve_http
 from support.local_cluster import LocalCluster
@@ -52,6 +54,40 @@ async def test_repeated_headers_do_not_get_the_login_of_a_request_in_between(tmp
         await client.put("kv/secret")
         client.token = ann
         assert (await client.ask("GET kv/secret")).status == 403
+
+
+@pytest.mark.parametrize("audits", [False, True])
+async def test_a_get_counts_once_whatever_its_outcome(tmp_path, audits):
+    async with serve_http(tmp_path, http_bind="127.0.0.1:0", audit_commands=audits) as server:
+        ann = await server.user(read="exact app/*")
+        await server.client.put("kv/app/large", b"v" * 500_000)
+        keys = ("app/none", "app/large", "app/large", "exact", "foreign", "app/" + "k" * 999)
+        statuses = [(await ann.ask(f"GET kv/{key}")).status for key in keys]
+        assert statuses == [404, 200, 200, 404, 403, 404]
+        assert sum(server.services.metrics.histograms.requests["kv_get"].counts) == len(keys)
+    assert (tmp_path / "data" / "audit.log").read_text().count('"KV_GET"') == len(keys) * audits
+
+
+async def test_gets_may_be_cut_at_any_byte(tmp_path):
+    async with serve_http(tmp_path) as server:
+        client = server.client
+        for key in "ab":
+            await client.put(f"kv/{key}", key.encode())
+        stream = request("GET kv/a?raw") + request("GET kv/b?raw")
+        for cut in range(1, len(stream)):
+            for part in (stream[:cut], stream[cut:]):
+                client.writer.write(part)
+                for _ in range(3):
+                    await asyncio.sleep(0)
+            assert [(await client.receive()).body for _ in range(2)] == [b"a", b"b"]
+
+
+async def test_a_repeated_get_of_a_dropped_user_is_refused(tmp_path):
+    async with serve_http(tmp_path) as server:
+        ann = await server.user(read="app/*")
+        assert [(await ann.ask("GET kv/app/k")).status for _ in range(3)] == [404] * 3
+        assert await server.admin.ask(vtp.DropUser("ann")) == vtp.Ok()
+        assert (await ann.ask("GET kv/app/k")).status == 403
 
 
 async def connect(stack, node):

@@ -1,7 +1,7 @@
 """A plain GET of one key as a `RequestRun`: one READ of the key and its companions.
 
-The server checks rights and limits. Whatever it refuses or fails to read, and any large value, is
-answered by `_reads` instead, which words the errors, outlasts an election and reserves memory.
+The server checks rights and limits, and delays large values when memory is short. Whatever it
+refuses or fails to read is answered by `_reads`, which words the errors and outlasts an election.
 """
 
 from __future__ import annotations
@@ -32,7 +32,6 @@ _PLAIN_PARAMETERS: Final = frozenset(("raw", "consistent", "stale", "token", "dc
 _USUAL: Final = re.compile(
     rb"GET /v1/kv/([\w./:-]{1,1000})(?:\?(?:(raw)|consistent|stale)=?)?(?= )"
 ).match
-_RESULT_BYTES_MAX: Final = 64 * 1024
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -95,15 +94,11 @@ class NativeGets:
         return RequestRun(command, 1, self, name=KV_GET.name)
 
     def send_results(self, _first: int, results: bytes) -> bytes:
-        if len(results) > _RESULT_BYTES_MAX:
-            return self._give_up()
         # The items of the storage have the same fields.
         return self._answer(cast("vtp.Items", decode_results(results)[0]))
 
     def send_reply(self, _index: int, reply: vtp.Reply) -> bytes:
-        if not isinstance(reply, vtp.Items) or len(reply.items[0].value or b"") > _RESULT_BYTES_MAX:
-            return self._give_up()
-        return self._answer(reply)
+        return self._answer(reply) if isinstance(reply, vtp.Items) else self._give_up()
 
     def requests(self, _index: int) -> Sequence[vtp.Request]:
         self._give_up()
