@@ -13,6 +13,8 @@ from support.http_port import (
     serve_http,
     waiting,
 )
+from vaylix_server.connections.registry import SPARE_SLOTS
+from vaylix_server.wire_protocols import SpareSlot
 
 LARGEST = b"v" * 512 * 1024
 CHUNKED = "Transfer-Encoding: chunked"
@@ -205,7 +207,7 @@ async def test_a_large_listing_waits_for_memory_and_small_requests_do_not(tmp_pa
 
 
 async def test_checks_and_writes_have_spare_slots_that_watchers_cannot_take(tmp_path, monkeypatch):
-    monkeypatch.setattr("vaylix_server.connections.registry.SPARE_SLOTS", 2)
+    monkeypatch.setitem(SPARE_SLOTS, SpareSlot.WRITE, 2)
     async with serve_http(tmp_path, max_connections=2) as server:
         session = await server.client.session(TTL="1m")
         await server.client.block("kv/k?")
@@ -220,8 +222,30 @@ async def test_checks_and_writes_have_spare_slots_that_watchers_cannot_take(tmp_
                 reply = await client.ask(line)
                 assert (reply.status, reply.headers["connection"]) == (200, "close")
                 assert await client.reader.read() == b""
+
+
+async def test_an_upload_that_stalls_loses_its_spare_slot(tmp_path, monkeypatch):
+    monkeypatch.setitem(SPARE_SLOTS, SpareSlot.WRITE, 2)
+    async with serve_http(tmp_path, max_connections=2) as server:
+        await server.client.put("kv/k")
         writers = [server.connect() for _ in range(3)]
         head = ("PUT kv/k", b"", "Content-Length: 1", "Expect: 100-continue")
-        assert [(await each.ask(*head)).status for each in writers] == [100, 100, 429]
-        writers[0].writer.write(b"v")
-        assert (await server.client.receive()).status == 200
+        assert [(await each.ask(*head)).status for each in writers] == [100] * 3
+        assert await writers[0].reader.read() == b""
+        for each in writers[1:]:
+            each.writer.write(b"v")
+            assert (await each.receive()).json
+
+
+async def test_writes_in_all_their_spare_slots_keep_no_check_out(tmp_path, monkeypatch):
+    monkeypatch.setitem(SPARE_SLOTS, SpareSlot.WRITE, 1)
+    async with serve_http(tmp_path, max_connections=2, disable_auth=True) as server:
+        await server.client.put("kv/k", b"v" * 100_000)
+        # This transaction waits for memory.
+        assert server.services.budget.try_acquire(2**40)
+        slow = server.connect()
+        slow.send("PUT txn", [operation("get", "k")])
+        assert (await server.connect().ask("PUT kv/other")).status == 429
+        assert (await server.connect(None).ask("GET status/leader")).status == 200
+        server.services.budget.release(2**40)
+        assert (await slow.receive()).status == 200

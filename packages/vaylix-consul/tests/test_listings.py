@@ -1,11 +1,13 @@
 """Listings cost what they answer, share their work, and keep no other request waiting."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
 import vaylix_protocol as vtp
-from support.http_port import serve_http, waiting
+from support.http_port import LISTEN, HttpClient, serve_http, waiting
+from support.local_cluster import LocalCluster
 from vaylix_consul._listing_queue import RUNNING_MAX, ListingQueue
 from vaylix_server.connections import codec_listing
 
@@ -48,6 +50,34 @@ async def test_the_watchers_of_a_prefix_share_its_reading(tmp_path, pages):
         await server.client.ask("DELETE kv/p/00007")
         assert {len((await each.receive()).json) for each in watchers} == {299}
         assert pages.count((b"p/", 299)) < 25
+
+
+@pytest.mark.medium
+async def test_a_shared_listing_is_not_copied_faster_than_its_watchers_read(tmp_path, monkeypatch):
+    for name in ("STALL_SECONDS", "PERMIT_IDLE_SECONDS", "PERMIT_SECONDS"):
+        monkeypatch.setattr(f"vaylix_server.limits.throttle.{name}", 60)
+    monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 80 * 2**20)
+    # Over TCP, since a stream in memory takes any amount of output.
+    async with LocalCluster(tmp_path, 1, listen=LISTEN) as cluster, AsyncExitStack() as stack:
+        (node,) = await cluster.roles()
+        address, clients = node.server.listener_of("consul").address.split(":"), []
+        for _ in range(21):
+            clients.append(HttpClient(*await asyncio.open_connection(*address)))
+            stack.callback(clients[-1].writer.close)
+        (writer, *watchers), metrics = clients, node.server.services.metrics
+        for number in range(12):
+            await writer.put(f"kv/p/{number}", b"v" * 500_000)
+        index = (await writer.ask("GET kv/p/?keys")).index
+        for watcher in watchers:
+            watcher.send(f"GET kv/p/?recurse&index={index}")
+        await waiting(node.server, 20)
+        count = metrics.plugin_requests
+        await writer.put("kv/p/new")
+        await until(lambda: metrics.plugin_requests == count + 21)
+        assert metrics.connections_evicted == 0
+        replies = await asyncio.gather(*(each.receive() for each in watchers))
+        assert all(each.body == replies[0].body for each in replies)
+        assert len(replies[0].json) == 13
 
 
 async def test_a_shared_reading_is_not_older_than_a_request(tmp_path):

@@ -26,7 +26,7 @@ from vaylix_consul._routes import OPEN_PATHS, route_of
 from vaylix_consul._runner import Runner
 from vaylix_consul._store import Store
 from vaylix_protocol import ConnectionClosed, ErrorCode, ErrorReply
-from vaylix_server.wire_protocols import Answer, NamedRequest, Pause
+from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, SpareSlot
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -69,8 +69,8 @@ class HttpCodec:
         self._unwanted_bytes = 0
         self._is_at_end = False
         self._gets = NativeGets(service.context)
-        # Whether the first request may use a spare connection slot, and whether it does.
-        self._deserves_spare_slot: bool | None = None
+        # Its beginning decides on a spare connection slot, also if the head is not complete.
+        self._first_input = b""
         self._has_spare_slot = False
 
     @property
@@ -96,6 +96,7 @@ class HttpCodec:
             run := gets.run_of_similar(data) if self._client.is_authenticated else None
         ):
             return [run]
+        self._first_input = self._first_input or data[:16]
         self._parser.feed(data)
         if gets.is_unanswered:
             self._is_busy = True
@@ -118,9 +119,14 @@ class HttpCodec:
             return [Pause(self._after_run)]
         return self._close() if is_idle else []
 
-    def use_spare_slot(self) -> bool:
-        self._has_spare_slot = bool(self._deserves_spare_slot)
-        return self._has_spare_slot
+    def use_spare_slot(self) -> SpareSlot | None:
+        # Not for reads: refused watchers would come back, and take the spare slots, too.
+        if self._first_input.startswith(b"GET /v1/status/"):
+            pool: SpareSlot | None = SpareSlot.CHECK
+        else:
+            pool = SpareSlot.WRITE if self._first_input.startswith((b"PUT ", b"DELETE ")) else None
+        self._has_spare_slot = pool is not None
+        return pool
 
     def send_reply(self, request_id: bytes, reply: vtp.Reply) -> bytes:
         del request_id
@@ -136,10 +142,6 @@ class HttpCodec:
                 return []
             self._head, self._owes_continue = head, head.expects_continue
             self._request_bytes = head.size_bytes
-            if self._deserves_spare_slot is None:
-                # Not reads: refused watchers would come back, and take the spare slots, too.
-                is_probe = head.path.startswith(b"/v1/status/")
-                self._deserves_spare_slot = is_probe or head.method != b"GET"
             if not head.repeats_headers:
                 refuse_browser(head, needs_login=self._needs_login)
             if self._needs_login and (login := self._login(head)):
@@ -209,7 +211,11 @@ class HttpCodec:
             response = await self._respond(store, head, body)
             is_last = self._has_spare_slot or (self._is_at_end and self._parser.needs_input)
             keeps_alive = head.keeps_alive and not is_last
-            answer = Answer(response.encode(keeps_alive=keeps_alive))
+            if response.sharer_count == 1:
+                answer = Answer(response.encode(keeps_alive=keeps_alive))
+            else:
+                opening = response.head(keeps_alive=keeps_alive)
+                answer = Answer(opening, response.body, response.sharer_count)
             self._is_busy, self._request_bytes = False, 0
             resume([answer] if keeps_alive else [answer, *self._close()])
         finally:

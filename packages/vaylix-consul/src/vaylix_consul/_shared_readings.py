@@ -11,6 +11,8 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec.structs import replace
+
 from vaylix_consul._core.responses import HttpError
 
 if TYPE_CHECKING:
@@ -70,6 +72,8 @@ async def _read_for_all(
         outcome = await store.attempt(attempt)
     except HttpError as error:
         outcome = error
+    else:
+        outcome = replace(outcome, response=replace(outcome.response, sharer_count=count + 1))
     size = max(_ANSWER_BYTES, len(outcome.response.body))
     for _ in range(count):
         await store.turns.take(size)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import msgspec
@@ -49,6 +50,7 @@ __all__ = [
     "ServerStatus",
     "Service",
     "ServiceContext",
+    "SpareSlot",
     "Submittable",
     "WireProtocol",
     "WireSetting",
@@ -106,9 +108,15 @@ class NamedRequest(Request, frozen=True, gc=False):
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The codec's own reply, which is sent behind those of all earlier requests."""
+    """The codec's own reply, which is sent behind those of all earlier requests.
+
+    `shared` follows `data`, and is the same object in the answers of `sharer_count` connections.
+    The server delays its copies while the buffers of the connections are large.
+    """
 
     data: bytes
+    shared: bytes = b""
+    sharer_count: int = 1
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -129,15 +137,23 @@ class Pause(msgspec.Struct, frozen=True):
 CodecEvent: TypeAlias = Request | RequestRun | Answer | Pause | ConnectionBroken | ConnectionClosed
 
 
+class SpareSlot(Enum):
+    """The pools of slots beyond `--max-connections`. A client that stalls can lose its slot."""
+
+    # For a health check, so that no number of writes keeps it out.
+    CHECK = "check"
+    WRITE = "write"
+
+
 class Codec(Protocol):
     """One connection without I/O. It never raises for what a client has sent.
 
     Replies are sent in the order of the requests, but may be encoded in another. Request ids have
     16 bytes. `ConnectionBroken` and `ConnectionClosed` close the connection behind all replies.
 
-    A codec may have a method `use_spare_slot() -> bool`. The server calls it after the first input
-    if all connection slots are in use. True asks for one of a few spare slots: the request is short
-    and must not wait for other clients to leave, and the codec closes the connection after it.
+    A codec may have a method `use_spare_slot() -> SpareSlot | None`. The server calls it after the
+    first input if all connection slots are in use. A codec that asks for a spare slot closes the
+    connection after one short request.
     """
 
     # Set by the server until the login: a call returns the events of one message at most.

@@ -18,7 +18,7 @@ _HEAD: Final = (
     b"HTTP/1.1 %d %b\r\nContent-Type: %b\r\nContent-Length: %d\r\nConnection: %b\r\n"
     b"Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
     b"Content-Security-Policy: sandbox\r\n"
-    b"X-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n%b\r\n%b"
+    b"X-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n%b\r\n"
 )
 # Consul's clients look for these words. All other errors get 500, the only status that they retry.
 _REFUSALS: Final = {
@@ -46,9 +46,15 @@ class Response(msgspec.Struct, frozen=True, gc=False):
     body: bytes
     index: int = 0
     content_type: bytes = JSON
+    # How many requests get this body.
+    sharer_count: int = 1
 
     def encode(self, *, keeps_alive: bool) -> bytes:
         """Return head and body."""
+        return self.head(keeps_alive=keeps_alive) + self.body
+
+    def head(self, *, keeps_alive: bool) -> bytes:
+        """Return what precedes the body."""
         return _HEAD % (
             self.status,
             _PHRASES[self.status],
@@ -56,7 +62,6 @@ class Response(msgspec.Struct, frozen=True, gc=False):
             len(self.body),
             b"keep-alive" if keeps_alive else b"close",
             b"X-Consul-Index: %d\r\n" % self.index if self.index else b"",
-            self.body,
         )
 
 

@@ -22,7 +22,7 @@ from vaylix_server.connections.checked_requests import (
     checked_request,
     is_request_id,
 )
-from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun
+from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun, SpareSlot
 from vaylix_server.write.run_cursor import RunCursor
 
 if TYPE_CHECKING:
@@ -150,14 +150,15 @@ class CheckedCodec:
         except Exception as error:  # noqa: BLE001 - as above.
             raise self.mute(error) from None
 
-    def use_spare_slot(self) -> bool:
+    def use_spare_slot(self) -> SpareSlot | None:
         """See `Codec`."""
         try:
             method = getattr(self._codec, "use_spare_slot", None)
-            return method is not None and bool(method())
+            pool: object = None if method is None else method()
+            return None if pool is None else SpareSlot(pool)
         except Exception as error:  # noqa: BLE001 - as above.
             self.fail(error)
-            return False
+            return None
 
     def checked_answer(self, answer: object) -> bytes:
         """Return what a `RunSource` has answered; without bytes, the codec may have more."""
@@ -219,6 +220,10 @@ class CheckedCodec:
         """Return an event that is no run as the session may get it; raises for a defect."""
         if type(event) is Answer:
             _bytes(event.data)
+            shared: object = event.shared
+            count: object = event.sharer_count
+            if type(shared) is not bytes or type(count) is not int or count < 1:
+                raise TypeError("an Answer shares bytes among one connection or more")
             return event
         if type(event) is Pause:
             return Pause(partial(self._prepare, event))

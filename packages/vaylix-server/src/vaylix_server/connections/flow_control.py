@@ -177,7 +177,9 @@ def event_bytes(event: object) -> int:
         return _EVENT_BYTES + len(run.commands)
     if isinstance(event, Request):
         return _EVENT_BYTES + event.payload_bytes
-    return _EVENT_BYTES + (len(event.data) if isinstance(event, Answer) else 0)
+    if isinstance(event, Answer):
+        return _EVENT_BYTES + len(event.data) + len(event.shared) // event.sharer_count
+    return _EVENT_BYTES
 
 
 def frame_weight(frame: bytes) -> int:

@@ -72,8 +72,8 @@ class Handshake:
         codec, registry = self._codec, self._registry
         return registry.admit(session) or (
             isinstance(codec, CheckedCodec)
-            and codec.use_spare_slot()
-            and registry.admit_spare(session)
+            and (pool := codec.use_spare_slot()) is not None
+            and registry.admit_spare(session, pool)
         )
 
     def after_login(self, session: RegisteredSession) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from vaylix_server.connections.outbox import Outbox
 from vaylix_server.connections.value_gate import ValueGate
 from vaylix_server.status.clients import OpenConnection
+from vaylix_server.wire_protocols import SpareSlot
 
 if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64
 # So many of them may serve one short request, such as a health check or a renewal.
-SPARE_SLOTS = 32
+SPARE_SLOTS = {SpareSlot.CHECK: 8, SpareSlot.WRITE: 32}
 
 
 class RegisteredSession(OpenConnection, Protocol):
@@ -29,6 +30,9 @@ class RegisteredSession(OpenConnection, Protocol):
 
     def is_in_first_login(self) -> bool:
         """Return whether an unauthenticated client waits for its first password check."""
+
+    def awaits_client(self) -> bool:
+        """Return whether nothing can be done until the client sends or reads more."""
 
     def abort(self) -> None:
         """Close at once."""
@@ -49,7 +53,10 @@ class SessionRegistry:
         # By number, oldest first.
         self.members: dict[int, RegisteredSession] = {}
         self._admitted: set[RegisteredSession] = set()
-        self._spare: set[RegisteredSession] = set()
+        # Oldest first.
+        self._spare: dict[SpareSlot, dict[RegisteredSession, None]] = {
+            each: {} for each in SpareSlot
+        }
         # Members without a login, oldest first.
         self._unauthenticated: dict[RegisteredSession, None] = {}
         self._all_gone = asyncio.Event()
@@ -79,23 +86,29 @@ class SessionRegistry:
         Only its first password check protects it: without that, many clients that reconnect after
         a restart would evict each other for ever.
         """
-        return self._admit_to(self._admitted, self._slots, session)
-
-    def admit_spare(self, session: RegisteredSession) -> bool:
-        """Do the same with the spare slots, which long polls cannot fill."""
-        return self._admit_to(self._spare, SPARE_SLOTS, session)
-
-    def _admit_to(
-        self, holders: set[RegisteredSession], slots: int, session: RegisteredSession
-    ) -> bool:
-        if len(holders) >= slots:
-            candidates = (each for each in self._unauthenticated if each in holders)
+        if len(self._admitted) >= self._slots:
+            candidates = (each for each in self._unauthenticated if each in self._admitted)
             oldest = next((each for each in candidates if not each.is_in_first_login()), None)
             if oldest is None:
                 return False
-            holders.remove(oldest)
+            self._admitted.remove(oldest)
             oldest.end("evicted for another client: it had not logged in")
-        holders.add(session)
+        self._admitted.add(session)
+        return True
+
+    def admit_spare(self, session: RegisteredSession, pool: SpareSlot) -> bool:
+        """Do the same with spare slots. The oldest holder whose client keeps it waiting is evicted.
+
+        A login is no protection here: by default no timeout ends an upload that has stalled.
+        """
+        holders = self._spare[pool]
+        if len(holders) >= SPARE_SLOTS[pool]:
+            oldest = next((each for each in holders if each.awaits_client()), None)
+            if oldest is None:
+                return False
+            del holders[oldest]
+            oldest.end("evicted for another client: it had stalled in a spare connection slot")
+        holders[session] = None
         return True
 
     def has_slot(self, session: RegisteredSession) -> bool:
@@ -117,7 +130,8 @@ class SessionRegistry:
         self.members.pop(session.number, None)
         self._unauthenticated.pop(session, None)
         self._admitted.discard(session)
-        self._spare.discard(session)
+        for holders in self._spare.values():
+            holders.pop(session, None)
         if not self.members:
             self._all_gone.set()
 

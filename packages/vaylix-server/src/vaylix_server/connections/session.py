@@ -467,8 +467,7 @@ class Session:
 
     def _handle_other(self, event: object) -> None:
         if isinstance(event, Answer):
-            self._close_run()
-            self.replies.put(event.data)
+            self._put_answer(event)
         elif isinstance(event, Pause) and self.replies.waiting:
             self._pending.append(event)
             self._hold(Hold.IN_FLIGHT)
@@ -484,6 +483,15 @@ class Session:
         else:
             assert isinstance(event, vtp.ConnectionClosed)
             self.end("")
+
+    def _put_answer(self, answer: Answer) -> None:
+        self._close_run()
+        if not answer.shared:
+            self.replies.put(answer.data)
+        elif self._throttle.is_on and self._delays_reply(len(answer.shared)):
+            self._pending.append(answer)
+        else:
+            self.replies.put(answer.data + answer.shared)
 
     def _end_pause(self, events: Sequence[object]) -> None:
         if not self._holds & Hold.ENDING:
