@@ -5,6 +5,7 @@ import json
 import pytest
 
 from support.resp import Failure, encoded, login_with, serve_resp
+from support.resp_comparison import new_codec
 from vaylix_resp._connection import pipeline as _pipeline
 from vaylix_resp._jobs import evaluation as _evaluation
 
@@ -125,6 +126,15 @@ async def test_each_command_of_a_pipeline_has_its_own_refusal_and_audit_record(t
         ("STRLEN", True, "error"),
         ("SETRANGE", False, "ok"),
     ]
+
+
+@pytest.mark.parametrize(("count", "size"), [(1, 10_000), (100, 1)])
+def test_a_waiting_pipeline_counts_as_a_buffer_unless_it_is_small(count, size):
+    small, large = new_codec(accepts_runs=False), new_codec(accepts_runs=False)
+    small.receive_data(encoded("INCRBYFLOAT k 1"))
+    large.receive_data(encoded(["INCRBYFLOAT", "k", "1" * size]) * count)
+    assert small.buffered_bytes == 0
+    assert large.buffered_bytes > 10_000
 
 
 async def test_the_rate_limit_counts_each_command_of_a_pipeline(tmp_path):

@@ -456,6 +456,17 @@ async def test_a_batch_ends_behind_the_script_with_which_its_replies_are_large(m
         assert await trial.run(INCR) == [3]
 
 
+async def test_the_worker_reports_more_changes_than_a_call_of_lua_can_return():
+    keys = [b"%d" % number for number in range(2500)]
+    excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in keys], 1)
+    source = b"for _, key in ipairs(KEYS) do redis.call('set', key, key) end"
+    async with new_trial() as trial:
+        step = script_step(trial.scripts, [b"EVAL", source, b"2500", *keys], len(keys))
+        step.needs_checks = False
+        await trial.scripts.run(excerpt, [(User(), step)])
+    assert entries_of(excerpt) == {key: (key, 0) for key in keys}
+
+
 @pytest.mark.medium
 async def test_a_script_whose_writes_exceed_a_message_changes_nothing():
     scripts = Scripts(lambda _: None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands._entries import Entries, Entry
@@ -13,6 +13,11 @@ if TYPE_CHECKING:
 
     from vaylix_resp._commands._table import DataCommand
     from vaylix_resp._wire.values import Value
+
+# Compiled code need not look up a name that is final, and calls faster without keywords.
+_GUARD: Final[type[vtp.RevisionGuard]] = vtp.RevisionGuard
+_EXPIRE: Final[type[vtp.ExpireMs]] = vtp.ExpireMs
+_IS_ABSOLUTE: Final = True
 
 
 class Excerpt:
@@ -54,11 +59,11 @@ class Excerpt:
 
     def guards(self) -> tuple[vtp.RevisionGuard, ...]:
         """Return a guard on revision and expiry of each stored entry that a command has read."""
-        return tuple(
-            vtp.RevisionGuard(key, item.revision, item.expires_at_ms)
-            for key, item in self._stored.items()
-            if key in self.entries.observed
-        )
+        guards, observed = [], self.entries.observed
+        for key, item in self._stored.items():
+            if key in observed:
+                guards.append(_GUARD(key, item.revision, item.expires_at_ms))
+        return tuple(guards)
 
     def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
         """Return the changes: DELs and MSETs of up to `keys_max` keys, and a command per expiry.
@@ -78,7 +83,7 @@ class Excerpt:
             if key in entries.replaced:
                 pairs.append((key, entry.value))
             if entry.expires_at_ms:
-                parts.append(vtp.ExpireMs(key, entry.expires_at_ms, is_absolute=True))
+                parts.append(_EXPIRE(key, entry.expires_at_ms, _IS_ABSOLUTE))
             elif key not in entries.replaced:
                 parts.append(vtp.Persist(key))
         return (

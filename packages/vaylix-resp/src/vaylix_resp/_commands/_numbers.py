@@ -16,6 +16,7 @@ from vaylix_resp._wire.values import Error
 I64_MAX: Final = 2**63 - 1
 I64_MIN: Final = -(2**63)
 
+_ZERO: Final = 48
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _DECIMAL: Final = re.compile(rb"([0-9]*+)\.?([0-9]*+)(?:e([+-]?[0-9]+))?")
 _HEXADECIMAL: Final = re.compile(rb"0x([0-9a-f]*+)\.?([0-9a-f]*+)(?:p([+-]?[0-9]+))?")
@@ -30,6 +31,8 @@ _NOT_A_FLOAT: Final = "ERR value is not a valid float"
 
 def parse_integer(text: bytes) -> int:
     """Return a decimal of 64 bits in canonical form; raise `Error` for `007`, `+1` and the like."""
+    if len(text) == 1 and 0 <= text[0] - _ZERO <= 9:
+        return text[0] - _ZERO
     if _INTEGER.fullmatch(text) and I64_MIN <= (number := int(text)) <= I64_MAX:
         return number
     raise Error("ERR value is not an integer or out of range")

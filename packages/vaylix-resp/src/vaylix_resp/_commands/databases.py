@@ -18,12 +18,21 @@ from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._table import COMMANDS
 from vaylix_resp._wire.values import Error
 
-__all__ = ["PREFIXES", "client_key", "database_of", "escaped", "stored_key", "with_stored_keys"]
+__all__ = [
+    "EVALS",
+    "PREFIXES",
+    "client_key",
+    "database_of",
+    "escaped",
+    "is_own_name",
+    "stored_key",
+    "with_stored_keys",
+]
 
 # These bound the time for one command. No list of the protocol is longer than the first.
 _KEYS_MAX: Final = 65_535
 _ESCAPES_MAX: Final = 512 * 1024
-_EVALS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"))
+EVALS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"))
 
 
 def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
@@ -33,6 +42,10 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     the stored key of its destination. Raises `Error` for more keys than it can map quickly.
     """
     name = arguments[0].upper()
+    # The usual script.
+    is_one_key = not database and len(arguments) > 3 and arguments[2] == b"1" and name in EVALS
+    if is_one_key and is_own_name(arguments[3]):
+        return arguments
     if name in (b"COPY", b"MOVE") and len(arguments) > 2:
         return _with_destination(database, name, arguments)
     positions = _key_positions(name, arguments)
@@ -48,6 +61,11 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     stored = arguments.copy()
     stored[positions] = [prefixed(database, escaped(key) if escapes else key) for key in keys]
     return stored
+
+
+def is_own_name(key: bytes) -> bool:
+    """Return whether a key certainly is the same for a client of database 0 and in the store."""
+    return not key.startswith(b"@") and key.isascii()
 
 
 def _escape_count(data: bytes) -> int:
@@ -87,6 +105,6 @@ def _key_positions(name: bytes, arguments: list[bytes]) -> slice:
     if name == b"WATCH":
         return slice(1, None)
     # A script with any other number of keys is refused.
-    if name in _EVALS and len(arguments) > 3 and arguments[2].isdigit() and len(arguments[2]) < 10:
+    if name in EVALS and len(arguments) > 3 and arguments[2].isdigit() and len(arguments[2]) < 10:
         return slice(3, 3 + int(arguments[2]))
     return slice(0)

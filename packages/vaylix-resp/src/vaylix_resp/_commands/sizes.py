@@ -43,9 +43,12 @@ def check_argument_count(arguments: Sequence[bytes], count_max: int) -> None:
         raise error_of(ErrorReply(code.code, code.title, why))
 
 
-def payload_bytes(arguments: Sequence[bytes]) -> int:
+def payload_bytes(arguments: list[bytes]) -> int:
     """Return the size that counts against the payload limit; a multibulk command is no smaller."""
-    return sum(map(len, arguments)) + 6 * len(arguments)
+    size = 6 * len(arguments)
+    for argument in arguments:
+        size += len(argument)
+    return size
 
 
 def over_quota(message: str) -> ErrorReply:

@@ -10,13 +10,13 @@ messages and arguments, and after an `Answer`, whose cost does not follow from i
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands.sizes import arguments_max, payload_bytes
 from vaylix_resp._connection.router import Router
 from vaylix_resp._direct.outstanding import Outstanding
-from vaylix_resp._direct.runs import Receiver, new_decoder
+from vaylix_resp._direct.runs import new_decoder
 from vaylix_resp._jobs.batch import Limits
 from vaylix_resp._jobs.service import JobService
 from vaylix_resp._keyless import Connection
@@ -58,11 +58,11 @@ class RespService:
         await self.scripts.stop()
 
 
-class RespCodec(Receiver):
+class RespCodec:
     """A `wire_protocols.Codec` for RESP2 and RESP3."""
 
     def __init__(self, client: Client, service: RespService) -> None:
-        self.has_more = False
+        self.has_more = self.one_at_a_time = False
         self._client = client
         self._payload_bytes_max = service.settings.max_request_payload_bytes
         self._parser = Parser(vtp.FRAME_BYTES_MAX)
@@ -71,6 +71,10 @@ class RespCodec(Receiver):
         self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._router.reroute, self._payload_bytes_max)
+        # The decoder while no input waits, and frequent commands may become runs; otherwise None.
+        self._idle_decoder: Decoder | None = None
+        self._has_port_commands = False
+        self._is_audited = bool(service.settings.audit_commands)
         # The command behind a `Pause`, if it was decoded to see whether it joins the pipeline.
         self._next_command: list[bytes] | None = None
         self._next_bytes = 0
@@ -91,8 +95,16 @@ class RespCodec(Receiver):
         if self._decoder is not None:
             self._decoder.message_bytes_max = min(frame_bytes_max, self._payload_bytes_max)
 
-    def receive_rest(self, events: list[CodecEvent], data: bytes, offset: int) -> list[CodecEvent]:
-        """See `Receiver`."""
+    def receive_data(self, data: bytes) -> list[CodecEvent]:
+        """See `Codec`. Input that is exactly one run does not reach the parser."""
+        decoder, offset = self._idle_decoder, 0
+        events: list[CodecEvent] = []
+        if decoder is not None and not self.one_at_a_time:
+            run: object = decoder.take(data, 0)
+            if run is not None:
+                events, offset = cast("list[CodecEvent]", [run]), decoder.end
+                if offset == len(data):
+                    return events
         if not self._is_closed:
             self._parser.feed(data, offset)
         return self._decode(events)
@@ -116,7 +128,7 @@ class RespCodec(Receiver):
 
     def _decode(self, events: list[CodecEvent]) -> list[CodecEvent]:
         """Add the events of the input that waits."""
-        self.idle_decoder, self.has_more = None, False
+        self._idle_decoder, self.has_more = None, False
         if self._has_stopped():
             return events
         self._parser.is_before_login = self.one_at_a_time
@@ -136,7 +148,7 @@ class RespCodec(Receiver):
             self._close()
             events.append(vtp.ConnectionClosed())
         elif not self._parser.buffered_bytes:
-            self.idle_decoder = self._usable_decoder()
+            self._idle_decoder = self._usable_decoder()
         return events
 
     def _decode_messages(self, events: list[CodecEvent]) -> bool:
@@ -145,10 +157,11 @@ class RespCodec(Receiver):
         parser.steps_left = STEPS_PER_CALL_MAX
         if (arguments := self._next_command) is not None:
             self._next_command, self._next_bytes = None, 0
-            if self._ends_call(arguments, events):
+            if self._ends_call(arguments, events, decoder):
                 return False
         for _ in range(MESSAGES_PER_CALL_MAX):
-            if decoder is not None and self._usable_decoder() is not None:
+            # An earlier command may have changed what the decoder may take.
+            if decoder is not None and (not events or self._usable_decoder() is not None):
                 run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
                 if run is not None:
                     parser.offset = decoder.end
@@ -157,7 +170,7 @@ class RespCodec(Receiver):
             arguments = self._next_arguments(decoder)
             if arguments is None:
                 return parser.steps_left > 0
-            if arguments and self._ends_call(arguments, events):
+            if arguments and self._ends_call(arguments, events, decoder):
                 break
         return False
 
@@ -172,17 +185,18 @@ class RespCodec(Receiver):
                 return arguments
         return parser.next_command()
 
-    def _ends_call(self, arguments: list[bytes], events: list[CodecEvent]) -> bool:
+    def _ends_call(
+        self, arguments: list[bytes], events: list[CodecEvent], decoder: Decoder | None
+    ) -> bool:
         """Add the events of a command; return whether they must be the last."""
         events += self._events_of(arguments)
         if self._is_paused:
-            self._fill_pipeline()
-        return self.one_at_a_time or self._has_stopped() or isinstance(events[-1], Answer)
+            self._fill_pipeline(decoder)
+        return self.one_at_a_time or self._has_stopped() or type(events[-1]) is Answer
 
-    def _fill_pipeline(self) -> None:
+    def _fill_pipeline(self, decoder: Decoder | None) -> None:
         """Let the commands that have arrived behind an evaluated one share its `Pause`."""
         parser, router = self._parser, self._router
-        decoder = self._usable_decoder() if parser.buffered_bytes else None
         while parser.buffered_bytes and router.pipeline.is_open:
             arguments = self._next_arguments(decoder)
             if arguments is None:
@@ -200,32 +214,32 @@ class RespCodec(Receiver):
             return None
         decoder.select(self._connection.database)
         decoder.version = self._outstanding.version
-        decoder.has_port_commands = self._connection.status.has_port_commands()
+        if not self._has_port_commands and self._connection.status.has_port_commands():
+            self._has_port_commands = decoder.has_port_commands = True
         # With an audit of all commands, the server would hand each transaction back.
-        is_audited = self._connection.settings.audit_commands
-        decoder.takes_transactions = self._router.transaction.is_idle and not is_audited
+        decoder.takes_transactions = self._router.transaction.is_idle and not self._is_audited
         return decoder if self._client.accepts_runs else None
 
-    def _events_of(self, arguments: list[bytes]) -> Sequence[CodecEvent]:
+    def _events_of(self, arguments: list[bytes]) -> list[CodecEvent]:
         if arguments[0].upper() in _HTTP_WORDS:
             return [self._broken("this is HTTP, which a web page may have sent")]
         return self._noted(self._router.route(arguments))
 
-    def _noted(self, events: Sequence[CodecEvent]) -> Sequence[CodecEvent]:
+    def _noted(self, events: list[CodecEvent]) -> list[CodecEvent]:
         """Return the events of the router, and stop decoding if the last of them requires it."""
         last = events[-1]
-        if isinstance(last, vtp.ConnectionClosed):
+        self._is_paused = type(last) is Pause
+        if type(last) is Pause:
+            events[-1] = Pause(partial(self._begin, last), last.needs_data)
+        elif type(last) is vtp.ConnectionClosed:
             self._close()
-        self._is_paused = isinstance(last, Pause)
-        if not isinstance(last, Pause):
-            return events
-        return [
-            *events[:-1],
-            Pause(lambda resume: last.begin(partial(self._resume, resume)), last.needs_data),
-        ]
+        return events
 
-    def _resume(self, resume: Resume, events: Sequence[CodecEvent]) -> None:
-        events = self._noted(events)
+    def _begin(self, pause: Pause, resume: Resume) -> None:
+        pause.begin(partial(self._resume, resume))
+
+    def _resume(self, resume: Resume, given: Sequence[CodecEvent]) -> None:
+        events = self._noted(list(given))
         has_input = self._has_input_ended or self._parser.buffered_bytes + self._next_bytes > 0
         self.has_more = has_input and not self._is_paused
         if not has_input:

@@ -8,7 +8,7 @@ answer only the first of them, as when their replies are large. The others then 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands import COMMANDS
 from vaylix_resp._commands.sizes import explained
@@ -30,6 +30,8 @@ STEPS_MAX = 256
 BYTES_MAX = 256 * 1024
 # Each script may keep the worker from other clients for a second.
 SCRIPTS_MAX = 16
+# The server's accounting costs as much as a short script.
+_UNREPORTED_BYTES_MAX: Final = 8 * 1024
 
 
 class Pipeline:
@@ -38,6 +40,7 @@ class Pipeline:
     def __init__(self, connection: Connection, service: JobService) -> None:
         self._connection = connection
         self._service = service
+        self._keys_max: int = service.shared_keys_max
         self._job: Job | None = None
         self._script_count = 0
         # The rate limit admits one command at a time.
@@ -45,8 +48,9 @@ class Pipeline:
 
     @property
     def memory_bytes(self) -> int:
-        """About how much memory its commands take."""
-        return 0 if self._job is None else self._job.memory_bytes
+        """About how much memory its commands take; 0 if that is little beside the connection."""
+        size = 0 if self._job is None else self._job.memory_bytes
+        return size if size > _UNREPORTED_BYTES_MAX else 0
 
     @property
     def is_open(self) -> bool:
@@ -67,7 +71,8 @@ class Pipeline:
 
     def begin(self, step: Step) -> Pause:
         """Return the event that carries out a step, and all that are added before it begins."""
-        self._job = job = Job((step,))
+        self._job = job = Job()
+        job.add(step)
         self._script_count = int(job.has_script)
         return Pause(partial(self._submit, job, job.steps), needs_data=True)
 
@@ -76,7 +81,7 @@ class Pipeline:
         job = self._job
         assert job is not None
         key_count = 0 if isinstance(step, Fixed) else len(step.keys)
-        if job.key_count + key_count > self._service.shared_keys_max:
+        if job.key_count + key_count > self._keys_max:
             return False
         job.add(step)
         self._script_count += is_script
@@ -95,9 +100,9 @@ class Pipeline:
         replies: list[Value],
     ) -> None:
         version, encoded = self._connection.version, []
-        for step, reply in zip(steps, replies, strict=False):
-            if isinstance(reply, Error) and not isinstance(step, Fixed) and _is_command(step):
-                reply = explained(reply, step.arguments, self._connection.settings)  # noqa: PLW2901
+        for index, reply in enumerate(replies):
+            if isinstance(reply, Error):
+                reply = self._explained(reply, steps[index])  # noqa: PLW2901
             encoded.append(encode(reply, version))
         events: list[CodecEvent] = [Answer(b"".join(encoded))]
         if rest := steps[len(replies) :]:
@@ -107,6 +112,7 @@ class Pipeline:
             self._job = None
         resume(events)
 
-
-def _is_command(step: Step) -> bool:
-    return step.name.encode() in COMMANDS
+    def _explained(self, error: Error, step: Step) -> Value:
+        if isinstance(step, Fixed) or step.name.encode() not in COMMANDS:
+            return error
+        return explained(error, step.arguments, self._connection.settings)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import find_command
-from vaylix_resp._commands.databases import with_stored_keys
+from vaylix_resp._commands.databases import EVALS, with_stored_keys
 from vaylix_resp._commands.sizes import (
     arguments_max,
     check_argument_count,
@@ -69,6 +69,7 @@ class Router:
         self._size_max = connection.settings.max_request_payload_bytes
         # A command of this size cannot exceed the limit of values.
         self._small_size_max = min(_SMALL_BYTES_MAX, connection.settings.max_value_bytes)
+        self._keys_max: int = connection.settings.max_keys_per_batch
         self.pipeline = Pipeline(connection, jobs)
         self._step_of = partial(_step_of, connection, scripts)
         self.transaction = Transaction(connection, jobs, self._step_of)
@@ -106,8 +107,8 @@ class Router:
             return False
         try:
             arguments = with_stored_keys(self._connection.database, words)
-            if name in SCRIPT_COMMANDS:
-                return name != b"SCRIPT" and pipeline.add(self._step_of(arguments), is_script=True)
+            if name in EVALS:
+                return pipeline.add(self._script_step(arguments), is_script=True)
             command = find_command(arguments)
         except Error:
             return False
@@ -124,7 +125,7 @@ class Router:
         size, size_max = payload_bytes(arguments), self._size_max
         if size > size_max:
             raise error_of(too_large("bytes in a command", size, size_max, "request-payload-bytes"))
-        if (events := self._route_direct(name, arguments)) is not None:
+        if name not in EVALS and (events := self._route_direct(name, arguments)) is not None:
             return events
         if not self._client.is_authenticated:
             if name in (b"EXEC", b"DISCARD"):
@@ -136,12 +137,17 @@ class Router:
         if self.transaction.takes(name):
             outcome = self._in_transaction(arguments)
             return [self._later(outcome) if callable(outcome) else self._answer(outcome)]
+        if name in EVALS:
+            return [self.pipeline.begin(self._script_step(arguments))]
         keyless = find_keyless(arguments)
         if keyless is not None and name not in SCRIPT_COMMANDS:
             return self._route_keyless(keyless, arguments)
         command = find_command(arguments)
         step = self._step_of(arguments) if command is None else Call(command, arguments)
         return [self.pipeline.begin(step)]
+
+    def _script_step(self, arguments: list[bytes]) -> Step:
+        return script_step(self._scripts, arguments, self._keys_max)
 
     def _direct(self, arguments: list[bytes]) -> Direct | None:
         return direct(arguments, has_port_commands=self._connection.status.has_port_commands())

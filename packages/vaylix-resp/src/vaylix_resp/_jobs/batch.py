@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -356,13 +356,13 @@ def _check(atomic: vtp.Atomic, size_bytes: int, limits: Limits) -> None:
         raise FailedError(too_much_written(size_bytes))
 
 
-def _size_of(part: vtp.AtomicPart) -> int:
-    if isinstance(part, vtp.MSet):
-        return sum(len(key) + len(value) + 8 for key, value in part.pairs)
-    if isinstance(part, vtp.Del):
-        return sum(len(key) + 8 for key in part.keys)
-    assert isinstance(part, vtp.ExpireMs | vtp.Persist)
-    return len(part.key) + 16
+def _size_of(part: object) -> int:
+    # `isinstance` is slow to say no for a class of msgspec.
+    if type(part) is vtp.MSet:
+        return sum([len(key) + len(value) + 8 for key, value in part.pairs])
+    if type(part) is vtp.Del:
+        return sum([len(key) + 8 for key in part.keys])
+    return len(cast("vtp.ExpireMs", part).key) + 16
 
 
 def _contended(limits: Limits) -> ErrorReply:

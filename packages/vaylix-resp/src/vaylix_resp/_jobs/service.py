@@ -101,9 +101,11 @@ class JobService:
 
     async def _drain(self, kind: _Kind) -> None:
         queue = self._queues[kind]
-        while await _gather(queue):
-            await self._run_batch(queue)
-        del self._queues[kind]
+        try:
+            while await _gather(queue):
+                await self._run_batch(queue)
+        finally:
+            del self._queues[kind]
 
     async def _run_batch(self, queue: deque[Pending]) -> None:
         jobs = take_jobs(queue, BATCH_STEPS_MAX, self.shared_keys_max)

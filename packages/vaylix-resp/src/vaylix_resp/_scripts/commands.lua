@@ -135,6 +135,18 @@ function commands.begin(is_short, is_read_only, operands, first, last)
   return keys
 end
 
+-- Returns number, value and expiry of further changed keys, and the kind of each change.
+function commands.take_changes()
+  local taken, count = {}, 0
+  for number, change in next, changes do
+    taken[count + 1], taken[count + 2] = number, values[number]
+    taken[count + 3], taken[count + 4] = expiries[number], change
+    count, changes[number] = count + 4, nil
+    if count == 4000 then break end
+  end
+  return unpack(taken, 1, count)
+end
+
 function commands.leave_to_host()
   forms = NONE
 end

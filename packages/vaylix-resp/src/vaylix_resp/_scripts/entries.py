@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from vaylix_resp._commands import Entries, Entry
-from vaylix_resp._commands.databases import client_key
+from vaylix_resp._commands.databases import client_key, is_own_name
 from vaylix_resp._scripts.messages import Write
 
 if TYPE_CHECKING:
@@ -24,10 +24,13 @@ NEW_VALUE: Final = 2
 
 
 class LuaEntries:
-    """`table` turns a list into a Lua table, which has no types. Keys count from 1."""
+    """`table` turns a list into a Lua table; `take_changes` is that of Lua. Keys count from 1."""
 
-    def __init__(self, batch: Batch, table: Callable[[list[Any]], Any]) -> None:
+    def __init__(
+        self, batch: Batch, table: Callable[[list[Any]], Any], take_changes: Callable[[], Any]
+    ) -> None:
         self._batch = batch
+        self._take_changes = take_changes
         self._held: dict[int, Entry] = {}
         # The size of all values that commands of the table have written.
         self.written_bytes = 0
@@ -44,7 +47,10 @@ class LuaEntries:
 
     def copy(self, keys: Iterable[bytes], numbers: dict[bytes, int]) -> Entries:
         """Return the entries of some keys, for a command of the table."""
-        current = {key: self._entry(numbers[key]) for key in keys}
+        current: dict[bytes, Entry | None] = {}
+        for key in keys:
+            number = numbers[key]
+            current[key] = self._entry(number, self._values[number], self._expiries[number])
         return Entries(current, self._batch.now_ms, self._batch.value_bytes_max)
 
     def update(self, entries: Entries, numbers: dict[bytes, int]) -> None:
@@ -60,22 +66,24 @@ class LuaEntries:
             self._changes[number] = NEW_VALUE if is_replaced else NEW_EXPIRY
 
     def writes(self) -> list[Write]:
-        """Return what all scripts have left of the keys that they have changed."""
+        """Return what all scripts have left of the keys that they have changed; call it once."""
         keys, writes = self._batch.keys, []
-        for number, change in self._changes.items():
-            key, entry = keys[number - 1], self._entry(number)
-            if entry is None:
-                writes.append(Write(key, is_deleted=True))
-            else:
-                value = entry.value if change == NEW_VALUE else None
-                writes.append(Write(key, value, entry.expires_at_ms))
+        while taken := self._take_changes():
+            for at in range(0, len(taken), 4):
+                number: int = taken[at]
+                key, entry = keys[number - 1], self._entry(number, taken[at + 1], taken[at + 2])
+                if entry is None:
+                    writes.append(Write(key, is_deleted=True))
+                else:
+                    value = entry.value if taken[at + 3] == NEW_VALUE else None
+                    writes.append(Write(key, value, entry.expires_at_ms))
         return writes
 
-    def _entry(self, number: int) -> Entry | None:
-        value = self._values[number]
+    def _entry(self, number: int, value: object, expiry: object) -> Entry | None:
         if isinstance(value, bool):
             return self._held[number] if value else None
-        return Entry(value if isinstance(value, bytes) else b"%d" % value, self._expiries[number])
+        assert isinstance(expiry, int)
+        return Entry(value if isinstance(value, bytes) else str(value).encode(), expiry)
 
     def _for_lua(self, number: int, value: bytes | None, expiry: int) -> bytes | bool:
         if value is None:
@@ -88,7 +96,7 @@ class LuaEntries:
 
 def name_of(stored: bytes) -> bytes:
     """Return the client's name of a key."""
-    if stored.isascii() and not stored.startswith(b"@"):
+    if is_own_name(stored):
         return stored
     name = client_key(stored)
     assert name is not None

@@ -88,7 +88,7 @@ class Interpreter:
         self._load()
         self._collect_garbage()
         table = self._lua.table_from
-        entries = LuaEntries(batch, table)
+        entries = LuaEntries(batch, table, self._commands[b"take_changes"])
         is_short = not batch.reports_commands and batch.value_bytes_max >= LUA_VALUE_BYTES_MAX
         self._load(table(batch.operands), is_short, *entries.state)
         return entries

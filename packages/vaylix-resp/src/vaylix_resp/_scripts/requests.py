@@ -64,14 +64,17 @@ def _evaluate(scripts: Scripts, name: str, arguments: list[bytes], keys_max: int
         raise Error("ERR Number of keys can't be negative")
     if count > keys_max:
         raise error_of(too_large("keys in a command", count, keys_max, "keys-per-batch"))
-    if name.startswith("EVALSHA"):
-        source = scripts.cache.get(arguments[1].lower())
+    is_by_digest = name.startswith("EVALSHA")
+    if is_by_digest:
+        source = scripts.cache.get(arguments[1]) or scripts.cache.get(arguments[1].lower())
         if source is None:
             raise Error("NOSCRIPT No matching script. Please use EVAL.")
     else:
         source = arguments[1]
-    is_read_only = b"no-writes" in _flags(source) or name.endswith("_RO")
-    if not name.startswith("EVALSHA"):
+    is_read_only = (source.startswith(b"#!") and b"no-writes" in _flags(source)) or name.endswith(
+        "_RO"
+    )
+    if not is_by_digest:
         scripts.cache.add(digest_of(source), source)
     return Script(
         name=name,

@@ -17,31 +17,13 @@ if TYPE_CHECKING:
     from vaylix_resp._direct.runs._native import Decoder
     from vaylix_server.wire_protocols import CodecEvent
 
-__all__ = ["Receiver", "new_decoder"]
-
-
-class Receiver:
-    """The base of the codec. Its native form lets `idle_decoder` take the input first."""
-
-    one_at_a_time = False
-    # The decoder while no input waits, and frequent commands may become runs; otherwise None.
-    idle_decoder: Decoder | None = None
-
-    def receive_data(self, data: bytes) -> list[CodecEvent]:
-        """See `Codec`."""
-        return self.receive_rest([], data, 0)
-
-    def receive_rest(self, events: list[CodecEvent], data: bytes, offset: int) -> list[CodecEvent]:
-        """Add the events of `data[offset:]` to those of the input before it."""
-        raise NotImplementedError
-
+__all__ = ["new_decoder"]
 
 _decoder_class: type[Decoder] | None = None
 # Without the native executor, which VAYLIX_PURE turns off, the server takes every run apart.
 if encoded.IS_NATIVE:
     with contextlib.suppress(ImportError):
         from vaylix_resp._direct.runs._native import Decoder as _decoder_class  # noqa: N813
-        from vaylix_resp._direct.runs._native import Receiver  # type: ignore[assignment]
 
 
 def new_decoder(

@@ -156,9 +156,6 @@ cdef class Decoder:
         self.database = database
 
     def take(self, bytes data not None, size_t offset):
-        return self._take(data, offset)
-
-    cdef _take(self, bytes data, size_t offset):
         cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(data)
         cdef size_t size = len(data), end = offset, count = 0, packed, payload_bytes
         cdef Taken taken[COMMANDS_MAX]
@@ -236,19 +233,3 @@ cdef class Decoder:
         source.version = self.version
         source.database = self.database
         return source
-
-
-cdef class Receiver:
-    """The base of the codec. Input that is exactly one run takes no step in the interpreter."""
-
-    cdef public Decoder idle_decoder
-    cdef public bint one_at_a_time
-
-    def receive_data(self, bytes data not None):
-        cdef Decoder decoder = self.idle_decoder
-        run = None if decoder is None or self.one_at_a_time else decoder._take(data, 0)
-        if run is None:
-            return self.receive_rest([], data, 0)
-        if decoder.end == <size_t>len(data):
-            return [run]
-        return self.receive_rest([run], data, decoder.end)
