@@ -376,6 +376,25 @@ async def test_a_slow_script_that_keeps_conflicting_lets_the_others_of_its_queue
         assert await asyncio.gather(first, slow, last) == [1, 6, 2]
 
 
+async def test_a_job_whose_key_is_about_to_expire_waits_for_the_next_batch(tmp_path):
+    async with bench_in(tmp_path) as bench:
+
+        async def let_b_expire_soon(command):
+            bench.before = None
+            stored = await bench.ask(command)
+            soon = vtp.Item(b"b", b"old", 1, stored.now_ms + 1)
+            items = [soon if item.key == b"b" else item for item in stored.items]
+            return vtp.Items(stored.now_ms, tuple(items))
+
+        bench.before = let_b_expire_soon
+        assert await asyncio.gather(*[bench.submit(f"APPEND {key} x") for key in "abc"]) == [1] * 3
+        commits = [one for one in bench.submitted if isinstance(one, vtp.Atomic)]
+        assert [sorted(guard.key for guard in one.guards) for one in commits] == [
+            [b"a", b"c"],
+            [b"b"],
+        ]
+
+
 async def test_a_client_whose_time_is_up_at_the_server_fails_no_other_of_its_batch(tmp_path):
     async with bench_in(tmp_path) as bench:
 

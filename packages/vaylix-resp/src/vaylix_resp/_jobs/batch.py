@@ -8,6 +8,8 @@ if nothing lay between it and the read. Without writes they take effect at the r
 - A batch may shrink, and leave jobs unanswered for the next one. It is halved when its jobs are
   refused together, so that each is refused only for its own size or rights. It is also halved after
   a conflict that a slow script may have caused.
+- A key that expires before the commit is a conflict, and rate limiters have many that soon do. So
+  jobs on such keys are left for the next batch, or a large batch might never succeed.
 """
 
 from __future__ import annotations
@@ -45,6 +47,8 @@ _RETURNED_BYTES_FACTOR: Final = 8
 _RETURNED_BYTES_MAX: Final = 16 * 1024 * 1024
 # The result of a write within an ATOMIC takes no more, apart from values.
 _RESULT_BYTES: Final = 32
+# A generous estimate of how many steps a millisecond between READ and ATOMIC covers.
+_STEPS_PER_MS: Final = 16
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
 # Refusals that have changed nothing, and that may be due to a single job.
 _OF_SOME_JOB: Final = _TOO_LARGE | {ErrorCode.PERMISSION_DENIED.code}
@@ -108,6 +112,8 @@ class _Attempts:
         self._turn = Turn()
         self._returned_bytes_max = _RETURNED_BYTES_FIRST
         self._conflict: vtp.AtomicResult | None = None
+        # From the READ of the last attempt to its conflict.
+        self._attempt_ms = 0
         # See `unguarded`. The keys on which commands fail are None while they are to be found.
         self._is_unguarded = False
         self._failed_keys: set[bytes] | None = set()
@@ -133,6 +139,7 @@ class _Attempts:
         if self._is_unguarded and self._failed_keys is not None:
             parts = unguarded_calls([pending.job for pending in self._jobs], self._failed_keys)
         excerpt, read_bytes = await self._read(parts)
+        self._leave_expiring(excerpt)
 
         def cover(size_bytes: int) -> None:
             # Replies and writes are copied once more when they are encoded.
@@ -207,6 +214,20 @@ class _Attempts:
         await self._turn.end_if_over()
         return Excerpt(items, stored.now_ms, limits.value_bytes_max), size
 
+    def _leave_expiring(self, excerpt: Excerpt) -> None:
+        """Leave out jobs whose keys may expire during the attempt, except those of the first."""
+        jobs = self._jobs
+        if len(jobs) == 1 or not jobs[0].job.may_write:
+            return
+        step_count = sum([len(pending.job.steps) for pending in jobs])
+        until_ms = excerpt.now_ms + max(1 + step_count // _STEPS_PER_MS, 2 * self._attempt_ms)
+        expiring: set[bytes] = set()
+        for key, entry in excerpt.entries.current.items():
+            if entry is not None and 0 < entry.expires_at_ms <= until_ms:
+                expiring.add(key)
+        if expiring := expiring - jobs[0].job.keys:
+            self._jobs = [pending for pending in jobs if expiring.isdisjoint(pending.job.keys)]
+
     async def _drop_abandoned(self, replies: list[list[Value] | None]) -> bool:
         """Answer jobs that would take effect without one of their scripts; return whether any."""
         has_dropped = False
@@ -243,6 +264,7 @@ class _Attempts:
             if reply.succeeded:
                 return reply.results
             self._conflict, self._is_unguarded = reply, True
+            self._attempt_ms = reply.now_ms - excerpt.now_ms
         await self._turn.work_through(self._time_out(atomic.guards))
         return None
 
