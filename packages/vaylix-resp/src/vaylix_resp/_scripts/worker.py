@@ -90,8 +90,8 @@ class _Calls:
             return None
         try:
             reply = self._interpreter.run(function, self._at)
-        except LimitError as error:
-            raise LimitError(f"{error}{_origin(source)}") from None
+        except LimitError as violation:
+            raise LimitError(f"{violation}{_origin(source)}") from None
         except Error as error:
             # As in Redis, what it has written before its error stays.
             reply = _error(error.text + _origin(source))
