@@ -60,12 +60,29 @@ async def test_repeated_headers_do_not_get_the_login_of_a_request_in_between(tmp
 async def test_a_get_counts_once_whatever_its_outcome(tmp_path, audits):
     async with serve_http(tmp_path, http_bind="127.0.0.1:0", audit_commands=audits) as server:
         ann = await server.user(read="exact app/*")
-        await server.client.put("kv/app/large", b"v" * 500_000)
-        keys = ("app/none", "app/large", "app/large", "exact", "foreign", "app/" + "k" * 999)
+        await server.client.put("kv/app/k")
+        keys = ("app/none", "app/k", "app/k", "exact", "foreign", "app/" + "k" * 999)
         statuses = [(await ann.ask(f"GET kv/{key}")).status for key in keys]
         assert statuses == [404, 200, 200, 404, 403, 404]
         assert sum(server.services.metrics.histograms.requests["kv_get"].counts) == len(keys)
     assert (tmp_path / "data" / "audit.log").read_text().count('"KV_GET"') == len(keys) * audits
+
+
+async def test_large_values_wait_for_memory_and_only_the_first_is_read_twice(tmp_path):
+    async with serve_http(tmp_path) as server:
+        client, metrics, budget = server.client, server.services.metrics, server.services.budget
+        await client.put("kv/large", b"v" * 100_000)
+        assert budget.try_acquire(2**40)
+        count = metrics.plugin_requests
+        client.send("GET kv/large")
+        assert await server.connect().put("kv/small")
+        assert metrics.plugin_requests == count + 1
+        budget.release(2**40)
+        await client.receive()
+        count = metrics.fast_path_reads
+        for key in ("large", "large", "small", "small"):
+            assert await client.entry(key)
+        assert metrics.fast_path_reads - count == IS_NATIVE
 
 
 async def test_gets_may_be_cut_at_any_byte(tmp_path):

@@ -209,6 +209,7 @@ class HttpCodec:
     async def _serve(self, store: Store, head: Head, body: bytes, resume: _Resume) -> None:
         try:
             response = await self._respond(store, head, body)
+            self._gets.note_answer(len(response.body))
             is_last = self._has_spare_slot or (self._is_at_end and self._parser.needs_input)
             keeps_alive = head.keeps_alive and not is_last
             if response.sharer_count == 1:

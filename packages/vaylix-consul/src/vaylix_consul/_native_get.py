@@ -1,7 +1,8 @@
 """A plain GET of one key as a `RequestRun`: one READ of the key and its companions.
 
-The server checks rights and limits, and delays large values when memory is short. Whatever it
-refuses or fails to read is answered by `_reads`, which words the errors and outlasts an election.
+The server checks rights and limits. Whatever it refuses or fails to read, and any large value, is
+answered by `_reads` instead, which words the errors, outlasts an election, reserves memory and
+takes turns with other requests.
 """
 
 from __future__ import annotations
@@ -32,6 +33,9 @@ _PLAIN_PARAMETERS: Final = frozenset(("raw", "consistent", "stale", "token", "dc
 _USUAL: Final = re.compile(
     rb"GET /v1/kv/([\w./:-]{1,1000})(?:\?(?:(raw)|consistent|stale)=?)?(?= )"
 ).match
+_RESULT_BYTES_MAX: Final = 64 * 1024
+# A connection keeps the last head, which the memory budget does not count.
+_HEAD_BYTES_MAX: Final = 2048
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -53,11 +57,13 @@ class NativeGets:
         # The last request that was parsed, and its bytes behind the target if they may repeat.
         self._head: Head | None = None
         self._rest: bytes | None = None
+        self._was_large = False
 
     def run_of(self, head: Head, data: bytes) -> RequestRun | None:
         """Return the run for a plain GET whose login is done. `data` is the input that ended it."""
         is_plain = head.method == b"GET" and _PLAIN_PARAMETERS.issuperset(head.query)
-        if not (IS_NATIVE and is_plain and head.keeps_alive):
+        is_small = head.size_bytes <= _HEAD_BYTES_MAX and not self._was_large
+        if not (IS_NATIVE and is_plain and is_small and head.keeps_alive):
             return None
         try:
             route, key = route_of(head)
@@ -81,6 +87,12 @@ class NativeGets:
         """Let the next request be parsed: the token of the last one is not that of the login."""
         self._rest = None
 
+    def note_answer(self, body_bytes: int) -> None:
+        """Note another answer. After a large one, a run would likely read its value in vain."""
+        self._was_large = body_bytes >= _RESULT_BYTES_MAX
+        if self._was_large:
+            self._rest = None
+
     def take_unanswered(self) -> Head:
         """Return the request that must be answered in another way."""
         assert self._head is not None
@@ -94,11 +106,15 @@ class NativeGets:
         return RequestRun(command, 1, self, name=KV_GET.name)
 
     def send_results(self, _first: int, results: bytes) -> bytes:
+        if len(results) > _RESULT_BYTES_MAX:
+            return self._give_up()
         # The items of the storage have the same fields.
         return self._answer(cast("vtp.Items", decode_results(results)[0]))
 
     def send_reply(self, _index: int, reply: vtp.Reply) -> bytes:
-        return self._answer(reply) if isinstance(reply, vtp.Items) else self._give_up()
+        if not isinstance(reply, vtp.Items) or len(reply.items[0].value or b"") > _RESULT_BYTES_MAX:
+            return self._give_up()
+        return self._answer(reply)
 
     def requests(self, _index: int) -> Sequence[vtp.Request]:
         self._give_up()
