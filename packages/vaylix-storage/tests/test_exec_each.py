@@ -1,5 +1,7 @@
 """`ExecEach` and the commands that came with it, in both forms of the keyspace."""
 
+import tracemalloc
+
 import pytest
 
 from vaylix_storage import Answer, CommandFailure, ExecResult, FailureCode, Item, Keyspace, Sum
@@ -26,6 +28,33 @@ def test_a_transaction_whose_reply_is_too_large_changes_nothing(apply):
     each = c.ExecEach((c.Append(b"a", b"x" * 50, 99), c.Get(b"a")))
     _, failure, value = apply(c.Set(b"a", b"1"), c.Bounded(each, 50), c.Get(b"a"))
     assert (failure.code, value) == (FailureCode.REPLY_TOO_LARGE, b"1")
+
+
+# Python carries out the last, since it has a command on all keys.
+@pytest.mark.parametrize("wrap", [c.ExecEach, c.Exec, lambda parts: c.Exec((c.DbSize(), *parts))])
+def test_a_transaction_keeps_no_copy_of_a_value_for_a_change_of_its_expiry(apply, wrap):
+    keys = [b"%d" % number for number in range(8)]
+    apply(*[c.Set(key, bytes(2**18)) for key in keys])
+    changes = [(c.Expire(key, 5), c.Persist(key), c.ExpireAt(key, NOW + 7)) for key in keys]
+    tracemalloc.start()
+    try:
+        apply(wrap(sum(changes, ()) * 4))
+        assert tracemalloc.get_traced_memory()[1] < 2**20
+    finally:
+        tracemalloc.stop()
+    assert apply(c.DbSize(), now_ms=NOW + 6) + apply(c.DbSize(), now_ms=NOW + 7) == [8, 0]
+
+
+def test_a_transaction_that_is_taken_back_restores_each_expiry(apply):
+    keys = tuple([b"%d" % ttl_ms for ttl_ms in range(300)])
+    apply(*[c.Set(key, b"v", c.SetOptions(ttl_ms=int(key) or None)) for key in keys])
+    before = apply(c.Stat(keys))
+    parts = [c.Expire(key, 1000 - int(key)) for key in keys]
+    parts += [c.Append(b"1", b"w", 9), c.Persist(b"1"), c.Persist(b"2"), c.Del((b"2",))]
+    (failure,) = apply(c.Bounded(c.ExecEach((*parts, c.MGet(keys))), 1000))
+    assert (failure.code, apply(c.Stat(keys))) == (FailureCode.REPLY_TOO_LARGE, before)
+    for passed_ms in (1, 100, 299, 1000):
+        assert apply(c.DbSize(), now_ms=NOW + passed_ms) == [max(1, 300 - passed_ms)]
 
 
 def test_a_value_grows_up_to_its_limit_and_keeps_its_expiry(apply):

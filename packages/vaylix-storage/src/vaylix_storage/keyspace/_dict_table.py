@@ -175,6 +175,11 @@ class DictTable:
         if self.changed is not None:
             self.changed.append(key)
 
+    def set_expiry(self, key: bytes, expires_at_ms: int) -> None:
+        entry = self.find(key, 0)
+        assert entry is not None
+        self.put(key, make_entry(entry.value, entry.version, expires_at_ms, entry.revision))
+
     def set_plain(self, key: bytes, value: bytes, now_ms: int) -> None:
         self.put(key, make_entry(value, self.next_version(key, now_ms), 0, self.revision))
 

@@ -150,9 +150,9 @@ def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> Simpl
     if entry is None:
         return Answer.NOT_FOUND
     if command.ttl_ms is not None:
-        _set_expiry(table, command.key, entry, command.ttl_ms, now_ms)
+        _set_expiry(table, command.key, command.ttl_ms, now_ms)
     elif command.persist and entry.expires_at_ms:
-        table.put(command.key, make_entry(entry.value, entry.version, 0, entry.revision))
+        table.set_expiry(command.key, 0)
     return entry.value
 
 
@@ -266,7 +266,7 @@ def expire(state: KeyspaceState, command: c.Expire, now_ms: int) -> bool:
     entry = table.find(command.key, now_ms)
     if entry is None:
         return False
-    _set_expiry(table, command.key, entry, command.ttl_ms, now_ms)
+    _set_expiry(table, command.key, command.ttl_ms, now_ms)
     return True
 
 
@@ -291,17 +291,16 @@ def expire_if(state: KeyspaceState, command: c.ExpireIf, now_ms: int) -> bool:
     else:
         passes = condition is c.ExpireCondition.XX
     if passes:
-        _set_expiry(state.table, command.key, entry, max(expires_at_ms - now_ms, 0), now_ms)
+        _set_expiry(state.table, command.key, max(expires_at_ms - now_ms, 0), now_ms)
     return passes
 
 
-def _set_expiry(table: Table, key: bytes, entry: Entry, ttl_ms: int, now_ms: int) -> None:
+def _set_expiry(table: Table, key: bytes, ttl_ms: int, now_ms: int) -> None:
     """Change the expiry and keep the revision, so that a renewed lock keeps its token."""
     if ttl_ms == 0:
         table.drop(key)
     else:
-        expires_at_ms = absolute_expiry(ttl_ms, now_ms)
-        table.put(key, make_entry(entry.value, entry.version, expires_at_ms, entry.revision))
+        table.set_expiry(key, absolute_expiry(ttl_ms, now_ms))
 
 
 def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
@@ -310,7 +309,7 @@ def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
     entry = table.find(command.key, now_ms)
     if entry is None or not entry.expires_at_ms:
         return False
-    table.put(command.key, make_entry(entry.value, entry.version, 0, entry.revision))
+    table.set_expiry(command.key, 0)
     return True
 
 

@@ -177,6 +177,9 @@ class Table(Protocol):
     def put(self, key: bytes, entry: Entry) -> None:
         """Store an entry, or replace it."""
 
+    def set_expiry(self, key: bytes, expires_at_ms: int) -> None:
+        """Change only the expiry of a key that exists; 0 is none. The value is not copied."""
+
     def set_plain(self, key: bytes, value: bytes, now_ms: int) -> None:
         """Store a value without a time to live."""
 

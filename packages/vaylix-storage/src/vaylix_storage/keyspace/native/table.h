@@ -2,6 +2,7 @@
  *
  * A change first gets all the memory that it needs, and only then touches anything. While a
  * transaction or an iteration may still want an entry, it is replaced and not changed in place.
+ * Only its expiry may change within a transaction: a short command must not copy a large value.
  */
 #ifndef VX_TABLE_H
 #define VX_TABLE_H
@@ -45,6 +46,8 @@ typedef struct {
     vx_entry *before, *after;
     uint32_t shard;
     int is_awaited;
+    /* `after` has only got another expiry. `before` holds the earlier one, and no value. */
+    int is_expiry;
 } vx_record;
 
 typedef struct {
@@ -206,8 +209,12 @@ static inline int vx_is_awaited(const vx_table *table, uint32_t shard, const vx_
            entry->epoch != table->contents->epoch;
 }
 
+static inline int vx_is_shared(const vx_table *table, uint32_t shard, const vx_entry *entry) {
+    return entry->pins || vx_is_awaited(table, shard, entry);
+}
+
 static inline int vx_is_changeable(const vx_table *table, uint32_t shard, const vx_entry *entry) {
-    return !table->is_journaling && !entry->pins && !vx_is_awaited(table, shard, entry);
+    return !table->is_journaling && !vx_is_shared(table, shard, entry);
 }
 
 /* Saves for the iteration, or frees, an entry that has left the table for good. */
@@ -240,7 +247,8 @@ static inline void vx_record_change(vx_table *table, uint32_t shard, vx_entry *b
                                     vx_entry *after) {
     int is_awaited = before && vx_is_awaited(table, shard, before);
     if (table->is_journaling)
-        table->records[table->record_count++] = (vx_record){NULL, before, after, shard, is_awaited};
+        table->records[table->record_count++] =
+            (vx_record){NULL, before, after, shard, is_awaited, 0};
     else if (before)
         vx_dispose(table, shard, before, is_awaited);
 }
@@ -338,10 +346,22 @@ static vx_entry *vx_lengthen(vx_table *table, const vx_key *key, uint32_t value_
 static inline int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t expires_at_ms) {
     vx_entry *entry = vx_find(table, key);
     if (!entry) return 0;
-    if (!vx_is_changeable(table, key->shard, entry))
+    if (vx_is_shared(table, key->shard, entry))
         return vx_put(table, key, vx_value_of(entry), entry->value_bytes, entry->version,
                       expires_at_ms, entry->revision);
-    if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) return -1;
+    vx_entry *before = NULL;
+    if (table->is_journaling) {
+        if (vx_reserve_record(table) < 0 || !(before = vx_entry_new(key->bytes, key->size, 0)))
+            return -1;
+        before->expires_at_ms = entry->expires_at_ms;
+        before->serial = entry->serial;
+    }
+    if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) {
+        vx_free(before);
+        return -1;
+    }
+    if (before)
+        table->records[table->record_count++] = (vx_record){NULL, before, entry, key->shard, 0, 1};
     vx_note_changed(table, key);
     return 0;
 }
@@ -435,12 +455,28 @@ static void vx_undo(vx_table *table, const vx_record *record) {
     if (!before || !after) vx_note_moved(table, &key);
 }
 
+/* Does the same for an expiry. The entry without a value takes the undone one, and is freed. */
+static void vx_undo_expiry(vx_table *table, vx_record *record) {
+    vx_entry *entry = record->after, *spare = record->before;
+    uint64_t expires_at_ms = spare->expires_at_ms;
+    uint32_t serial = spare->serial;
+    vx_forget_deadline(table, entry);
+    spare->expires_at_ms = entry->expires_at_ms;
+    spare->serial = entry->serial;
+    entry->expires_at_ms = expires_at_ms;
+    entry->serial = serial;
+    if (expires_at_ms) vx_deadlines_put_back(&vx_database_of(table, entry)->deadlines, entry);
+    record->after = spare;
+}
+
 static void vx_roll_back(vx_table *table) {
     for (size_t index = table->record_count; index--;) {
-        const vx_record *record = &table->records[index];
+        vx_record *record = &table->records[index];
         if (record->cleared) {
             vx_retire(table, table->contents);
             table->contents = record->cleared;
+        } else if (record->is_expiry) {
+            vx_undo_expiry(table, record);
         } else {
             vx_undo(table, record);
         }

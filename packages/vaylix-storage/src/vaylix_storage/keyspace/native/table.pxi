@@ -337,6 +337,12 @@ cdef class NativeTable:
     def put(self, bytes key, entry):
         self._put(key, entry.value, entry.version, entry.expires_at_ms, entry.revision)
 
+    def set_expiry(self, bytes key, uint64_t expires_at_ms):
+        cdef vx_key hashed
+        self._follow()
+        _hash_key(&hashed, key)
+        vx_set_expiry(&self.c, &hashed, expires_at_ms)
+
     def set_plain(self, bytes key, bytes value, now_ms):
         self._put(key, value, self._next_version(key, _moment(now_ms)), 0, self.c.revision)
 
