@@ -10,11 +10,20 @@ import msgspec
 import vaylix_protocol as vtp
 import vaylix_resp
 from support.vtp2_comparison import result_of
+from vaylix_resp._direct.translation import direct, value_of
 from vaylix_server.commands.handlers import atomic, data, ports
 from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
 from vaylix_server.connections.checked_requests import checked_request
+from vaylix_server.limits.quotas import Limits
 from vaylix_server.settings import Settings
-from vaylix_server.wire_protocols import Answer, Pause, RequestRun, ServerStatus, ServiceContext
+from vaylix_server.wire_protocols import (
+    Answer,
+    NamedRequest,
+    Pause,
+    RequestRun,
+    ServerStatus,
+    ServiceContext,
+)
 from vaylix_storage import Keyspace
 from vaylix_storage.operations import is_write
 
@@ -74,12 +83,14 @@ class Conversation:
     """A codec in front of a keyspace, whose time advances with each command."""
 
     def __init__(self, *, accepts_runs=False, settings=_SETTINGS):
-        self.codec = new_codec(accepts_runs=accepts_runs, settings=settings)
+        service = new_service(settings)
+        service.jobs.submit = self._submit
+        self.codec = PROTOCOL.new_codec(_Client(accepts_runs=accepts_runs), service)
         # The MessagePack of all log commands, their names, and all replies.
         self.logged, self.names, self.output = b"", [], b""
         self.native_count = 0
         self.last_event = None
-        self._value_bytes_max = settings.max_value_bytes
+        self._limits = Limits.of(settings)
         self._keyspace = None
         self._now_ms = 1_700_000_000_000
 
@@ -115,13 +126,29 @@ class Conversation:
             else:
                 self.last_event = type(event)
 
+    def _submit(self, client, job, done):
+        if job.is_exec:
+            _echo(client, job, done)
+        else:
+            done([self._reply_to(list(getattr(step, "arguments", ()))) for step in job.steps])
+
+    def _reply_to(self, words):
+        """Echo a step, unless it is direct: whether that joins a job depends on its arrival."""
+        found = direct(words, has_port_commands=True) if words else None
+        if found is None:
+            return words
+        name = words[0].upper().decode()
+        logged, reply = self._execute(NamedRequest(bytes(16), found[0], vtp.NO_METADATA, 0, name))
+        self.logged += logged
+        return value_of(reply, found[1])
+
     def _execute(self, request):
         """Return the log command of a request, and its reply."""
         self.names.append(request.name)
         record = _RECORDS.get(type(request.command))
         if record is None:
             return b"", _REFUSAL
-        command = logged = ports._limited(record.translate(request.command), self._value_bytes_max)
+        command = logged = self._limits.with_value_limit(record.translate(request.command))
         if is_write(command):
             logged = bounded(command, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
         checked = checked_request(request).command

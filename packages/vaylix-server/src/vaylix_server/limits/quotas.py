@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from vaylix_protocol import GUARDS_MAX, ErrorCode, ErrorReply, error_reply
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS, keys_of
@@ -56,6 +58,20 @@ class Limits:
             and max(map(len, operands.values(command)), default=0) <= self.value_bytes_max
         )
         return None if fits else error_reply(code)
+
+    def with_value_limit(self, command: log.Command) -> log.Command:
+        """Return a command so that it lets no value grow beyond the limit.
+
+        The limit stands in the command, since the nodes that apply it may have other settings.
+        """
+        if isinstance(command, (log.Append, log.SetRange)):
+            bytes_max = min(command.value_bytes_max, self.value_bytes_max)
+            return replace(command, value_bytes_max=bytes_max)
+        if isinstance(command, log.Bounded):
+            return replace(command, command=self.with_value_limit(command.command))
+        if isinstance(command, log.ExecEach):
+            return replace(command, commands=tuple(map(self.with_value_limit, command.commands)))
+        return command
 
 
 def _excess(command: log.Atomic, limits: Limits) -> str | None:

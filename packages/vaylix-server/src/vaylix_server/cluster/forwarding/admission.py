@@ -47,6 +47,7 @@ class LeaderAdmission:
         write_path: WritePath,
     ) -> None:
         self._limits = limits
+        self.with_value_limit = limits.with_value_limit
         # No session of this node admits more.
         self.quotas: Quotas = (
             limits.key_bytes_max,

@@ -217,7 +217,8 @@ class Receiver:
         if not admits_all:
             checked = enumerate(map(self._admission.refuse, commands))
             refusals = accepted.refusals = {at: why for at, why in checked if why is not None}
-            commands = [command for at, command in enumerate(commands) if at not in refusals]
+            limited = enumerate(map(self._admission.with_value_limit, commands))
+            commands = [command for at, command in limited if at not in refusals]
         if span is None and not commands and forwarded.change is None:
             accepted.outcome = list(accepted.refusals.values())
             return None

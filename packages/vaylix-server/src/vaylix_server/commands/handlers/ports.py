@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from msgspec.structs import replace
-
+from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_protocol import port_commands as port
 from vaylix_server.commands.actions import Action, Read, Submit
 from vaylix_server.commands.handlers import atomic, data
@@ -16,6 +15,9 @@ if TYPE_CHECKING:
     import vaylix_protocol as vtp
     from vaylix_server.commands.caller import Caller
     from vaylix_server.commands.spec import DataCommand, Records
+
+# No value is larger. `_run` lowers it to the limit of the port.
+_ANY: Final = FRAME_BYTES_MAX
 
 
 def _expire_if(command: port.ExpireIf) -> log.ExpireIf:
@@ -34,25 +36,15 @@ def _exec_each(command: port.ExecEach) -> log.ExecEach:
     return log.ExecEach(tuple([_part(part) for part in command.commands]))
 
 
-def _limited(command: log.Command, bytes_max: int) -> log.Command:
-    """Add the value limit of the port: the nodes that apply a command may have other settings."""
-    if isinstance(command, log.ExecEach):
-        parts = [cast("log.EachPart", _limited(part, bytes_max)) for part in command.commands]
-        return log.ExecEach(tuple(parts))
-    if isinstance(command, (log.Append, log.SetRange)):
-        return replace(command, value_bytes_max=bytes_max)
-    return command
-
-
 def _run(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
-    command = _limited(command, caller.limits.value_bytes_max)
+    command = caller.limits.with_value_limit(command)
     return Submit(command, payload_bytes) if is_write(command) else Read(command)
 
 
 PARTS: Final[dict[type[object], DataCommand]] = {
-    port.Append: data.data(log.Append, lambda c: log.Append(c.key, c.value, 0), handle=_run),
+    port.Append: data.data(log.Append, lambda c: log.Append(c.key, c.value, _ANY), handle=_run),
     port.SetRange: data.data(
-        log.SetRange, lambda c: log.SetRange(c.key, c.value, 0, c.offset), handle=_run
+        log.SetRange, lambda c: log.SetRange(c.key, c.value, _ANY, c.offset), handle=_run
     ),
     port.ExpireIf: data.data(log.ExpireIf, _expire_if),
     port.Stat: data.data(log.Stat, lambda c: log.Stat(c.keys)),
