@@ -297,7 +297,8 @@ class Client(Protocol):
     def refusal(self, command: Command) -> ErrorReply | None:
         """Return why a data command would be refused: login, quota, maintenance, memory, rights.
 
-        The rate limit and a failing audit log count, too. Call it during a `Pause`.
+        The rate limit and a failing audit log count, too, and for an `ExecEach` whether the values
+        that it returns may exceed a frame. Call it during a `Pause`.
         """
 
     def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:

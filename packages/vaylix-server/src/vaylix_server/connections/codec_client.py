@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, error_reply
+from vaylix_protocol.port_commands import ExecEach
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.submission import Submission, Terms
@@ -24,6 +25,11 @@ from vaylix_server.connections.codec_listing import CodecListing
 from vaylix_server.connections.codec_records import CodecRecords
 from vaylix_server.connections.codec_wait import CodecWait
 from vaylix_server.connections.prefix_turns import PrefixTurns
+from vaylix_server.connections.returned_values import (
+    TRANSACTION_VALUE_BYTES_MAX,
+    returned_keys,
+    stored_bytes,
+)
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix, ListPrefix
 from vaylix_server.write.not_executed import not_executed
@@ -43,6 +49,9 @@ if TYPE_CHECKING:
 # `Pause` this long it counts as gone. Not Final: tests lower it.
 HALF_CLOSED_SECONDS = 0.25
 _ON_NAMED_KEYS: Final = (vtp.Read, vtp.Atomic)
+_MAY_BE_TOO_LARGE: Final = vtp.ErrorCode.QUOTA_EXCEEDED.reply(
+    "the reply of this transaction may be too large; read its keys, and commit with ATOMIC"
+)
 _UNCONFIRMED: Final = not_executed(
     "this node cannot confirm that its users are current; try again, or use another node"
 )
@@ -129,6 +138,8 @@ class CodecClient:
             self._confirm_login_soon()
             return _UNCONFIRMED
         refusal = self._dispatcher.refusal(request)
+        if refusal is None and type(command) is ExecEach:
+            refusal = self._refuse_large_reply(command, request.payload_bytes)
         if refusal is None:
             self._admitted_rights = caller.rights
         elif self._doubt is not None and self._dispatcher.freshness.may_be_obsolete(
@@ -136,6 +147,18 @@ class CodecClient:
         ):
             return self._doubt
         return refusal
+
+    def _refuse_large_reply(self, transaction: ExecEach, payload_bytes: int) -> ErrorReply | None:
+        services, keys = self._services, returned_keys(transaction)
+        if not keys:
+            return None
+        # The transaction may return what it stores.
+        free_bytes = TRANSACTION_VALUE_BYTES_MAX - payload_bytes
+        now_ms = services.direct_path.read_time_ms()
+        # Only a data engine knows the sizes of its values.
+        is_known = services.engine is None
+        fits = is_known and stored_bytes(services.keyspace, keys, now_ms, free_bytes) < free_bytes
+        return None if fits else _MAY_BE_TOO_LARGE
 
     def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:
         """See `Client`."""

@@ -23,6 +23,11 @@ from vaylix_server.connections.flow_control import (
     command_weight,
 )
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
+from vaylix_server.connections.returned_values import (
+    TRANSACTION_VALUE_BYTES_MAX,
+    returned_keys,
+    stored_bytes,
+)
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.run import KINDS, Run
 from vaylix_storage.commands import Exec, ExecEach, MGet, ReadPrefix
@@ -98,9 +103,13 @@ class DataPath:
         """Drop the owner, since the garbage collector seldom finds the cycle."""
         self._owner = None
 
-    def admit(self, requests: RunCursor) -> Span | None:
+    def admit(self, requests: RunCursor, now_ms: int) -> Span | None:
         """Return the next commands for `serve`; None if the first is one for the dispatcher."""
-        return self._admission.take(requests, self._capacity(), reads_apart=not self._must_wait())
+        span = self._admission.take(requests, self._capacity(), reads_apart=not self._must_wait())
+        if span is None or self._caller.speaks_vtp2 or not span.each_count:
+            return span
+        bytes_max = TRANSACTION_VALUE_BYTES_MAX
+        return span if span.limit_values(self._keyspace, now_ms, bytes_max) < bytes_max else None
 
     def serve(self, requests: RunCursor, span: Span, now_ms: int, started: float) -> bool:
         """Answer admitted commands, or make a run of them; return whether others are left."""
@@ -190,7 +199,7 @@ class DataPath:
         if not self._value_gate.is_full:
             return False
         if type(command) is port_commands.ExecEach:
-            return bool(_returned_keys(command))
+            return bool(returned_keys(command))
         return self._must_wait() and type(command) in _VALUE_READS
 
     def span_bytes(self, span: Span, now_ms: int) -> int:
@@ -206,17 +215,11 @@ class DataPath:
         if isinstance(command, (vtp.MGet, vtp.Read)) and type(command) is not port_commands.Stat:
             return self._value_bytes(command.keys, OUT_BYTES_MAX)
         if isinstance(command, port_commands.ExecEach):
-            return self._value_bytes(_returned_keys(command), OUT_BYTES_MAX)
+            return self._value_bytes(returned_keys(command), OUT_BYTES_MAX)
         return 0
 
     def _value_bytes(self, keys: Sequence[bytes], enough_bytes: int) -> int:
-        value_bytes, now_ms = 0, self._direct_path.read_time_ms()
-        for key in keys:
-            value_bytes += len(self._keyspace.get(key, now_ms) or b"")
-            # The native table copies each value.
-            if value_bytes >= enough_bytes:
-                break
-        return value_bytes
+        return stored_bytes(self._keyspace, keys, self._direct_path.read_time_ms(), enough_bytes)
 
     def write(self, request_id: bytes, action: Submit) -> None:
         """Add a command that is logged and applied; its result becomes the reply."""
@@ -309,18 +312,6 @@ class DataPath:
         assert self.run is not None
         self.run.weight += weight
         self._replies.weight += weight
-
-
-def _returned_keys(transaction: port_commands.ExecEach) -> list[bytes]:
-    keys: list[bytes] = []
-    for part in transaction.commands:
-        if type(part) is vtp.MGet:
-            keys += part.keys
-        elif isinstance(part, (vtp.Get, vtp.GetDel, vtp.GetEx)) or (
-            isinstance(part, vtp.Set) and part.return_previous
-        ):
-            keys.append(part.key)
-    return keys
 
 
 def first_as_requests(run: RunCursor) -> list[object]:

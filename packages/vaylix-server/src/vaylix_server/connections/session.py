@@ -415,7 +415,7 @@ class Session:
         return False
 
     def _handle_run(self, run: RunCursor, now_ms: int, started: float) -> bool:
-        span = self._data_path.admit(run)
+        span = self._data_path.admit(run, now_ms)
         if span is None:
             self._push(first_as_requests(run))
             return False
