@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections import Counter
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -144,6 +145,36 @@ async def test_the_memory_limit_refuses_only_a_transaction_that_grows(tmp_path, 
         assert (await transact(client, "EXPIRE k 9 NX", "DEL k"))[-1] == [1, 1]
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("send", [at_once, one_by_one])
+async def test_a_transaction_may_return_more_than_a_frame(tmp_path, send):
+    value, keys = bytes(3 * 2**20), "abc"
+    async with serve_resp(tmp_path) as server:
+        # As under a low memory limit.
+        server.memory.server.services.budget.reply_bytes_max = 0
+        client = await server.login()
+        await client.ask_all(*[["SET", key, value] for key in keys])
+        reads, appends = [f"GET {key}" for key in keys], [f"APPEND {key} x" for key in keys]
+        assert (await send(client, *reads))[-1] == [value] * 3
+        assert (await send(client, *appends, *reads))[-1][3:] == [value + b"x"] * 3
+
+
+async def test_a_short_log_command_creates_no_large_value(tmp_path, logged):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask_all("SETRANGE a 999 x", "SETRANGE b 1000 x") == [1000, 1001]
+    direct, evaluated = logged
+    assert type(direct) is log.SetRange
+    assert evaluated.command.commands == (log.MSet(((b"b", bytes(1000) + b"x"),)),)
+
+
+async def test_new_direct_commands_share_the_sync_of_an_evaluated_one(tmp_path, logged):
+    async with serve_resp(tmp_path) as server:
+        sent = ["INCRBYFLOAT f 1", "EXPIRE f 9 NX", "APPEND k x", "STRLEN k"] * 3
+        replies = await (await server.login()).ask_all(*sent)
+    assert (replies, len(logged)) == ([b"1", 1, 1, 1, b"2", 0, 2, 2, b"3", 0, 3, 3], 1)
+
+
 async def test_each_command_has_its_audit_record_in_order(tmp_path, transact):
     path = tmp_path / "audit.log"
     async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
@@ -215,6 +246,23 @@ async def test_a_follower_forwards_a_transaction_and_returns_its_results(tmp_pat
                 assert (await send(client, "APPEND k e", "TTL none"))[-1] == [5, -2]
                 assert (await send(client, "STRLEN k", "EXISTS k"))[-1] == [5, 1]
         assert await leader.client.ask(vtp.Get(b"k")) == vtp.Value(b"ab\0de")
+
+
+@pytest.mark.medium
+async def test_a_forwarded_value_grows_only_up_to_the_limit_of_the_leader(tmp_path):
+    cluster = LocalCluster(tmp_path, listen="resp=127.0.0.1:0", password="short")
+    leader, follower, _ = cluster.nodes
+    leader.settings = replace(leader.settings, max_value_bytes=10, replication_role="leader")
+    async with cluster:
+        await leader.wait_for(role="leader")
+        await cluster.roles()
+        address = follower.server.listener_of("resp").address.split(":")
+        client = RespClient(*await asyncio.open_connection(*address))
+        with closing(client.writer):
+            await client.ask("SET k 0123456789")
+            assert await client.ask("APPEND k x") == Failure(TOO_LONG)
+            replies = await at_once(client, "SETRANGE k 10 x", "GET k")
+            assert replies[-1] == [Failure(TOO_LONG), b"0123456789"]
 
 
 async def test_an_append_in_place_ends_a_wait(tmp_path):

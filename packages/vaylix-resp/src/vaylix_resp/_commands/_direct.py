@@ -24,8 +24,9 @@ Translate: TypeAlias = Callable[[Sequence[bytes]], Direct | None]
 
 # With these digits no expiry overflows, in seconds or in milliseconds.
 _TIME: Final = re.compile(rb"[1-9][0-9]{0,14}")
-# Backpressure counts the bytes of a request, so a short one must not create a large value.
-_OFFSET: Final = re.compile(rb"0|[1-9][0-9]{0,3}")
+# Backpressure counts the bytes of a request. If short ones created large values, the data would
+# pass the memory limit by far between two of its checks.
+_OFFSET: Final = re.compile(rb"0|[1-9][0-9]{0,2}")
 _UNITS: Final = {b"EX": vtp.TimeUnit.SECONDS, b"PX": vtp.TimeUnit.MILLISECONDS}
 _CONDITIONS: Final = {b"NX": vtp.SetCondition.NX, b"XX": vtp.SetCondition.XX}
 _EXPIRE_CONDITIONS: Final = {each.name.encode(): each for each in port.ExpireCondition}

@@ -119,7 +119,8 @@ class Router:
             if len(keys) == 1:
                 step = command_step(self._scripts, words, keys[0], is_write=command.is_write)
                 return pipeline.add(step)
-        return self._direct(arguments) is None and pipeline.add(Call(command, arguments))
+        # A port command joins, too: on its own it would need a sync, and so would the rest.
+        return direct(arguments) is None and pipeline.add(Call(command, arguments))
 
     def _route(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent]:
         size, size_max = payload_bytes(arguments), self._size_max

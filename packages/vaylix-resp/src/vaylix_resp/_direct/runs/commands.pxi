@@ -37,7 +37,7 @@ cdef enum:
     FEW_OPERANDS_MAX = 6
     OPERANDS_MAX = 65535
     # As in `_commands/_direct.py`.
-    OFFSET_MAX = 9999
+    OFFSET_MAX = 999
 
 # What the reply needs to know of a command beside its result.
 cdef enum Kind:
