@@ -259,6 +259,10 @@ def _resp_seeds() -> Iterator[bytes]:
     for version, line in itertools.product((2, 3), lines.split(",")):
         stream = b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line, "GET k")))
         yield from (bytes([choices, 0]) + stream for choices in (0, 1, 192 + 15))
+    # Evaluated commands are split natively up to a number of words, and join a pipeline.
+    for count in (0, 2, 31, 32):
+        commands = "INCRBYFLOAT n 1", ["MSETNX", *["k"] * count], "EVAL return 1 k", "GET k"
+        yield b"\0\0" + b"".join(map(resp_command, commands))
     for database, key in itertools.product((0, 1), _RESP_KEYS):
         commands = ["SET", key, "1"], ["MSET", "k", "v", key, key], ["MGET", "k", key]
         yield bytes([database, 0]) + b"".join(map(resp_command, commands))
