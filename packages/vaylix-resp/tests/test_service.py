@@ -229,6 +229,23 @@ async def test_jobs_on_other_keys_share_a_batch_but_not_its_timeout(tmp_path):
         assert ("TRN-016" in error.text, length) == (True, 2)
 
 
+async def test_a_key_that_always_conflicts_lets_the_other_jobs_of_its_queue_pass(tmp_path):
+    async with bench_in(tmp_path, timeout_seconds=2) as bench:
+        others = []
+
+        async def interfere(_):
+            if len(others) == 1 and others[0].done():
+                others.append(bench.submit("APPEND b x"))
+            if not others[-1].done():
+                await bench.ask(vtp.Set(b"hot", b"other"))
+
+        bench.before = interfere
+        hot = bench.submit("APPEND hot x")
+        others.append(bench.submit("APPEND a x"))
+        assert await hot == len("otherx")
+        assert await asyncio.gather(*others) == [1, 1]
+
+
 async def test_an_unknown_outcome_is_an_error_for_all_and_is_not_repeated(tmp_path):
     async with bench_in(tmp_path) as bench:
 
@@ -350,7 +367,7 @@ class SlowRunner(Runner):
         for _, script in scripts:
             replies.append(evaluated(excerpt, script.arguments))
             if script.keys == [b"slow"]:
-                script.is_slow = True
+                script.seconds = _evaluation.SLOW_SECONDS
                 break
         return replies
 

@@ -8,6 +8,7 @@ if nothing lay between it and the read. Without writes they take effect at the r
 - A batch may shrink, and leave jobs unanswered for the next one. It is halved when its jobs are
   refused together, so that each is refused only for its own size or rights. It is also halved after
   a conflict that a slow script may have caused.
+- If conflicts go on despite a reservation, the jobs on the changed keys are left.
 - A key that expires before the commit is a conflict, and rate limiters have many that soon do. So
   jobs on such keys are left for the next batch, or a large batch might never succeed.
 """
@@ -49,6 +50,8 @@ _RETURNED_BYTES_MAX: Final = 16 * 1024 * 1024
 _RESULT_BYTES: Final = 32
 # A generous estimate of how many steps a millisecond between READ and ATOMIC covers.
 _STEPS_PER_MS: Final = 16
+# The second conflict reserves the keys, so a third means that reservations do not help.
+_CONFLICTS_MAX: Final = 3
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
 # Refusals that have changed nothing, and that may be due to a single job.
 _OF_SOME_JOB: Final = _TOO_LARGE | {ErrorCode.PERMISSION_DENIED.code}
@@ -93,7 +96,7 @@ def take_jobs(queue: deque[Pending], steps_max: int, keys_max: int) -> list[Pend
 async def carry_out(jobs: list[Pending], limits: Limits, budget: MemoryBudget) -> None:
     """Answer jobs of one user, none of them before it has taken effect. Some may be left.
 
-    A lone job is left only if it is slow and has conflicted.
+    A lone job is left only after a conflict.
     """
     allowance = Allowance(budget)
     try:
@@ -112,6 +115,7 @@ class _Attempts:
         self._turn = Turn()
         self._returned_bytes_max = _RETURNED_BYTES_FIRST
         self._conflict: vtp.AtomicResult | None = None
+        self._conflict_count = 0
         # From the READ of the last attempt to its conflict.
         self._attempt_ms = 0
         # See `unguarded`. The keys on which commands fail are None while they are to be found.
@@ -264,6 +268,7 @@ class _Attempts:
             if reply.succeeded:
                 return reply.results
             self._conflict, self._is_unguarded = reply, True
+            self._conflict_count += 1
             self._attempt_ms = reply.now_ms - excerpt.now_ms
         await self._turn.work_through(self._time_out(atomic.guards))
         return None
@@ -273,7 +278,7 @@ class _Attempts:
             yield from pending.succeed(replies[index])
 
     def _time_out(self, guards: Sequence[vtp.Guard]) -> Iterator[None]:
-        """Answer the jobs whose keys have caused conflicts for too long; the others may go on."""
+        """Answer or leave the jobs whose keys have caused conflicts for too long."""
         items = () if self._conflict is None else self._conflict.items
         present = {vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms) for item in items}
         changed = {guard.key for guard in guards if guard not in present}
@@ -283,6 +288,9 @@ class _Attempts:
             pending.deadline = pending.deadline or now + self._limits.timeout_seconds
             if now >= pending.deadline:
                 yield from pending.fail(error_of(_contended(self._limits)))
+        if self._conflict_count >= _CONFLICTS_MAX:
+            left = set(contended or self._jobs)
+            self._jobs = [pending for pending in self._jobs if pending not in left]
 
     def _after_failure(self, refusal: ErrorReply) -> Iterator[None]:
         """Prepare a smaller attempt, or answer the jobs that the refusal concerns."""

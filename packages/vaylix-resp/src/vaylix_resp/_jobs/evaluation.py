@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 WRITTEN_BYTES_MAX = 15 * 1024 * 1024
 REPLY_BYTES_MAX = 16 * 1024 * 1024
 TURN_SECONDS = 0.005
+# A batch is slow once its scripts have run for this time together.
+SLOW_SECONDS = 0.1
 _COVERED_AHEAD_BYTES: Final = 4096
 
 
@@ -61,7 +63,7 @@ class Turn:
 class Evaluation:
     """One pass over the jobs of a batch. `cover` gets the size of its writes and replies.
 
-    It ends behind a slow script, so that the jobs before it need not wait for further ones.
+    It ends when its scripts have become slow, so that the jobs so far need not wait for the rest.
     """
 
     def __init__(self, excerpt: Excerpt, turn: Turn, cover: Callable[[int], None]) -> None:
@@ -70,6 +72,7 @@ class Evaluation:
         self._cover = cover
         self.reply_bytes = self._covered_bytes = 0
         self.is_slow = self.has_abandoned = False
+        self._script_seconds = 0.0
         # Calls that were left out, each with the list and the index for its reply.
         self.skipped: list[tuple[Call, list[Value], int]] = []
         # The keys of calls that have failed.
@@ -153,9 +156,12 @@ class Evaluation:
             for index, result in enumerate(results):
                 self.has_abandoned |= result is ABANDONED
                 self._add(lists[index], result)
-            if results and (last := scripts[len(results) - 1][1]).is_slow:
-                self.is_slow, last.is_slow = True, False
-                return
+            if results:
+                last = scripts[len(results) - 1][1]
+                self._script_seconds += last.seconds
+                last.seconds, self.is_slow = 0.0, self._script_seconds >= SLOW_SECONDS
+                if self.is_slow:
+                    return
             scripts, lists = scripts[len(results) :], lists[len(results) :]
 
     def _add(self, values: list[Value], value: Value) -> None:

@@ -69,8 +69,8 @@ class Script:
         self.needs_checks = True
         # Set by the runner for a script that has ended the worker, so that no conflict repeats it.
         self.failure: Error | None = None
-        # Set by the runner for a script with which its batch has used up its time.
-        self.is_slow = False
+        # Set by the runner for the last script of a call: how long all of them have run.
+        self.seconds = 0.0
 
 
 class ScriptRunner(Protocol):

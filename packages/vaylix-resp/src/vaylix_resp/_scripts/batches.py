@@ -17,8 +17,9 @@ if TYPE_CHECKING:
 
 # The name of the step of SCRIPT LOAD, which only compiles.
 LOAD: Final = "SCRIPT"
-# Of sources, keys and arguments. A larger script has a batch to itself.
+# Of sources, keys, values and arguments. A larger script has a batch to itself.
 BATCH_BYTES_MAX: Final = 256 * 1024
+_SMALL_VALUE_BYTES_MAX: Final = 1024
 
 
 def reply_without_run(client: Client, script: Script) -> Error | None:
@@ -26,16 +27,21 @@ def reply_without_run(client: Client, script: Script) -> Error | None:
     return script.failure if client.is_connected and client.is_authenticated else ABANDONED
 
 
-def take_batch(waiting: list[tuple[Client, Script]]) -> list[Script]:
+def take_batch(excerpt: Excerpt, waiting: list[tuple[Client, Script]]) -> list[Script]:
     """Return the first script, which must run, and the next ones that can share its message."""
     last_client, first = waiting[0]
     scripts, size = [first], first.size_bytes
     if _runs_alone(first):
         return scripts
+    # The worker may answer only the first scripts, and the values of the rest are then sent again.
+    sent: set[bytes] = set()
+    # Those of the first script do not count, so that scripts on one large value share a message.
+    _new_value_bytes(excerpt, first, sent)
     for index in range(1, min(len(waiting), CALLS_MAX)):
         client, script = waiting[index]
         # A source is sent once.
         size += script.size_bytes - (len(script.source) if script.source is first.source else 0)
+        size += _new_value_bytes(excerpt, script, sent)
         if size > BATCH_BYTES_MAX or _runs_alone(script) or script.failure is not None:
             break
         if client is not last_client and reply_without_run(client, script) is not None:
@@ -43,6 +49,17 @@ def take_batch(waiting: list[tuple[Client, Script]]) -> list[Script]:
         last_client = client
         scripts.append(script)
     return scripts
+
+
+def _new_value_bytes(excerpt: Excerpt, script: Script, sent: set[bytes]) -> int:
+    """Return the size of the large values that a script adds to a message."""
+    size = 0
+    for key in script.keys:
+        entry = excerpt.entries.current[key]
+        if entry is not None and len(entry.value) > _SMALL_VALUE_BYTES_MAX and key not in sent:
+            sent.add(key)
+            size += len(entry.value)
+    return size
 
 
 def _runs_alone(script: Script) -> bool:

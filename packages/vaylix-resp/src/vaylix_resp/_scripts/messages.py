@@ -93,8 +93,8 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     commands: tuple[Arguments, ...] = ()
     # At most one for each key.
     writes: tuple[Write, ...] = ()
-    # The calls have used up `Batch.seconds_max`.
-    is_slow: bool = False
+    # How long the worker was busy, also with calls that it has dropped.
+    seconds: float = 0.0
 
 
 def command_words_max(key_count: int) -> int:

@@ -6,18 +6,19 @@ authorized, and the server applies the writes of a script itself.
 
 from __future__ import annotations
 
-import asyncio
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_resp._jobs.evaluation import Turn
+from vaylix_resp._jobs.evaluation import SLOW_SECONDS, Turn
 from vaylix_resp._scripts.batches import LOAD, message_of, replies_of, reply_without_run, take_batch
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
 from vaylix_resp._scripts.effects import apply_writes, check_writes, refusal_of
 from vaylix_resp._scripts.messages import Outcome
 from vaylix_resp._scripts.process import InvalidResultError, WorkerError, WorkerProcess
 from vaylix_resp._scripts.replies import reply_of
+from vaylix_resp._scripts.turns import WorkerTurns
 from vaylix_resp._wire.values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 # The worker begins no further script of a batch after this time, so that other batches get their
 # turn and the scripts of closed connections are dropped. Not Final: a test lowers it.
-BATCH_SECONDS_MAX = 0.1
+BATCH_SECONDS_MAX = SLOW_SECONDS
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _DECODER: Final = msgspec.msgpack.Decoder(Outcome)
 
@@ -43,30 +44,33 @@ class Scripts:
         self.cache = ScriptCache()
         self._warn = warn
         self._worker: WorkerProcess | None = None
-        self._lock = asyncio.Lock()
+        self._turns = WorkerTurns()
         # It spans batches: a quick worker answers without the server having to wait.
         self._turn = Turn()
         self._has_warned = False
 
     async def run(self, excerpt: Excerpt, scripts: list[tuple[Client, Script]]) -> list[Value]:
         """See `ScriptRunner`. One call is one message to the worker, and one from it."""
-        async with self._lock:
+        await self._turns.acquire(BATCH_SECONDS_MAX)
+        try:
             client, first = scripts[0]
             if (reply := reply_without_run(client, first)) is not None:
                 return [reply]
-            batch = take_batch(scripts)
+            batch = take_batch(excerpt, scripts)
             try:
                 return await self._run_batch(excerpt, client, batch)
             except WorkerError as error:
                 position = 0 if self._worker is None else self._worker.position()
                 script = batch[min(position, len(batch) - 1)]
-                script.failure, script.is_slow = Error(f"ERR {error}; nothing was changed"), True
+                script.failure, script.seconds = Error(f"ERR {error}; nothing was changed"), inf
                 await self.stop()
                 return []
             except BaseException:
                 # An outcome may be under way, which the next batch would take for its own.
                 await self.stop()
                 raise
+        finally:
+            self._turns.release_soon()
 
     async def stop(self) -> None:
         """End the worker, if there is one."""
@@ -90,7 +94,7 @@ class Scripts:
         replies, others = replies_of(outcome)
         for position, tokens in others.items():
             replies[position] = await self._reply_of(batch[position], tokens)
-        batch[len(replies) - 1].is_slow = outcome.is_slow
+        batch[len(replies) - 1].seconds = outcome.seconds
         if first.name == LOAD and not others:
             return [digest_of(first.source)]
         if first.needs_checks and (refusal := await refusal_of(client, first, outcome, self._turn)):

@@ -61,11 +61,11 @@ class _Calls:
         self._declared: dict[bytes, int] | None = None
         self._has_written = False
 
-    def run(self, count: int, position: memoryview) -> Outcome:
+    def run(self, count: int, position: memoryview, began_at: float) -> Outcome:
         """Return the outcome of up to `count` calls; raises LimitError and MemoryError."""
         operands, replies = self._batch.operands, self.replies
         now = monotonic()
-        deadline, armed_at, is_slow = now + self._batch.seconds_max, 0.0, False
+        deadline, armed_at = now + self._batch.seconds_max, 0.0
         for index in range(count):
             position[0] = index
             if now > armed_at + _TIMER_SLACK_SECONDS:
@@ -76,10 +76,10 @@ class _Calls:
             replies.append(self._call(self._batch.sources[operands[at]]))
             self._at = at + 4 + operands[at + 2] + operands[at + 3]
             now = monotonic()
-            is_slow = now >= deadline
-            if is_slow or self._reply_bytes + self._entries.written_bytes > _RESULT_BYTES_MAX:
+            size = self._reply_bytes + self._entries.written_bytes
+            if now >= deadline or size > _RESULT_BYTES_MAX:
                 break
-        return Outcome(replies, tuple(self.commands), tuple(self._entries.writes()), is_slow)
+        return Outcome(replies, tuple(self.commands), tuple(self._entries.writes()), now - began_at)
 
     def _call(self, source: bytes) -> Reply:
         try:
@@ -168,13 +168,13 @@ class Worker:
 
     def answer(self, batch: Batch) -> bytes:
         """Return the message with the outcome of a batch; raises MemoryError."""
-        count = batch.call_count
+        count, began_at = batch.call_count, monotonic()
         try:
             while True:
                 self._calls = None
                 self._calls = calls = _Calls(self._interpreter, batch)
                 try:
-                    message = _ENCODE(calls.run(count, self._position))
+                    message = _ENCODE(calls.run(count, self._position, began_at))
                     if len(message) <= OUTCOME_BYTES_MAX:
                         return message
                     count, text = len(calls.replies) - 1, "ERR the script writes too much"
@@ -183,7 +183,8 @@ class Worker:
                 # The writes of this call must not count. So the calls before it run again without
                 # it, and it is the first of the next batch.
                 if not count:
-                    return _ENCODE(Outcome([_error(text)], tuple(calls.commands)))
+                    seconds = monotonic() - began_at
+                    return _ENCODE(Outcome([_error(text)], tuple(calls.commands), (), seconds))
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0)
             self._calls = None
