@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from collections import Counter
 from contextlib import closing
 from dataclasses import replace
@@ -202,11 +203,18 @@ async def test_each_command_takes_a_token_of_the_rate_limit(tmp_path, transact):
         assert "SRV-012" in (await client.ask_all(*["GET n"] * 20))[-1].text
 
 
-async def test_a_slow_transaction_is_one_record_that_counts_its_commands(tmp_path, transact):
+async def test_a_slow_transaction_is_one_record_that_counts_its_commands(
+    tmp_path, transact, monkeypatch
+):
+    advance = StateMachine.advance
+
+    def slowly(self, batch):
+        time.sleep(0.002)
+        advance(self, batch)
+
+    monkeypatch.setattr(StateMachine, "advance", slowly)
     async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
         client = await server.login()
-        await client.ask("SETRANGE k 4000000 x")
-        # Each of them copies the value.
         await transact(client, *["APPEND k x"] * 16)
     slow = [each["details"] for each in events_in(tmp_path / "data" / "audit.log", "slow_command")]
     assert [each["commands"] for each in slow if each["opcode"] == "EXEC"] == ["17"]

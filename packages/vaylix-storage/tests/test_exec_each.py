@@ -45,6 +45,37 @@ def test_a_transaction_keeps_no_copy_of_a_value_for_a_change_of_its_expiry(apply
     assert apply(c.DbSize(), now_ms=NOW + 6) + apply(c.DbSize(), now_ms=NOW + 7) == [8, 0]
 
 
+@pytest.mark.skipif(not IS_NATIVE, reason="only the native table changes a value in place")
+def test_a_transaction_does_not_copy_a_value_to_change_a_part():
+    keyspace = Keyspace(native=True)
+    patches = (c.Append(b"k", b"x" * 20, 2**21), c.SetRange(b"k", b"y", 2**21, 5)) * 8
+    tracemalloc.start()
+    try:
+        keyspace.apply([c.SetRange(b"k", b"v", 2**21, 2**20)], NOW, want_results=False)
+        tracemalloc.reset_peak()
+        keyspace.apply([c.ExecEach(patches)], NOW, want_results=False)
+        assert tracemalloc.get_traced_memory()[1] < 2**21
+    finally:
+        tracemalloc.stop()
+    assert keyspace.get(b"k", NOW) == b"\0" * 5 + b"y" + bytes(2**20 - 6) + b"v" + b"x" * 160
+
+
+def test_a_transaction_that_is_taken_back_restores_the_parts_that_it_changed(apply):
+    apply(c.Set(b"k", b"abcdef", c.SetOptions(ttl_ms=9)))
+    read = c.Read((b"k", b"new"))
+    before, parts = apply(read), []
+    for key in read.keys:
+        parts += [
+            c.SetRange(key, b"XYZ", 9999, 4),
+            c.Expire(key, 99),
+            c.Append(key, bytes(999), 9999),
+        ]
+        parts += [c.SetRange(key, b"Q", 9999, 0), c.SetRange(key, b"Z", 9999, 5000)]
+    (failure,) = apply(c.Bounded(c.ExecEach((*parts, c.Get(b"k"))), 1000))
+    assert (failure.code, apply(read)) == (FailureCode.REPLY_TOO_LARGE, before)
+    assert apply(c.DbSize(), now_ms=NOW + 9) == [0]
+
+
 def test_a_transaction_that_is_taken_back_restores_each_expiry(apply):
     keys = tuple([b"%d" % ttl_ms for ttl_ms in range(300)])
     apply(*[c.Set(key, b"v", c.SetOptions(ttl_ms=int(key) or None)) for key in keys])

@@ -21,7 +21,7 @@ DirectPart: TypeAlias = tuple[vtp.AtomicPart, Shape]
 
 # A list of the protocol holds no more.
 _OPERANDS_MAX: Final = 65_535
-# Of APPEND and SETRANGE in a transaction. The server keeps a copy of the value for each of them.
+# Of APPEND and SETRANGE in a transaction. The pure table keeps a copy of the value for each.
 _PATCHES_MAX: Final = 16
 _PORT_COMMANDS: Final = (port.Append, port.SetRange, port.ExpireIf, port.Stat, port.StrLen)
 _OF_INCR: Final = (ErrorCode.NOT_AN_INTEGER.code, ErrorCode.NUMERIC_OVERFLOW.code)

@@ -2,7 +2,7 @@
  *
  * A change first gets all the memory that it needs, and only then touches anything. While a
  * transaction or an iteration may still want an entry, it is replaced and not changed in place.
- * Only its expiry may change within a transaction: a short command must not copy a large value.
+ * But a short command must not copy a large value, so a transaction can also keep part of an entry.
  */
 #ifndef VX_TABLE_H
 #define VX_TABLE_H
@@ -46,8 +46,9 @@ typedef struct {
     vx_entry *before, *after;
     uint32_t shard;
     int is_awaited;
-    /* `after` has only got another expiry. `before` holds the earlier one, and no value. */
-    int is_expiry;
+    /* `after` was changed in place. `before` has its header, and the bytes that were at `offset`. */
+    int is_partial;
+    uint32_t offset, value_bytes;
 } vx_record;
 
 typedef struct {
@@ -248,7 +249,7 @@ static inline void vx_record_change(vx_table *table, uint32_t shard, vx_entry *b
     int is_awaited = before && vx_is_awaited(table, shard, before);
     if (table->is_journaling)
         table->records[table->record_count++] =
-            (vx_record){NULL, before, after, shard, is_awaited, 0};
+            (vx_record){.before = before, .after = after, .shard = shard, .is_awaited = is_awaited};
     else if (before)
         vx_dispose(table, shard, before, is_awaited);
 }
@@ -326,15 +327,40 @@ static inline int vx_put(vx_table *table, const vx_key *key, const char *value,
     return 0;
 }
 
-/* Lengthens the value of a changeable entry, so that appends do not copy a large value each time.
- * The new bytes are not set. Returns the entry, which may have moved, or NULL with a MemoryError. */
-static vx_entry *vx_lengthen(vx_table *table, const vx_key *key, uint32_t value_bytes) {
+/* Lets a transaction undo a change in place of the header, and of `size` bytes from `offset` on.
+ * -1 with a MemoryError. */
+static inline int vx_keep_part(vx_table *table, vx_entry *entry, uint32_t offset, uint32_t size) {
+    if (!table->is_journaling) return 0;
+    if (offset > entry->value_bytes) offset = entry->value_bytes;
+    if (size > entry->value_bytes - offset) size = entry->value_bytes - offset;
+    if (vx_reserve_record(table) < 0) return -1;
+    vx_entry *part = vx_entry_new(entry->data, entry->key_bytes, size);
+    if (!part) return -1;
+    memcpy(part, entry, sizeof *entry);
+    part->value_bytes = size;
+    memcpy(part->data + part->key_bytes, vx_value_of(entry) + offset, size);
+    table->records[table->record_count++] = (vx_record){
+        .before = part, .after = entry, .is_partial = 1, .offset = offset,
+        .value_bytes = entry->value_bytes,
+    };
+    return 0;
+}
+
+/* Prepares an entry that is not shared for `part_bytes` at `offset`, in a value of `value_bytes`.
+ * New bytes are not set. Returns the entry, which may have moved, or NULL with a MemoryError. */
+static vx_entry *vx_lengthen(vx_table *table, const vx_key *key, uint32_t value_bytes,
+                             uint32_t offset, uint32_t part_bytes) {
     vx_slot *slot = vx_shard_find(&table->contents->shards[key->shard], key);
     vx_entry *entry = slot->entry;
+    uintptr_t address = (uintptr_t)entry;
+    if (vx_keep_part(table, entry, offset, part_bytes) < 0) return NULL;
     uint64_t size = vx_entry_size(key->size, value_bytes);
     if (size != vx_entry_size(key->size, entry->value_bytes)) {
         if (!(entry = vx_reallocate(entry, (size_t)size))) return NULL;
         slot->entry = entry;
+        for (size_t index = 0; index < table->record_count; index++)
+            if ((uintptr_t)table->records[index].after == address)
+                table->records[index].after = entry;
         if (entry->expires_at_ms)
             vx_deadlines_hand_on(&vx_database_of(table, entry)->deadlines, entry, entry);
     }
@@ -349,19 +375,8 @@ static inline int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t exp
     if (vx_is_shared(table, key->shard, entry))
         return vx_put(table, key, vx_value_of(entry), entry->value_bytes, entry->version,
                       expires_at_ms, entry->revision);
-    vx_entry *before = NULL;
-    if (table->is_journaling) {
-        if (vx_reserve_record(table) < 0 || !(before = vx_entry_new(key->bytes, key->size, 0)))
-            return -1;
-        before->expires_at_ms = entry->expires_at_ms;
-        before->serial = entry->serial;
-    }
-    if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) {
-        vx_free(before);
-        return -1;
-    }
-    if (before)
-        table->records[table->record_count++] = (vx_record){NULL, before, entry, key->shard, 0, 1};
+    if (vx_keep_part(table, entry, 0, 0) < 0) return -1;
+    if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) return -1;
     vx_note_changed(table, key);
     return 0;
 }
@@ -455,8 +470,8 @@ static void vx_undo(vx_table *table, const vx_record *record) {
     if (!before || !after) vx_note_moved(table, &key);
 }
 
-/* Does the same for an expiry. The entry without a value takes the undone one, and is freed. */
-static void vx_undo_expiry(vx_table *table, vx_record *record) {
+/* Does the same for a change in place. The kept part takes the undone expiry, and is freed later. */
+static void vx_undo_partial(vx_table *table, vx_record *record) {
     vx_entry *entry = record->after, *spare = record->before;
     uint64_t expires_at_ms = spare->expires_at_ms;
     uint32_t serial = spare->serial;
@@ -466,6 +481,11 @@ static void vx_undo_expiry(vx_table *table, vx_record *record) {
     entry->expires_at_ms = expires_at_ms;
     entry->serial = serial;
     if (expires_at_ms) vx_deadlines_put_back(&vx_database_of(table, entry)->deadlines, entry);
+    memcpy(entry->data + entry->key_bytes + record->offset, vx_value_of(spare), spare->value_bytes);
+    table->contents->content_bytes -= entry->value_bytes - record->value_bytes;
+    entry->value_bytes = record->value_bytes;
+    entry->version = spare->version;
+    entry->revision = spare->revision;
     record->after = spare;
 }
 
@@ -475,8 +495,8 @@ static void vx_roll_back(vx_table *table) {
         if (record->cleared) {
             vx_retire(table, table->contents);
             table->contents = record->cleared;
-        } else if (record->is_expiry) {
-            vx_undo_expiry(table, record);
+        } else if (record->is_partial) {
+            vx_undo_partial(table, record);
         } else {
             vx_undo(table, record);
         }
