@@ -393,6 +393,25 @@ async def test_a_slow_script_that_keeps_conflicting_lets_the_others_of_its_queue
         assert await asyncio.gather(first, slow, last) == [1, 6, 2]
 
 
+async def test_a_slow_script_that_has_conflicted_goes_before_new_commands_on_its_keys(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        commands = []
+
+        async def write_during_each_attempt(command):
+            if isinstance(command, vtp.Atomic) and command.guards[0].key == b"slow":
+                bench.before = None
+                commands.append(bench.submit("INCRBYFLOAT slow 10"))
+                # Its queue keeps the order, so a command that is not held is answered by then.
+                await bench.submit("APPEND other x")
+                if len(commands) == 1:
+                    bench.before = write_during_each_attempt
+
+        bench.before = write_during_each_attempt
+        answer = bench.submit(Job([SlowRunner().script("INCR slow")]))
+        assert await answer == 11
+        assert await asyncio.gather(*commands) == [b"10", b"21"]
+
+
 async def test_a_job_whose_key_is_about_to_expire_waits_for_the_next_batch(tmp_path):
     async with bench_in(tmp_path) as bench:
 

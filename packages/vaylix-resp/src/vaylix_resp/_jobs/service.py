@@ -5,6 +5,9 @@ So the jobs of a queue do not conflict with each other, and share one READ, one 
 one sync. A queue has the jobs of one user. Jobs with scripts have queues of their own, since they
 may be slow, and so do jobs that only read, since they need not wait for a sync.
 
+A slow script would always lose against the quick jobs of another queue. So once it has conflicted,
+new jobs without scripts that may write its keys are held until it is answered.
+
 The memory of a waiting job counts as a buffer of its connection, which the server bounds.
 """
 
@@ -50,6 +53,10 @@ class JobService:
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
         # A queue exists while its task runs.
         self._queues: dict[_Kind, deque[Pending]] = {}
+        # Jobs with scripts that a batch has left after a conflict, their keys, and who waits.
+        self._favored: set[Pending] = set()
+        self._favored_keys: set[bytes] = set()
+        self._held: deque[Pending] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
         self._unswept_bytes = 0
         self._is_stopped = False
@@ -71,6 +78,20 @@ class JobService:
         self._unswept_bytes += job.memory_bytes
         if self._unswept_bytes > SWEEP_BYTES:
             self._sweep()
+        if job.has_script or not job.may_write or self._favored_keys.isdisjoint(job.keys):
+            self._enqueue(pending)
+        else:
+            self._held.append(pending)
+
+    async def stop(self) -> None:
+        """End all work, without answers: the connections have closed."""
+        self._is_stopped = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _enqueue(self, pending: Pending) -> None:
+        job = pending.job
         kind = (pending.username, job.has_script, job.may_write)
         if (queue := self._queues.get(kind)) is not None:
             queue.append(pending)
@@ -80,24 +101,27 @@ class JobService:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    async def stop(self) -> None:
-        """End all work, without answers: the connections have closed."""
-        self._is_stopped = True
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
     def _sweep(self) -> None:
         """Free the waiting jobs of closed connections, which the server no longer counts."""
         self._unswept_bytes = 0
         closed: list[Pending] = []
-        for queue in self._queues.values():
+        for queue in (*self._queues.values(), self._held):
             for _ in range(len(queue)):
                 pending = queue.popleft()
                 (queue if pending.client.is_connected else closed).append(pending)
         # Only now: an answer can submit the next job of its connection.
         for pending in closed:
             _exhaust(pending.fail(ABANDONED))
+        self._favor([])
+
+    def _favor(self, jobs: list[Pending]) -> None:
+        """Add to the favored jobs. When one is answered, the held jobs go on, so none starves."""
+        answered = {pending for pending in self._favored if pending.is_answered}
+        if jobs or answered:
+            self._favored = (self._favored - answered).union(jobs)
+            self._favored_keys = {key for pending in self._favored for key in pending.job.keys}
+        while answered and self._held:
+            self._enqueue(self._held.popleft())
 
     async def _drain(self, kind: _Kind) -> None:
         queue = self._queues[kind]
@@ -118,6 +142,7 @@ class JobService:
                 if not pending.is_answered:
                     _exhaust(pending.fail(error_of(error_reply(ErrorCode.ENGINE_UNAVAILABLE))))
         left = [pending for pending in jobs if not pending.is_answered]
+        self._favor([pending for pending in left if pending.deadline and pending.job.has_script])
         # The first job has had its turn. If it is left, it is slow, and the others go ahead.
         if left and left[0] is jobs[0]:
             queue.append(left.pop(0))
