@@ -196,7 +196,8 @@ static Outcome run_patch(Execution *run, const Command *command, const vx_key *k
     uint32_t new_size = (uint32_t)end;
     put_integer(&run->out, RESULT_INTEGER, new_size);
     if (entry && !vx_is_shared(run->table, key->shard, entry)) {
-        vx_entry *longer = vx_lengthen(run->table, key, new_size, offset, (uint32_t)command->value.size);
+        vx_entry *longer =
+            vx_lengthen(run->table, key, new_size, offset, (uint32_t)command->value.size);
         if (longer == NULL) return OUTCOME_NO_MEMORY;
         patch((uint8_t *)longer->data + longer->key_bytes, size, offset, command->value);
         longer->version = saturating_sum(longer->version, 1);
