@@ -597,6 +597,19 @@ async def test_a_long_transaction_lets_others_run_between_its_steps(tmp_path, mo
         assert recorded >= set(range(50))
 
 
+async def test_the_next_batch_begins_while_a_large_one_is_answered(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        large = [bench.submit("INCR n") for _ in range(500)]
+        await waits.wait()
+        last = bench.submit("INCR n")
+        goes_on.set()
+        while bench.count(vtp.Read) < 2:
+            await asyncio.sleep(0)
+        assert not large[-1].done()
+        assert await asyncio.gather(*large, last) == list(range(1, 502))
+
+
 async def test_a_defect_answers_the_batch_and_frees_its_keys(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()

@@ -18,7 +18,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from time import monotonic
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -34,13 +35,15 @@ from vaylix_server.wire_protocols import Allowance, AllowanceError, BoundedAtomi
 
 if TYPE_CHECKING:
     from collections import deque
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_resp._direct.translation import DirectPart
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._wire.values import Value
     from vaylix_server.settings import Settings
-    from vaylix_server.wire_protocols import MemoryBudget
+
+# What `Pending.succeed` has returned for each job.
+Replies: TypeAlias = "list[Iterator[None]]"
 
 # What the server may return at first. A batch that needs more asks again for this many times that.
 _RETURNED_BYTES_FIRST: Final = 32 * 1024
@@ -52,6 +55,7 @@ _RESULT_BYTES: Final = 32
 _STEPS_PER_MS: Final = 16
 # The second conflict reserves the keys, so a third means that reservations do not help.
 _CONFLICTS_MAX: Final = 3
+SENT_STEPS_PER_TURN: Final = 64
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
 # Refusals that have changed nothing, and that may be due to a single job.
 _OF_SOME_JOB: Final = _TOO_LARGE | {ErrorCode.PERMISSION_DENIED.code}
@@ -93,16 +97,26 @@ def take_jobs(queue: deque[Pending], steps_max: int, keys_max: int) -> list[Pend
     return jobs
 
 
-async def carry_out(jobs: list[Pending], limits: Limits, budget: MemoryBudget) -> None:
-    """Answer jobs of one user, none of them before it has taken effect. Some may be left.
+async def carry_out(jobs: list[Pending], limits: Limits, allowance: Allowance) -> Replies:
+    """Return the replies to jobs of one user once they have taken effect, for `send`.
 
-    A lone job is left only after a conflict.
+    Refused jobs are answered at once. Some jobs may be left; a lone job only after a conflict.
     """
-    allowance = Allowance(budget)
-    try:
-        await _Attempts(jobs, limits, allowance).run()
-    finally:
-        allowance.release()
+    return await _Attempts(jobs, limits, allowance).run()
+
+
+async def send(replies: Replies, on_defect: Callable[[Exception], None]) -> None:
+    """Send replies in slices. Between those, the next batch can reach the worker."""
+    turn, count = Turn(), 0
+    for reply in replies:
+        try:
+            for _ in reply:
+                count += 1
+                if not count % SENT_STEPS_PER_TURN or monotonic() >= turn.ends_at:
+                    await asyncio.sleep(0)
+                    turn.begin()
+        except Exception as error:  # noqa: BLE001 - a defect must not cost others their replies.
+            on_defect(error)
 
 
 class _Attempts:
@@ -122,23 +136,25 @@ class _Attempts:
         self._is_unguarded = False
         self._failed_keys: set[bytes] | None = set()
 
-    async def run(self) -> None:
-        """Go on until the batch has no job left."""
+    async def run(self) -> Replies:
+        """Go on until an attempt succeeds, or the batch has no job left."""
         while self._jobs:
             await self._allowance.wait(2 * self._returned_bytes_max)
             try:
-                await self._attempt()
+                if replies := await self._attempt():
+                    return replies
             except AllowanceError:
                 self._conflict = None
             except FailedError as failure:
                 await self._turn.work_through(self._after_failure(failure.reply))
             self._jobs = [pending for pending in self._jobs if not pending.is_answered]
+        return []
 
-    async def _attempt(self) -> None:
-        """Answer the jobs, or change nothing."""
+    async def _attempt(self) -> Replies:
+        """Return the replies to the jobs; none if nothing has changed."""
         await self._turn.work_through(self._authorize())
         if not self._jobs:
-            return
+            return []
         parts: dict[Call, DirectPart] = {}
         if self._is_unguarded and self._failed_keys is not None:
             parts = unguarded_calls([pending.job for pending in self._jobs], self._failed_keys)
@@ -153,15 +169,16 @@ class _Attempts:
         replies = await evaluation.run(self._jobs, parts)
         self._jobs, self._failed_keys = self._jobs[: len(replies)], evaluation.failed_keys
         if evaluation.has_abandoned and await self._drop_abandoned(replies):
-            return
+            return []
         if parts:
             cover(evaluation.reply_bytes + excerpt.written_bytes + self._returned_bytes_max)
         results = await self._commit(excerpt, [parts[each[0]][0] for each in evaluation.skipped])
         if results is not None:
             await self._turn.work_through(_fill_in(evaluation, parts, results))
-            await self._turn.work_through(self._answer(replies))
-        elif evaluation.is_slow:
+            return [self._jobs[index].succeed(values) for index, values in enumerate(replies)]
+        if evaluation.is_slow:
             self._jobs, self._conflict = self._jobs[: len(self._jobs) // 2], None
+        return []
 
     def _authorize(self) -> Iterator[None]:
         """Drop the jobs that are refused; connections, logins and rights may have ended."""
@@ -272,10 +289,6 @@ class _Attempts:
             self._attempt_ms = reply.now_ms - excerpt.now_ms
         await self._turn.work_through(self._time_out(atomic.guards))
         return None
-
-    def _answer(self, replies: list[list[Value] | None]) -> Iterator[None]:
-        for index, pending in enumerate(self._jobs):
-            yield from pending.succeed(replies[index])
 
     def _time_out(self, guards: Sequence[vtp.Guard]) -> Iterator[None]:
         """Answer or leave the jobs whose keys have caused conflicts for too long."""

@@ -25,7 +25,7 @@ class Pending:
     `done` gets the reply to EXEC, or those to the first commands of any other job: at least one.
     """
 
-    __slots__ = ("_done", "client", "deadline", "job", "username")
+    __slots__ = ("_done", "client", "deadline", "is_answered", "job", "username")
 
     def __init__(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
         self.client = client
@@ -33,12 +33,9 @@ class Pending:
         self.job = job
         # The time of the loop at which conflicts end it; set at its first.
         self.deadline = 0.0
-        self._done: Callable[[list[Value]], None] | None = done
-
-    @property
-    def is_answered(self) -> bool:
-        """Whether it has been answered."""
-        return self._done is None
+        # Whether its reply is decided. The generator that sends it may still have to run.
+        self.is_answered = False
+        self._done = done
 
     def authorize(self) -> Iterator[None]:
         """Ask the server about each step. A refusal is that step's reply, or aborts an EXEC."""
@@ -78,6 +75,10 @@ class Pending:
 
     def succeed(self, values: list[Value] | None) -> Iterator[None]:
         """Answer with the replies of the first steps; None if a watched key has changed."""
+        self.is_answered = True
+        return self._send(values)
+
+    def _send(self, values: list[Value] | None) -> Iterator[None]:
         if values is None:
             self._answer([NULL_ARRAY], None)
             return
@@ -90,9 +91,8 @@ class Pending:
     def _answer(self, replies: list[Value], refusal: ErrorReply | None) -> None:
         if self.job.is_exec:
             self.client.record("EXEC", refusal)
-        done, self._done = self._done, None
-        assert done is not None
-        done(replies)
+        self.is_answered = True
+        self._done(replies)
 
 
 def audited(value: Value) -> ErrorReply | None:

@@ -18,15 +18,16 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_protocol import GUARDS_MAX, ErrorCode, error_reply
-from vaylix_resp._jobs.batch import carry_out, take_jobs
+from vaylix_resp._jobs.batch import SENT_STEPS_PER_TURN, carry_out, send, take_jobs
 from vaylix_resp._jobs.job import ABANDONED, Fixed
 from vaylix_resp._jobs.pending import Pending, allows_all
 from vaylix_resp._wire.values import error_of
+from vaylix_server.wire_protocols import Allowance
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from vaylix_resp._jobs.batch import Limits
+    from vaylix_resp._jobs.batch import Limits, Replies
     from vaylix_resp._jobs.job import Job
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client, MemoryBudget
@@ -51,7 +52,7 @@ class JobService:
         self._warn = warn
         # How many keys jobs may name together, or a connection may watch.
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
-        # A queue exists while its task runs.
+        # A queue exists while a task serves it.
         self._queues: dict[_Kind, deque[Pending]] = {}
         # Jobs with scripts that a batch has left after a conflict, their keys, and who waits.
         self._favored: set[Pending] = set()
@@ -97,9 +98,7 @@ class JobService:
             queue.append(pending)
         elif not self._is_stopped:
             self._queues[kind] = deque([pending])
-            task = asyncio.get_running_loop().create_task(self._drain(kind))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._start(kind, gathers=True)
 
     def _sweep(self) -> None:
         """Free the waiting jobs of closed connections, which the server no longer counts."""
@@ -123,24 +122,48 @@ class JobService:
         while answered and self._held:
             self._enqueue(self._held.popleft())
 
-    async def _drain(self, kind: _Kind) -> None:
-        queue = self._queues[kind]
-        try:
-            while await _gather(queue):
-                await self._run_batch(queue)
-        finally:
-            del self._queues[kind]
+    def _start(self, kind: _Kind, *, gathers: bool) -> None:
+        if not self._is_stopped:
+            task = asyncio.get_running_loop().create_task(self._serve(kind, gathers=gathers))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
-    async def _run_batch(self, queue: deque[Pending]) -> None:
+    async def _serve(self, kind: _Kind, *, gathers: bool) -> None:
+        """Carry out one batch of a queue, start the next one, and then send the replies."""
+        queue = self._queues[kind]
+        if gathers:
+            await _gather(queue)
+        if not queue:
+            del self._queues[kind]
+            return
         jobs = take_jobs(queue, BATCH_STEPS_MAX, self.shared_keys_max)
+        allowance = Allowance(self._budget)
         try:
-            await carry_out(jobs, self.limits, self._budget)
+            replies = await self._carry_out(jobs, allowance)
+            self._return_unanswered(jobs, queue)
+            # The worker runs the next batch while a large one is answered. The clients of a small
+            # one are worth waiting for, since they save a sync.
+            is_large = sum([len(pending.job.steps) for pending in jobs]) > SENT_STEPS_PER_TURN
+            self._start(kind, gathers=not (is_large and queue))
+            await send(replies, self._report)
+        finally:
+            allowance.release()
+
+    async def _carry_out(self, jobs: list[Pending], allowance: Allowance) -> Replies:
+        try:
+            return await carry_out(jobs, self.limits, allowance)
         except Exception as error:  # noqa: BLE001 - a defect must not leave clients unanswered.
-            # Without its text, which may quote keys and values.
-            self._warn(f"a transaction or script failed with {type(error).__name__}")
-            for pending in jobs:
-                if not pending.is_answered:
-                    _exhaust(pending.fail(error_of(error_reply(ErrorCode.ENGINE_UNAVAILABLE))))
+            self._report(error)
+        for pending in jobs:
+            if not pending.is_answered:
+                _exhaust(pending.fail(error_of(error_reply(ErrorCode.ENGINE_UNAVAILABLE))))
+        return []
+
+    def _report(self, defect: Exception) -> None:
+        # Without its text, which may quote keys and values.
+        self._warn(f"a transaction or script failed with {type(defect).__name__}")
+
+    def _return_unanswered(self, jobs: list[Pending], queue: deque[Pending]) -> None:
         left = [pending for pending in jobs if not pending.is_answered]
         self._favor([pending for pending in left if pending.deadline and pending.job.has_script])
         # The first job has had its turn. If it is left, it is slow, and the others go ahead.
@@ -149,14 +172,13 @@ class JobService:
         queue.extendleft(reversed(left))
 
 
-async def _gather(queue: deque[Pending]) -> bool:
-    """Let the clients that were just answered join the next batch; return whether it has a job."""
+async def _gather(queue: deque[Pending]) -> None:
+    """Let the clients that were just answered join the next batch."""
     for _ in range(_POLLS_MAX):
         count = len(queue)
         await asyncio.sleep(0)
         if len(queue) == count:
             break
-    return bool(queue)
 
 
 def _exhaust(work: Iterator[None]) -> None:
