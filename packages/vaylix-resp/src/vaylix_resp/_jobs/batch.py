@@ -106,7 +106,7 @@ async def carry_out(jobs: list[Pending], limits: Limits, allowance: Allowance) -
 
 
 async def send(replies: Replies, on_defect: Callable[[Exception], None]) -> None:
-    """Send replies in slices. Between those, the next batch can reach the worker."""
+    """Send replies in slices. Between those, the next batch goes on."""
     turn, count = Turn(), 0
     for reply in replies:
         try:

@@ -38,6 +38,8 @@ BATCH_STEPS_MAX = 512
 SWEEP_BYTES = 8 * 1024 * 1024
 # Turns of the loop that a batch may wait for further jobs, each only if the last brought some.
 _POLLS_MAX: Final = 8
+# Turns of the loop from the start of a batch to its message for the worker, if its READ is local.
+_TURNS_TO_WORKER: Final = 3
 
 # The user, `has_script` and `may_write`.
 _Kind: TypeAlias = tuple[str | None, bool, bool]
@@ -144,7 +146,10 @@ class JobService:
             # The worker runs the next batch while a large one is answered. The clients of a small
             # one are worth waiting for, since they save a sync.
             is_large = sum([len(pending.job.steps) for pending in jobs]) > SENT_STEPS_PER_TURN
-            self._start(kind, gathers=not (is_large and queue))
+            overlaps = is_large and bool(queue)
+            self._start(kind, gathers=not overlaps)
+            for _ in range(_TURNS_TO_WORKER * overlaps):
+                await asyncio.sleep(0)
             await send(replies, self._report)
         finally:
             allowance.release()
