@@ -14,7 +14,8 @@ GROUPS = {
         ("VTP2, pipelined, mean", VALKEY, MEAN, "50x16 ratio"),
         ("Redis port, mean", RESP, MEAN, "50x1 ratio"),
         ("Redis port, pipelined, mean", RESP, MEAN, "50x16 ratio"),
-        ("Redis port, a script", RESP, "script", "50x1 ratio"),
+        ("Redis port, MULTI", RESP, "MULTI, INCR", "50x1 ratio"),
+        ("Redis port, scripts, mean", RESP, "scripts", "50x1 ratio"),
     ),
     "Three nodes beside etcd": (
         ("SET, 1 client", "Cluster", "SET, 1 client", "ratio"),
