@@ -118,7 +118,7 @@ async def test_a_follower_and_a_node_that_is_down_are_both_reported(down, order)
     ("issued", "cause", "remedy"),
     [
         ({"not_after": datetime(2001, 1, 1, tzinfo=UTC)}, "certificate has expired", "renew it"),
-        ({"not_before": datetime(2200, 1, 1, tzinfo=UTC)}, "certificate is not yet valid", "clock"),
+        ({"not_before": datetime(2200, 1, 1, tzinfo=UTC)}, "certificate is not yet valid", "renew"),
     ],
 )
 async def test_the_remedy_for_a_certificate_is_in_the_text_and_not_in_the_message(
@@ -130,9 +130,12 @@ async def test_the_remedy_for_a_certificate_is_in_the_text_and_not_in_the_messag
     with toy_server_thread(ToyServer(tls=context)) as server:
         url = f"vaylix://127.0.0.1:{server.port}?ssl=true&ca_cert={tmp_path / 'ca'}"
         for error in await failures(url):
-            assert error.message.endswith(f"i/o error: CERTIFICATE_VERIFY_FAILED: {cause}")
+            start, _, reason = error.message.partition("CERTIFICATE_VERIFY_FAILED: ")
+            assert start == "transport failure: i/o error: "
+            # Newer versions of OpenSSL say more.
+            assert reason in (cause, f"{cause} or the system clock is incorrect")
             assert remedy in str(error)
-            assert str(error).endswith(cause)
+            assert str(error).endswith(reason)
 
 
 async def test_the_remedy_for_a_silent_server_is_in_the_text_and_not_in_the_message():

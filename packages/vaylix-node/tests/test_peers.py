@@ -56,6 +56,9 @@ class PeerHandler:
     def on_authenticated(self, _hello, **_how):
         return None
 
+    def on_caller_refusal(self, _reason):
+        pass
+
     def receive(self, _hello, messages):
         self.received += messages
 

@@ -243,7 +243,8 @@ async def test_the_policy_block_refuses_gets_and_sets_that_it_cannot_record(tmp_
 async def test_slow_commands_are_recorded(tmp_path):
     async with serve_in_memory(tmp_path, Settings(slow_command_threshold_ms=1)) as server:
         client = await server.login()
-        assert await client.ask(vtp.CreateUser("ann", PASSWORD)) == Ok()
+        # Its hash takes time only if no earlier test has cached it.
+        assert await client.ask(vtp.CreateUser("ann", f"{PASSWORD} {tmp_path}")) == Ok()
     slow = [event for event in events(tmp_path) if event["event_type"] == "slow_command"]
     assert slow[-1]["opcode"] == "CREATE_USER"
     assert int(slow[-1]["details"]["latency_ms"]) == slow[-1]["latency_ms"] >= 1
