@@ -167,8 +167,10 @@ def run_program(
     batches = [keys[first : first + BATCH_KEYS] for first in range(0, key_count, BATCH_KEYS)]
     file = binary.with_name("programs")
     file.write_bytes(_encode(program, keys))
-    login = {"username": target.user, "password": target.password} if target.user else {}
-    with redis.Redis(target.host, int(target.port), socket_timeout=60, **login) as client:
+    user, password = (target.user, target.password) if target.user else (None, None)
+    with redis.Redis(
+        target.host, int(target.port), username=user, password=password, socket_timeout=60
+    ) as client:
         if program.script:
             client.script_load(program.script())
         count = program.count or _sum_of_lengths

@@ -141,8 +141,9 @@ def start_cluster(stack: ExitStack, directory: Path, programs: Path) -> list[Tar
     cluster.wait_until_current(follower)
     nodes = [cluster.nodes[follower], cluster.nodes[leader]]
     return [
-        Target("resp", *map(str, node.address_of("resp")), "vaylix", cluster.password, node.pid)
+        Target("resp", host, str(port), "vaylix", cluster.password, node.pid)
         for node in nodes
+        for host, port in [node.address_of("resp")]
     ]
 
 
