@@ -86,6 +86,6 @@ def _results(shapes: list[Shape], reply: vtp.Reply) -> Value:
 
 def _result(reply: vtp.Reply, shape: Shape) -> Value:
     if isinstance(reply, vtp.ErrorReply) and reply.code in _OF_INCR:
-        # As in an evaluated transaction, Redis's sentence stands alone.
+        # As in an evaluated transaction, the error message has no Vaylix error code.
         return Error(error_of(reply).text.removesuffix(f" [{reply.code}]"), reply)
     return value_of(reply, shape)
