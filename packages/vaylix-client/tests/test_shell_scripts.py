@@ -365,6 +365,20 @@ def test_a_write_that_a_follower_refuses_goes_to_the_leader():
         assert "the leader is n2" in refused.stderr
 
 
+def test_with_one_address_a_write_waits_until_the_node_has_won_its_election():
+    class Electing(dict):
+        def get(self, kind):
+            return refusals.pop() if kind is Set and refusals else None
+
+    refusal = error_reply(ErrorCode.NOT_LEADER)
+    text = f"{refusal.message}; there is no leader now"
+    refusals = [ErrorReply(refusal.code, refusal.name, text)] * 2
+    with toy_server_thread() as node:
+        node.replies = Electing()
+        result = on(node, "set", "k", "v")
+        assert (result.exit_code, refusals, node.store.values) == (0, [], {b"k": b"v"})
+
+
 @pytest.fixture
 def cluster():
     """A follower that refuses nothing, its leader, and a URL that names the follower first."""

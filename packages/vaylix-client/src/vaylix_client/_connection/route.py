@@ -27,10 +27,11 @@ if TYPE_CHECKING:
 
     from vaylix_client._base.settings import Settings
     from vaylix_client.errors import ClientError
-    from vaylix_protocol import Reply
+    from vaylix_protocol import ErrorReply, Reply
 
 
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
+_NO_LEADER: Final = "there is no leader now"
 # From a follower that would forward the request, and cannot.
 _NOT_EXECUTED: Final = "the request was not executed: "
 _CUT_OFF: Final = re.compile(f"{_NOT_EXECUTED}.*use another node")
@@ -158,6 +159,10 @@ class Route:
     def may_succeed_later(self, error: NotLeaderError) -> bool:
         """Return whether a new connection can end a refusal; a follower would redirect again."""
         return not self.is_single or error.message.startswith(_NOT_EXECUTED)
+
+    def may_find_leader(self, refusal: ErrorReply) -> bool:
+        """Return whether waiting can end a refusal; a single node has to win the election."""
+        return not self.is_single or refusal.message.endswith(_NO_LEADER)
 
     def note_refusal(self, error: ClientError) -> None:
         """Record the leader that an error names, if it names one."""

@@ -287,13 +287,13 @@ class ShellConnection:
         started = time.monotonic()
         reply = self.exchange(command)
         while (
-            len(nodes) > 1
-            and isinstance(reply, ErrorReply)
+            isinstance(reply, ErrorReply)
             and reply.code == ErrorCode.NOT_LEADER.code
+            and self._route.may_find_leader(reply)
             and time.monotonic() < started + nodes[0].connect_timeout_seconds
         ):
             self._route.note_refusal(server_error(reply))
-            if not self._move_to_leader():
+            if self._route.is_single or not self._move_to_leader():
                 time.sleep(election_pause_seconds(time.monotonic() - started, random_fraction()))
             reply = self.exchange(command)
         return reply
