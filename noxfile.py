@@ -45,7 +45,8 @@ if __name__ == "__main__" and not _has_tools():
     with Path(__file__).open() as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not marker.exists():
+            # The interpreter is a link, whose target may be gone.
+            if not (marker.exists() and python.exists()):
                 print(f"installing nox into {home} ...", flush=True)
                 subprocess.run([sys.executable, "-m", "venv", "--clear", str(home)], check=True)
                 requirement = "nox[uv]>=2026.10,<2027"
