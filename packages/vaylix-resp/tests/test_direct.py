@@ -151,13 +151,35 @@ async def test_the_memory_limit_refuses_only_a_transaction_that_grows(tmp_path, 
 async def test_a_transaction_may_return_more_than_a_frame(tmp_path, send):
     value, keys = bytes(3 * 2**20), "abc"
     async with serve_resp(tmp_path) as server:
-        # As under a low memory limit.
-        server.memory.server.services.budget.reply_bytes_max = 0
         client = await server.login()
         await client.ask_all(*[["SET", key, value] for key in keys])
         reads, appends = [f"GET {key}" for key in keys], [f"APPEND {key} x" for key in keys]
         assert (await send(client, *reads))[-1] == [value] * 3
         assert (await send(client, *appends, *reads))[-1][3:] == [value + b"x"] * 3
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("role", ["leader", "follower"])
+async def test_values_may_grow_to_the_limit_of_a_reply_while_a_transaction_waits(tmp_path, role):
+    value = bytes(2**16 - 16)
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, follower, _ = await cluster.roles()
+        node = leader if role == "leader" else follower
+        address = node.server.listener_of("resp").address.split(":")
+        client = RespClient(*await asyncio.open_connection(*address))
+
+        async def read_behind_set(key, count, *writes):
+            # The key is still absent when the transaction is admitted.
+            transaction = ["MULTI", *writes, ["MGET", *[key] * count], "EXEC"]
+            replies = await client.ask_all(["SET", key, value], f"GET {key}", *transaction)
+            assert replies[:2] == ["OK", value]
+            return replies[-1]
+
+        with closing(client.writer):
+            assert await read_behind_set("a", 256) == [[value] * 256]
+            assert await read_behind_set("b", 256, "INCR n") == [1, [value] * 256]
+            assert "SRV-013" in (await read_behind_set("c", 257, "INCR n")).text
+            assert await client.ask("GET n") == b"1"
 
 
 async def test_a_short_log_command_creates_no_large_value(tmp_path, logged):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from enum import IntEnum
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from vaylix_protocol._fields import BOOL, KEY, U16, U64, VALUE
 from vaylix_protocol.commands import Atomic, Exists, MGet, Persist, SetNx
@@ -16,7 +16,19 @@ from vaylix_protocol.commands import Atomic, Exists, MGet, Persist, SetNx
 if TYPE_CHECKING:
     from vaylix_protocol._spec import Spec
 
-__all__ = ["Append", "ExecEach", "ExpireCondition", "ExpireIf", "SetRange", "Stat", "StrLen"]
+__all__ = [
+    "EXEC_EACH_REPLY_BYTES_MAX",
+    "Append",
+    "ExecEach",
+    "ExpireCondition",
+    "ExpireIf",
+    "SetRange",
+    "Stat",
+    "StrLen",
+]
+
+# An `ExecEach` whose reply would be larger changes nothing. No frame of VTP2 carries that reply.
+EXEC_EACH_REPLY_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class Append(SetNx, frozen=True, gc=False):

@@ -298,7 +298,7 @@ class Client(Protocol):
         """Return why a data command would be refused: login, quota, maintenance, memory, rights.
 
         The rate limit and a failing audit log count, too, and for an `ExecEach` whether the values
-        that it returns may exceed a frame. Call it during a `Pause`.
+        that it returns take 4 MiB or more. Call it during a `Pause`.
         """
 
     def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:

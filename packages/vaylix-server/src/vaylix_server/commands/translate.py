@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, error_reply
+from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_storage import (
     Answer,
     AtomicResult,
@@ -48,6 +49,8 @@ def bounded(command: log.Command, reply_bytes_max: int) -> log.Command:
     """Return the write so that it changes nothing if its reply is too large."""
     if not returns_data(command):
         return command
+    if type(command) is log.ExecEach:
+        reply_bytes_max = EXEC_EACH_REPLY_BYTES_MAX
     return log.Bounded(cast("log.ReturningWrite", command), max(0, reply_bytes_max))
 
 

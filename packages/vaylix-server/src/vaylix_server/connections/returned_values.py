@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from vaylix_protocol.port_commands import ExecEach
     from vaylix_storage import Keyspace
 
-# From this size on, the result of an `ExecEach` may not fit into a frame when it is applied. The
-# plugin then evaluates the transaction on a copy of its keys, which allows a larger reply.
+# From this size on, the plugin evaluates a transaction on a copy of its keys. That way reserves
+# memory for the reply before it reads the values.
 TRANSACTION_VALUE_BYTES_MAX: Final[int] = vtp.FRAME_BYTES_MAX // 2
 
 

@@ -21,6 +21,7 @@ from libc.stdint cimport (
 from libc.string cimport memcpy, memmove, strlen
 
 from vaylix_protocol import FRAME_BYTES_MAX
+from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_resp._commands.databases import PREFIXES
 from vaylix_server import wire_protocols
 

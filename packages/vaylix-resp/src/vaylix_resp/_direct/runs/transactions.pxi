@@ -9,6 +9,8 @@ cdef enum:
     # As in `translation.py`.
     PATCHES_MAX = 16
 
+cdef int64_t TRANSACTION_REPLY_BYTES_MAX = EXEC_EACH_REPLY_BYTES_MAX
+
 cdef struct Parts:
     size_t count
     uint8_t kinds[PARTS_MAX]
@@ -58,7 +60,7 @@ cdef int take_transaction(Input* source, Output* out, Parts* parts) except -1:
     pack_array(out, count)
     move_to_front(out, start, out.size - parts_end)
     if is_bounded:
-        end_bounded(out)
+        pack_int(out, TRANSACTION_REPLY_BYTES_MAX)
     return TRANSACTION
 
 

@@ -17,15 +17,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply
+from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_server.cluster.forwarding.codec import (
     decode_commands,
     decode_run,
     encode_result,
     stream_id,
 )
-from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, ForwardReply, RunResults
+from vaylix_server.cluster.messages import ForwardReply, RunResults
 from vaylix_server.write.run import Run
-from vaylix_storage import Answer, CommandFailure, FailureCode, reply_bytes
+from vaylix_storage import Answer, CommandFailure, ExecResult, FailureCode, reply_bytes
 from vaylix_storage.encoded import decode_results
 from vaylix_storage.operations import is_write
 
@@ -47,6 +48,8 @@ PENDING_RUNS_MAX = 65_536
 SOURCES_MAX = 1024
 # A reply is cut after the result that exceeds this.
 _REPLY_BYTES: Final = 1024 * 1024
+# With the tags and lengths of its encoding. A frame between nodes has 17 MiB.
+_RESULT_BYTES_MAX: Final = EXEC_EACH_REPLY_BYTES_MAX + _REPLY_BYTES // 4
 
 
 class _Accepted:
@@ -310,20 +313,23 @@ def _encode_from(results: Sequence[Outcome], first: int, free_bytes: int) -> lis
     """Encode results from `first` on, up to the one that exceeds `free_bytes`."""
     encoded: list[bytes] = []
     while first + len(encoded) < len(results) and free_bytes > 0:
-        encoded.append(_encode(results[first + len(encoded)]))
+        result = results[first + len(encoded)]
+        size_bytes = 0 if isinstance(result, ErrorReply) else reply_bytes(result)
+        # A frame between nodes holds the largest result only as the first of its reply.
+        if size_bytes > FRAME_BYTES_MAX and free_bytes < _REPLY_BYTES:
+            break
+        encoded.append(_encode(result, size_bytes))
         free_bytes -= len(encoded[-1])
     return encoded
 
 
-def _encode(result: Outcome) -> bytes:
+def _encode(result: Outcome, size_bytes: int) -> bytes:
     """Encode a result; one that no client could receive becomes the failure that says so."""
-    size_bytes = 0 if isinstance(result, ErrorReply) else reply_bytes(result)
-    if size_bytes <= FRAME_BYTES_MAX and len(encoded := encode_result(result)) <= (
-        FORWARD_BYTES_MAX - _REPLY_BYTES
-    ):
+    bytes_max = EXEC_EACH_REPLY_BYTES_MAX if type(result) is ExecResult else FRAME_BYTES_MAX
+    if size_bytes <= bytes_max and len(encoded := encode_result(result)) <= _RESULT_BYTES_MAX:
         return encoded
     return encode_result(
         CommandFailure(
-            FailureCode.REPLY_TOO_LARGE, reply_bytes=size_bytes, reply_bytes_max=FRAME_BYTES_MAX
+            FailureCode.REPLY_TOO_LARGE, reply_bytes=size_bytes, reply_bytes_max=bytes_max
         )
     )
