@@ -22,7 +22,7 @@ from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward, ForwardRe
 from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
-from vaylix_storage.commands import Get, GetDel, Incr, MGet, Set
+from vaylix_storage.commands import Bounded, ExecEach, Get, GetDel, Incr, MGet, Set
 
 MIB = 1024 * 1024
 
@@ -392,5 +392,18 @@ def test_large_runs_and_results_fit_into_frames_or_get_an_error() -> None:
         assert max(len(encode_frame(message)) for message in serving.sent) < 3 * MIB
         assert codes(await connection.ask(*[Set(b"k", value)] * count)) == ["SRV-013"] * count
         assert await connection.ask(Get(b"k")) == [Answer.NOT_FOUND]
+
+    served(scenario)
+
+
+@pytest.mark.medium
+def test_a_transaction_whose_result_cannot_be_forwarded_is_not_called_refused() -> None:
+    async def scenario(_world, _serving, _leader, follower, _third):
+        connection, text = Connection(follower), b"t" * 1000
+        await connection.ask(Set(b"k", bytes(MIB - 4096)), Set(text, b"no number"))
+        # Each failure has its key in the encoding, but not in the size of the reply.
+        parts = (Incr(b"n"), MGet((b"k",) * 16), *[Incr(text)] * 400)
+        assert codes(await connection.ask(Bounded(ExecEach(parts), 16 * MIB))) == ["SRV-035"]
+        assert await connection.ask(Get(b"n")) == [b"1"]
 
     served(scenario)

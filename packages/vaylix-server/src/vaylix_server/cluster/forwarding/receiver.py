@@ -50,6 +50,10 @@ SOURCES_MAX = 1024
 _REPLY_BYTES: Final = 1024 * 1024
 # With the tags and lengths of its encoding. A frame between nodes has 17 MiB.
 _RESULT_BYTES_MAX: Final = EXEC_EACH_REPLY_BYTES_MAX + _REPLY_BYTES // 4
+# Not a refusal: the state machine takes back only what exceeds the limit before its encoding.
+_RESULT_LOST: Final = ErrorCode.ACK_TIMEOUT.reply(
+    "the request was executed, but its reply is too large to be forwarded; ask for less at a time"
+)
 
 
 class _Accepted:
@@ -326,8 +330,9 @@ def _encode_from(results: Sequence[Outcome], first: int, free_bytes: int) -> lis
 def _encode(result: Outcome, size_bytes: int) -> bytes:
     """Encode a result; one that no client could receive becomes the failure that says so."""
     bytes_max = EXEC_EACH_REPLY_BYTES_MAX if type(result) is ExecResult else FRAME_BYTES_MAX
-    if size_bytes <= bytes_max and len(encoded := encode_result(result)) <= _RESULT_BYTES_MAX:
-        return encoded
+    if size_bytes <= bytes_max:
+        encoded = encode_result(result)
+        return encoded if len(encoded) <= _RESULT_BYTES_MAX else encode_result(_RESULT_LOST)
     return encode_result(
         CommandFailure(
             FailureCode.REPLY_TOO_LARGE, reply_bytes=size_bytes, reply_bytes_max=bytes_max
