@@ -151,6 +151,8 @@ async def test_the_memory_limit_refuses_only_a_transaction_that_grows(tmp_path, 
 async def test_a_transaction_may_return_more_than_a_frame(tmp_path, send):
     value, keys = bytes(3 * 2**20), "abc"
     async with serve_resp(tmp_path) as server:
+        # As under a low memory limit.
+        server.memory.server.services.budget.reply_bytes_max = 0
         client = await server.login()
         await client.ask_all(*[["SET", key, value] for key in keys])
         reads, appends = [f"GET {key}" for key in keys], [f"APPEND {key} x" for key in keys]
@@ -160,7 +162,11 @@ async def test_a_transaction_may_return_more_than_a_frame(tmp_path, send):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_values_may_grow_to_the_limit_of_a_reply_while_a_transaction_waits(tmp_path, role):
+async def test_values_may_grow_to_the_limit_of_a_reply_while_a_transaction_waits(
+    tmp_path, monkeypatch, role
+):
+    # As under a low memory limit, where other replies have 8 MiB at most.
+    monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 32 * 2**20)
     value = bytes(2**16 - 16)
     async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
         leader, follower, _ = await cluster.roles()

@@ -199,11 +199,12 @@ def is_admitted(logged, limits):
     command = inner_of(logged)
     guards = getattr(command, "guards", ())
     queue_max = limits["queue_max"] - isinstance(command, c.Exec | c.ExecEach)
+    reply_bytes_max = 2**24 if isinstance(command, c.ExecEach) else limits["reply_bytes_max"]
     return (
         is_native(command)
         and len(pack(logged)) <= limits["command_bytes_max"]
         and (logged is not command) == (is_write(command) and returns_data(command))
-        and getattr(logged, "reply_bytes_max", 0) <= limits["reply_bytes_max"]
+        and getattr(logged, "reply_bytes_max", 0) <= reply_bytes_max
         and len(getattr(command, "commands", ())) <= queue_max
         and len(guards) <= limits["guards_max"]
         and all(may_name(guard.key, limits["readable"], limits) for guard in guards)

@@ -88,7 +88,10 @@ class WireListeners:
             self._log.warning("server.configuration", text)
         if self._endpoints:
             # No frame of VTP2 limits the replies on these ports.
-            services.keyspace.reply_bytes_max = services.budget.reply_bytes_max
+            keyspace = services.keyspace
+            keyspace.reply_bytes_max = max(
+                keyspace.reply_bytes_max, services.budget.reply_bytes_max
+            )
         for _, protocol in self._endpoints:
             name = protocol.name
             if protocol.new_service is None or name in self._running:

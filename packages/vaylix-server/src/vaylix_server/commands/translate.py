@@ -49,9 +49,12 @@ def bounded(command: log.Command, reply_bytes_max: int) -> log.Command:
     """Return the write so that it changes nothing if its reply is too large."""
     if not returns_data(command):
         return command
-    if type(command) is log.ExecEach:
-        reply_bytes_max = EXEC_EACH_REPLY_BYTES_MAX
-    return log.Bounded(cast("log.ReturningWrite", command), max(0, reply_bytes_max))
+    bytes_max = _reply_limit_of(command, reply_bytes_max)
+    return log.Bounded(cast("log.ReturningWrite", command), bytes_max)
+
+
+def _reply_limit_of(command: log.Command, usual_bytes_max: int) -> int:
+    return max(usual_bytes_max, EXEC_EACH_REPLY_BYTES_MAX if type(command) is log.ExecEach else 0)
 
 
 def bounded_page(command: log.ReadPrefix, reply_bytes_max: int) -> log.ReadPrefix:
@@ -165,6 +168,7 @@ def counted_reply(
         command = command.command
     if isinstance(result, ExecResult):
         _count_transaction(metrics, command, result)
+        bytes_max = _reply_limit_of(command, bytes_max)
     elif isinstance(result, AtomicResult):
         metrics.atomic_repeats += result.is_repeat
         metrics.atomic_conflicts += not result.succeeded and not result.is_repeat

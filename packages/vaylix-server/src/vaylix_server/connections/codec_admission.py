@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 import vaylix_protocol as vtp
-from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.commands.translate import bounded, reply_bytes_max_of
@@ -35,7 +34,7 @@ class CodecAdmission:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._native = NativeAdmission(caller, None)
-        self._native.begin(EXEC_EACH_REPLY_BYTES_MAX)
+        self._native.begin(_REPLY_BYTES_MAX)
 
     def admit(self, command: vtp.Command) -> tuple[Command, int] | None:
         """Return the log command and its size, if no check would refuse it now."""

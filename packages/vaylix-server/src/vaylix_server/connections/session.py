@@ -508,8 +508,10 @@ class Session:
             return
         self._dispatcher.has_free_health_check = hello.client_name == "vaylix-healthcheck"
         self.replies.reply_bytes_max = reply_bytes_max_of(negotiation.max_frame_bytes)
-        limits = self.replies if self._caller.speaks_vtp2 else self._budget
-        self.replies.read_bytes_max = limits.reply_bytes_max
+        read_bytes_max = self.replies.reply_bytes_max
+        if not self._caller.speaks_vtp2:
+            read_bytes_max = max(read_bytes_max, self._budget.reply_bytes_max)
+        self.replies.read_bytes_max = read_bytes_max
         self._data_path.begin()
 
     def _hold(self, reason: int) -> None:

@@ -16,7 +16,6 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_server.limits.throttle import Holder, Throttle
 
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ class Budget:
         self.connections = _Share(limit_bytes - quarter)
         self.unauthenticated = _Share(min(quarter, UNAUTHENTICATED_BYTES_MAX))
         self.throttle = Throttle(self.connections.limit_bytes // 2)
-        self.reply_bytes_max = max(EXEC_EACH_REPLY_BYTES_MAX, min(quarter, _REPLY_BYTES_MAX))
+        self.reply_bytes_max = min(quarter, _REPLY_BYTES_MAX)
         self.reserved_bytes = 0
         # Oldest first. A cancelled waiter is skipped when it is at the front.
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_protocol import ErrorCode, ErrorReply, error_reply
-from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
+from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import (
     AccessCommand,
     AccessState,
@@ -122,7 +121,7 @@ class StateMachine:
     def __init__(self, keyspace: Keyspace) -> None:
         self.keyspace = keyspace
         keyspace.reclaim_ms_max = 0
-        keyspace.reply_bytes_max = EXEC_EACH_REPLY_BYTES_MAX
+        keyspace.reply_bytes_max = FRAME_BYTES_MAX
         self.access = AccessState()
         # The reason of cluster maintenance, None while it is off; and who is told of a change.
         self.maintenance_reason: str | None = None

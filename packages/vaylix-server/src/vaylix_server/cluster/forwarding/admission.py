@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import GUARDS_MAX, ErrorCode, ErrorReply, error_reply
-from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
+from vaylix_protocol import FRAME_BYTES_MAX, GUARDS_MAX, ErrorCode, ErrorReply, error_reply
 from vaylix_server.limits.memory import MemoryLimit, may_grow
 from vaylix_storage import encoded
 from vaylix_storage.commands import Bounded, Exec
@@ -69,7 +68,7 @@ class LeaderAdmission:
                 queue_max=limits.atomic_commands_max,
                 guards_max=GUARDS_MAX,
                 command_bytes_max=limits.request_bytes_max,
-                reply_bytes_max=EXEC_EACH_REPLY_BYTES_MAX,
+                reply_bytes_max=FRAME_BYTES_MAX,
                 readable=_ALL_KEYS,
                 writable=_ALL_KEYS,
                 value_weight=1,

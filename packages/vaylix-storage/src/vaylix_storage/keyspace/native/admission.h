@@ -148,7 +148,8 @@ static inline bool admits(const Rules *rules, const Command *command, size_t siz
     const uint8_t needs_bound = TRAIT_WRITES | TRAIT_RETURNS_DATA;
     if (size > rules->command_bytes_max) return false;
     if (command->is_bounded != ((command->traits & needs_bound) == needs_bound)) return false;
-    if (command->is_bounded && command->reply_bytes_max > rules->reply_bytes_max) return false;
+    if (command->is_bounded && command->reply_bytes_max > reply_limit_of(command, rules->reply_bytes_max))
+        return false;
     if (is_transaction(command)) return admits_transaction(rules, command);
     return key_count_of(command) <= WIRE_COUNT_MAX && admits_operands(rules, command);
 }

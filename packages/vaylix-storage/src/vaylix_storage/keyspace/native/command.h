@@ -24,6 +24,8 @@ enum { TAG_REVISION_GUARD = 1, TAG_VALUE_GUARD = 2 };
 enum { CONDITION_NONE, CONDITION_NX, CONDITION_XX, CONDITION_GT, CONDITION_LT };
 /* Of `ValueSize`. */
 #define VALUE_SIZE_MAX (8 * 1024 * 1024)
+/* The reply of an `ExecEach` may have this size, even where other replies must be smaller. */
+#define EACH_REPLY_BYTES (16 * 1024 * 1024)
 
 /* What the records of `_operations.py` say about a command. */
 enum {
@@ -142,6 +144,11 @@ typedef struct {
     Items items;
     Items guards;
 } Command;
+
+static inline uint64_t reply_limit_of(const Command *command, uint64_t usual_bytes_max) {
+    const bool is_raised = command->tag == TAG_EXEC_EACH && usual_bytes_max < EACH_REPLY_BYTES;
+    return is_raised ? EACH_REPLY_BYTES : usual_bytes_max;
+}
 
 typedef struct {
     uint8_t tag;

@@ -167,11 +167,12 @@ static int64_t run_commands(
             out->may_borrow = write_count == 0;
             write_count -= (command->traits & TRAIT_WRITES) != 0;
             out->reply_bytes = 0;
-            out->reply_bytes_max = command->is_bounded ? command->reply_bytes_max : reply_bytes_max;
+            out->reply_bytes_max =
+                command->is_bounded ? command->reply_bytes_max : reply_limit_of(command, reply_bytes_max);
             run->hit_count = run->miss_count = 0;
             Outcome outcome = run_step(run, step);
             if (outcome == OUTCOME_NO_MEMORY) return -1;
-            if (outcome == OUTCOME_DONE && !command->is_bounded && out->reply_bytes > reply_bytes_max)
+            if (outcome == OUTCOME_DONE && !command->is_bounded && out->reply_bytes > out->reply_bytes_max)
                 outcome = OUTCOME_TOO_LARGE;
             if (out->is_discarded) {
                 output_rewind(out, start);
