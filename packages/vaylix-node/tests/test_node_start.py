@@ -1,8 +1,10 @@
 """A start that cannot succeed says why and what to do, and loses nothing."""
 
 import asyncio
+import gc
 import json
 import socket
+from contextlib import suppress
 
 import pytest
 
@@ -92,6 +94,24 @@ async def test_a_cancelled_start_releases_the_directory_and_a_node_runs_once(tmp
         with pytest.raises(NodeStoppedError, match="runs once"):
             await node.__aenter__()
         assert await node.propose(b"") == 1
+
+
+async def test_a_connection_that_is_accepted_during_the_stop_is_closed(tmp_path) -> None:
+    loop = asyncio.get_running_loop()
+    async with Cluster(tmp_path, 1) as cluster, asyncio.timeout(60):
+        for turns in range(6):
+            await cluster.start()
+            stopping = asyncio.create_task(cluster.stop())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            with suppress(ConnectionError), socket.socket() as peer:
+                peer.connect(("127.0.0.1", cluster.network.ports["n1"]))
+                peer.setblocking(False)
+                while await loop.sock_recv(peer, 1024):
+                    pass
+            await stopping
+            # A transport that was left open warns when it is collected.
+            gc.collect()
 
 
 class Asynchronous(Journal):

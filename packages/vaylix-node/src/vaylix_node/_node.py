@@ -32,6 +32,7 @@ from vaylix_node._settings import (
 from vaylix_node._status import Role, Status, read_status
 from vaylix_node.internal.members.credentials import Credentials
 from vaylix_node.internal.raft.driver import NotLeaderError
+from vaylix_node.internal.system.listening import close_server
 from vaylix_storage.errors import DirectoryLockedError, StorageError
 
 if TYPE_CHECKING:
@@ -377,7 +378,7 @@ class Node(Generic[_Result]):
                 )
                 stack.push_async_callback(runtime.close)
                 listener = await runtime.listen(settings.own_address, accepting)
-                stack.callback(listener.close)
+                stack.callback(close_server, listener)
                 stack.enter_context(after_fork(lambda: runtime.drop_sockets(listener)))
                 runtime.start()
             except StorageError as error:

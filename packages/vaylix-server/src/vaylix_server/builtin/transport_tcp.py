@@ -6,9 +6,9 @@ import asyncio
 import socket
 from contextlib import suppress
 
+from vaylix_node.internal.system.listening import close_server
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
-from vaylix_server.system.listening import close_server
 
 # How many connections the kernel may finish before the loop picks them up. After a failover all
 # clients come at once, and one that does not fit waits a second.

@@ -17,10 +17,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
+from vaylix_node.internal.system.listening import close_server
 from vaylix_server.access import Rights
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.session import Session
-from vaylix_server.system.listening import close_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable

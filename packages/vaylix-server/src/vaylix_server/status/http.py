@@ -18,9 +18,9 @@ from prometheus_client.metrics_core import (
     Metric,
 )
 
+from vaylix_node.internal.system.listening import close_server
 from vaylix_server.errors import StartupError
 from vaylix_server.status.info import SERVER_VERSION
-from vaylix_server.system.listening import close_server
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.telemetry.metrics import MetricKind
