@@ -94,7 +94,7 @@ def _bytes_of(value: str | list[int]) -> bytes:
         return bytes(value)
     try:
         return msgspec.convert(value.replace("\n", "").replace("\r", ""), bytes)
-    except ValueError:
+    except (msgspec.ValidationError, ValueError):
         raise bad_body("Value must be base64") from None
 
 
