@@ -6,6 +6,7 @@ from collections import deque
 from itertools import pairwise
 
 import msgspec
+import pytest
 
 import vaylix_protocol as vtp
 import vaylix_resp
@@ -24,7 +25,7 @@ from vaylix_server.wire_protocols import (
     ServerStatus,
     ServiceContext,
 )
-from vaylix_storage import Keyspace
+from vaylix_storage import IS_COMPILED, Keyspace
 from vaylix_storage.operations import is_write
 
 _RECORDS = {**data.COMMANDS, **atomic.COMMANDS, **ports.COMMANDS}
@@ -68,6 +69,8 @@ def _echo(_client, job, done):
 
 def new_service(settings=_SETTINGS):
     """Return a service that answers each command with its words, and so needs no event loop."""
+    if IS_COMPILED:
+        pytest.skip("methods of compiled classes cannot be replaced")
     options = {"scripts": "off"}
     context = ServiceContext(settings=settings, options=options, warn=print, status=_Status())
     service = PROTOCOL.new_service(context)

@@ -33,7 +33,8 @@ SCALARS = (
     | st.integers()
     | st.floats()
     | st.text(max_size=5)
-    | st.sampled_from([*Verb, "15s", "MQ==", "\ud800", 10**400, 1e308, -1e308, [], {}])
+    | st.sampled_from([verb.value for verb in Verb])
+    | st.sampled_from(["15s", "MQ==", "\ud800", 10**400, 1e308, -1e308, [], {}])
 )
 BODIES = st.lists(
     st.sampled_from([b"\r\n", b"0", b"\r\n\r\n", b"x" * 8185, b"\r", b"\xff"]), max_size=6
