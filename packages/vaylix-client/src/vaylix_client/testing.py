@@ -390,8 +390,19 @@ def toy_server_thread(server: ToyServer | None = None) -> Iterator[ToyServer]:
         try:
             yield toy
         finally:
-            asyncio.run_coroutine_threadsafe(toy.stop(), loop).result()
+            asyncio.run_coroutine_threadsafe(_stop_with_handshakes(toy), loop).result()
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()
+
+
+async def _stop_with_handshakes(toy: ToyServer) -> None:
+    """Also close the connections that are no sessions yet. Each has a task of the toy's loop."""
+    while handshakes := asyncio.all_tasks() - {asyncio.current_task()}:
+        # A task that is cancelled before its first step leaves its socket open.
+        await asyncio.sleep(0)
+        for task in handshakes:
+            task.cancel()
+        await asyncio.wait(handshakes)
+    await toy.stop()
