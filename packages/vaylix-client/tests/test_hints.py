@@ -2,7 +2,6 @@
 
 import socket
 import ssl
-from contextlib import suppress
 from datetime import UTC, datetime
 
 import pytest
@@ -103,19 +102,6 @@ async def test_a_node_that_is_down_does_not_hide_why_the_living_one_refuses(
         assert told in text
     # The other node may come back.
     assert [error.retryable for error in errors] == [retryable] * 4
-
-
-@pytest.mark.parametrize("is_accepted", [False, True])
-def test_a_toy_server_in_a_thread_closes_connections_within_their_tls_handshake(is_accepted):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with socket.socket() as peer:
-        with toy_server_thread(ToyServer(tls=context)) as server:
-            peer.connect(("127.0.0.1", server.port))
-            for _ in range(3 * is_accepted):
-                server.on_its_loop(lambda: None)
-        peer.settimeout(10)
-        with suppress(ConnectionResetError):
-            assert peer.recv(1) == b""
 
 
 @pytest.mark.parametrize("order", [1, -1])

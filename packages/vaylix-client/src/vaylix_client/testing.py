@@ -398,11 +398,17 @@ def toy_server_thread(server: ToyServer | None = None) -> Iterator[ToyServer]:
 
 
 async def _stop_with_handshakes(toy: ToyServer) -> None:
-    """Also close the connections that are no sessions yet. Each has a task of the toy's loop."""
-    while handshakes := asyncio.all_tasks() - {asyncio.current_task()}:
+    """Also close the connections that are no sessions yet."""
+    while handshakes := {task for task in asyncio.all_tasks() if _accepts_a_connection(task)}:
         # A task that is cancelled before its first step leaves its socket open.
         await asyncio.sleep(0)
         for task in handshakes:
             task.cancel()
         await asyncio.wait(handshakes)
     await toy.stop()
+
+
+def _accepts_a_connection(task: asyncio.Task[object]) -> bool:
+    # asyncio has no public way to a connection within its handshake. Other tasks are the user's.
+    name: str = getattr(task.get_coro(), "__qualname__", "")
+    return name.startswith("BaseSelectorEventLoop._accept_connection")
