@@ -12,7 +12,7 @@ HERE = Path(__file__).resolve().parent
 PARTS = (
     *("api", "snapshot_and_log", "log_only", "stopped", "cluster"),
     *("postgres", "cockroach", "export", "store", "nodes"),
-    *("ports", "backups"),
+    *("ports", "backups", "continuous"),
 )
 # With only loopback, no node of CockroachDB can report to anybody.
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")

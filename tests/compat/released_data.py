@@ -30,22 +30,22 @@ def unpack(archive: Path, target: Path) -> None:
         packed.extractall(target, filter="data")
 
 
-def _read_revisions(archive: Path) -> dict:
+def _read_revisions(archive: Path, name: str) -> dict:
     with tarfile.open(archive) as packed:
-        if "revisions.json" not in packed.getnames():
+        if name not in packed.getnames():
             return {"keys": {}, "once": {}}
-        return json.load(packed.extractfile("revisions.json"))
+        return json.load(packed.extractfile(name))
 
 
 class Contents:
     """What the release that wrote an archive had in it."""
 
-    def __init__(self, archive: Path) -> None:
+    def __init__(self, archive: Path, revisions: str = "revisions.json") -> None:
         recorded = json.loads(archive.with_name("contents.json").read_bytes())
         self._keys = {key.encode(): entry for key, entry in recorded["keys"].items()}
         self._answers = recorded["answers"]
         self.values = {key: bytes.fromhex(entry["value"]) for key, entry in self._keys.items()}
-        timed = _read_revisions(archive)
+        timed = _read_revisions(archive, revisions)
         self._once = {key.encode(): outcome for key, outcome in timed["once"].items()}
         self.values |= {key: bytes.fromhex(each["record"]) for key, each in self._once.items()}
         # Keys from before there were revisions have 1.

@@ -246,6 +246,23 @@ async def test_a_fetched_dump_verifies_and_restores(archive: Path, tmp_path: Pat
 
 
 @pytest.mark.medium
+@each_archive("continuous")
+@pytest.mark.parametrize("source", ["server", "cluster"])
+async def test_a_continuous_backup_restores_keys_and_users(archive, source, tmp_path):
+    unpack(archive, tmp_path)
+    contents = Contents(archive, f"{source}/revisions.json")
+    flags = (f"--backup-url={tmp_path}/{source}/store", f"--backup-key-file={tmp_path}/backup.key")
+    run_tool("backup", "restore", *flags, f"--target-dir={tmp_path / 'data'}")
+    async with serve_in_memory(tmp_path, Settings(password=contents.admin_password)) as server:
+        client = await server.login()
+        await contents.check_no_other_keys(client)
+        await contents.check_exact_expiry(client)
+        await contents.check_access(client)
+        await contents.check_revisions(client)
+        await contents.check_once_records(client)
+
+
+@pytest.mark.medium
 @each_archive("nodes")
 async def test_nodes_have_every_command_and_member_and_accept_proposals(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

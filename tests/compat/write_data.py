@@ -6,6 +6,7 @@ python write_data.py TARGET PART...
 import asyncio
 import json
 import runpy
+import secrets
 import shutil
 import socket
 import subprocess
@@ -100,6 +101,16 @@ LATE_WRITES = [
     vtp.DropRole("dropped"),
     vtp.Set(b"last", b"write"),
 ]
+# The log commands of state machine version 8, with their replies.
+DIRECT_REDIS_COMMANDS = (
+    ("APPEND edited abc", ":3"),
+    ("SETRANGE edited 5 xy", ":7"),
+    (f"EXPIRE edited {CENTURY.amount} NX", ":1"),
+    ("MULTI", "+OK"),
+    *((f"{name} edited", "+QUEUED") for name in ("STRLEN", "TYPE", "INCR")),
+    ("APPEND edited z", "+QUEUED"),
+    ("EXEC", "*4\r\n:7\r\n+string\r\n-ERR value is not an integer or out of range\r\n:8"),
+)
 # The answers of the HTTP port to these are recorded. No key that they show changes with time.
 HTTP_QUERIES = ("kv/http/?recurse", "session/list")
 # A little less than the log after which a node takes a snapshot.
@@ -257,6 +268,9 @@ def write_over_resp(address: tuple[str, int]) -> None:
         for command in commands:
             connection.sendall(f"{command}\r\n".encode())
             assert replies.readline() == b"+OK\r\n", command
+        for command, reply in DIRECT_REDIS_COMMANDS:
+            connection.sendall(f"{command}\r\n".encode())
+            assert replies.read(len(reply) + 2) == f"{reply}\r\n".encode(), command
 
 
 def write_over_http(address: tuple[str, int]) -> dict[str, str]:
@@ -350,6 +364,39 @@ def backups(root: Path) -> None:
             run_client(server, "backup", stdout=dump)
         ask(client, vtp.Save())
     shutil.rmtree(data)
+
+
+def continuous(root: Path) -> None:
+    """Leave the continuous backups of a server, with a chain for each start, and of a cluster."""
+    (key := root / "backup.key").touch(0o600)
+    key.write_text(secrets.token_hex(32))
+
+    def flags(name: str) -> tuple[str, ...]:
+        (root / name).mkdir(exist_ok=True)
+        return f"--backup-url={root / name / 'store'}", f"--backup-key-file={key}"
+
+    def wait_for_chains(name: str, count: int) -> None:
+        while len({path.parent for path in (root / name).rglob("*.log")}) < count:
+            time.sleep(0.05)
+
+    with tempfile.TemporaryDirectory() as data:
+        for start in (1, 2):
+            password = f"--password={ADMIN_PASSWORD}"
+            with ServerProcess(Path(data), password, *flags("server")) as server:
+                wait_for_chains("server", start)
+                with server.client() as client:
+                    client.login(password=ADMIN_PASSWORD)
+                    if start == 1:
+                        write(client, root / "server", has_snapshot=True)
+    with (
+        tempfile.TemporaryDirectory() as home,
+        ClusterProcesses(Path(home), "--write-ack-mode=all", *flags("cluster")) as nodes,
+    ):
+        wait_for_chains("cluster", 3)
+        with nodes.admin(leader := nodes.wait_for_leader()) as client:
+            write(client, root / "cluster", has_snapshot=True)
+        # A clean stop uploads the last writes.
+        assert nodes.nodes[leader].stop() == 0
 
 
 def postgres(root: Path) -> None:
@@ -492,7 +539,7 @@ PARTS = {
     for part in (
         *(snapshot_and_log, log_only, stopped, cluster),
         *(postgres, cockroach, export, store, nodes),
-        *(ports, backups),
+        *(ports, backups, continuous),
     )
 }
 
