@@ -3,6 +3,7 @@
 import http.client
 import os
 import random
+import ssl
 import subprocess
 import sys
 import threading
@@ -12,7 +13,9 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+import trustme
 
+from vaylix_server.interfaces import PermanentStoreError
 from vaylix_server.testing import BACKUP_STORE_CHECKS, free_ports
 
 MIB = 2**20
@@ -22,6 +25,8 @@ class Relay(BaseHTTPRequestHandler):
     def relay(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         request = f"{self.command} {self.path}"
+        if any(name.lower().startswith("x-amz-checksum-") for name in self.headers):
+            request += " with checksum"
         self.server.requests.append(request)
         if fault := self.server.fault(request):
             status, content = fault
@@ -41,13 +46,14 @@ class Relay(BaseHTTPRequestHandler):
         with suppress(ConnectionError):
             self.wfile.write(content)
 
-    do_GET = do_PUT = do_POST = do_DELETE = relay  # noqa: N815
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay  # noqa: N815
 
 
 @pytest.fixture
 def proxy(s3_port, monkeypatch):
     """Record the requests; `fault` may answer one with a status and a body."""
     with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+        server.socket.listen(64)
         server.upstream, server.requests, server.fault = s3_port, [], lambda _: None
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
@@ -169,14 +175,105 @@ def test_an_error_names_its_cause_in_one_line_without_credentials(open_store, ur
 
 
 def test_wrong_settings_are_no_empty_store(open_store, url, monkeypatch):
-    with pytest.raises(OSError, match="NoSuchBucket"):
+    with pytest.raises(PermanentStoreError, match="NoSuchBucket"):
         list(open_store("s3://absent/prefix").list(""))
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-    with pytest.raises(OSError, match="SignatureDoesNotMatch"):
+    with pytest.raises(PermissionError, match="SignatureDoesNotMatch"):
         list(open_store(url).list(""))
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{free_ports(1)[0]}")
     with pytest.raises(OSError, match="Connection refused"):
         list(open_store(url).list(""))
     monkeypatch.setenv("AWS_TIMEOUT", "soon")
     with pytest.raises(ValueError, match="AWS_"):
+        open_store(url)
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "kind"),
+    [
+        (401, "Unauthorized", PermissionError),
+        (403, "AccessDenied", PermissionError),
+        (400, "ExpiredToken", PermissionError),
+        (400, "AuthorizationHeaderMalformed", PermanentStoreError),
+        (404, "NoSuchBucket", PermanentStoreError),
+        (301, "PermanentRedirect", PermanentStoreError),
+        (400, "RequestTimeout", OSError),
+        (503, "SlowDown", OSError),
+    ],
+)
+def test_an_error_says_whether_a_retry_can_help(open_store, url, proxy, status, code, kind):
+    proxy.fault = lambda _: (status, f"<Code>{code}</Code>".encode())
+    store = open_store(url)
+    for call in (store.get, store.list):
+        with pytest.raises(kind) as raised:
+            list(call("a"))
+        assert (raised.type is OSError) == (kind is OSError)
+
+
+def test_32_reads_are_in_flight_at_once(open_store, url, proxy):
+    store, names, barrier = open_store(url), list(map(str, range(32))), threading.Barrier(32)
+    for name in names:
+        store.put(name, [name.encode()])
+    proxy.fault = lambda _: barrier.wait(20) < 0
+    with ThreadPoolExecutor(32) as pool:
+        assert list(pool.map(lambda name: b"".join(store.get(name)).decode(), names)) == names
+
+
+def test_an_existence_check_downloads_nothing(open_store, url, proxy):
+    store = open_store(url)
+    store.put("file", [b"x"])
+    assert store.has_file("file")
+    assert (count(proxy, "HEAD"), count(proxy, "GET")) == (1, 0)
+
+
+def test_each_upload_and_each_part_has_a_checksum(open_store, url, proxy):
+    for size in (1, 6):
+        open_store(url).put("file", mebibytes(size))
+    assert count(proxy, "PUT") == count(proxy, "PUT", "with checksum") == 3
+
+
+@pytest.mark.parametrize("status", [400, 501])
+def test_uploads_adapt_to_a_store_that_refuses_or_demands_checksums(open_store, url, proxy, status):
+    store, refusal = open_store(url), (status, b"<Code>InvalidRequest</Code>")
+    for fault in (
+        lambda request: "with checksum" in request and refusal,
+        lambda request: "PUT" in request and "with checksum" not in request and refusal,
+    ):
+        proxy.fault = fault
+        store.put("file", [b"x"])
+        with pytest.raises(OSError, match="InvalidRequest"):
+            store.put("file", mebibytes(6))
+        proxy.requests.clear()
+        for size in (1, 6):
+            store.put("file", mebibytes(size))
+        assert not any(map(fault, proxy.requests))
+
+
+def test_a_private_ca_is_trusted_through_its_variable(
+    open_store, url, proxy, monkeypatch, tmp_path
+):
+    def accept():
+        connection, address = proxy.socket.accept()
+        return context.wrap_socket(connection, server_side=True), address
+
+    authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    proxy.get_request = accept
+    monkeypatch.setenv("AWS_ENDPOINT_URL", f"https://127.0.0.1:{proxy.server_port}")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    with pytest.raises(PermanentStoreError, match=r"InvalidCertificate.*AWS_CA_BUNDLE"):
+        list(open_store(url).list(""))
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    open_store(url).put("file", [b"x"])
+    assert open_store(url).has_file("file")
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+def test_other_variables_apply_beside_a_ca_bundle(open_store, url, monkeypatch, tmp_path, is_valid):
+    (tmp_path / "ca.pem").write_bytes(trustme.CA().cert_pem.bytes() if is_valid else b"no PEM")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    # This needs AWS_ALLOW_HTTP.
+    assert list(open_store(url).list("")) == []
+    monkeypatch.setenv("AWS_TIMEOUT", "soon")
+    with pytest.raises(ValueError, match="soon"):
         open_store(url)

@@ -68,3 +68,16 @@ def test_only_old_unfinished_uploads_are_removed(tmp_path: Path) -> None:
         os.utime(path, (0, 0))
     open_store(str(tmp_path)).put("file", [b"x"])
     assert set(staging.iterdir()) == {recent, foreign}
+
+
+def test_a_listing_has_no_gap_among_files_that_are_added_meanwhile(tmp_path: Path) -> None:
+    # Long names, so that the C library needs several calls to read the folder.
+    paths = [tmp_path / f"{number:0200}" for number in range(600)]
+    for path in paths[:400]:
+        path.touch()
+    listing = open_store(str(tmp_path)).list("")
+    listed = [next(listing), next(listing)]
+    for path in paths[400:]:
+        path.touch()
+    numbers = sorted(int(file.name) for file in (*listed, *listing))
+    assert numbers == list(range(max(400, len(numbers))))

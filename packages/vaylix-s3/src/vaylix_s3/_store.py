@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-import re
+import os
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
 from itertools import chain
+from pathlib import Path
 from queue import Queue
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
+from vaylix_s3._errors import BadRequestError, as_os_errors, describe
 from vaylix_server.interfaces import StoredFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
+
+    from obstore.store import ClientConfig, S3Config
 
 
 # The smallest part, and the most parts, that S3 allows in a multipart upload.
@@ -25,6 +29,14 @@ PARTS_MAX: Final = 10_000
 _RETRIES: Final = 4
 # No attempt begins later. Each may take 30 s, the timeout of the library.
 _RETRY_TIMEOUT: Final = timedelta(seconds=45)
+# The library ignores the variables of these options as soon as it is given a certificate.
+_CLIENT_OPTIONS: Final = (
+    *("allow_http", "allow_invalid_certificates", "default_content_type", "user_agent"),
+    *("timeout", "connect_timeout", "read_timeout", "pool_idle_timeout", "pool_max_idle_per_host"),
+    *("proxy_url", "proxy_ca_certificate", "proxy_excludes", "randomize_addresses"),
+    *("http1_only", "http2_only", "http2_max_frame_size", "http2_keep_alive_interval"),
+    *("http2_keep_alive_timeout", "http2_keep_alive_while_idle"),
+)
 
 
 class BucketStore:
@@ -32,15 +44,14 @@ class BucketStore:
 
     def __init__(self, bucket: str, prefix: str) -> None:
         try:
-            self._store = S3Store(
-                bucket,
-                prefix=prefix or None,
-                # Not every store that speaks S3 has DeleteObjects.
-                disable_bulk_delete=True,
-                retry_config={"max_retries": _RETRIES, "retry_timeout": _RETRY_TIMEOUT},
-            )
+            self._store = _client(bucket, prefix, {})
+            algorithm = os.environ.get("AWS_CHECKSUM_ALGORITHM", "SHA256")
+            with_checksum = _client(bucket, prefix, {"checksum_algorithm": algorithm})
         except BaseError as error:
-            raise ValueError(f"check the AWS_* variables: {_describe(error)}") from None
+            raise ValueError(f"check the AWS_* variables: {describe(error)}") from None
+        # Object Lock demands a checksum. Some stores refuse one, and some only in a multipart
+        # upload. So each kind of upload has a preferred client, and changes it after a refusal.
+        self._single = self._multipart = (with_checksum, self._store)
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Upload a small file in one request, and a large one part by part."""
@@ -53,8 +64,14 @@ class BucketStore:
                 taken = (head.pop(0) for _ in range(len(head)))
                 self._put_parts(name, chain(taken, rest))
                 return
-        with _as_os_errors():
-            self._store.put(name, iter(head), use_multipart=False)
+        preferred, other = self._single
+        try:
+            with as_os_errors():
+                preferred.put(name, iter(head), use_multipart=False)
+        except BadRequestError:
+            with as_os_errors():
+                other.put(name, iter(head), use_multipart=False)
+            self._single = other, preferred
 
     def _put_parts(self, name: str, chunks: Iterator[bytes]) -> None:
         """Run a multipart upload in another thread, and feed it from this one.
@@ -64,12 +81,13 @@ class BucketStore:
         # A boolean is the last item: whether the file is complete.
         queue: Queue[bytes | bool] = Queue(1)
         failures: list[BaseException] = []
+        preferred, other = self._multipart
 
         def upload() -> None:
             received = _receive(queue)
             try:
-                with _as_os_errors():
-                    self._store.put(name, received, chunk_size=PART_BYTES, max_concurrency=1)
+                with as_os_errors():
+                    preferred.put(name, received, chunk_size=PART_BYTES, max_concurrency=1)
             except BaseException as error:  # noqa: BLE001 - raised in the calling thread
                 failures.append(error)
                 with suppress(InterruptedError):
@@ -93,11 +111,14 @@ class BucketStore:
             queue.put(is_complete)
             thread.join()
         if failures:
+            if isinstance(failures[0], BadRequestError):
+                # The chunks are consumed, so only the caller can repeat the upload.
+                self._multipart = other, preferred
             raise failures[0]
 
     def get(self, name: str) -> Iterator[bytes]:
         """Yield the content of a file."""
-        with _as_os_errors():
+        with as_os_errors():
             result = self._store.get(name)
             size, version = result.meta["size"], result.meta["e_tag"]
             if size <= PART_BYTES:
@@ -110,9 +131,16 @@ class BucketStore:
                 part = self._store.get(name, options={"range": span, "if_match": version})
                 yield bytes(part.bytes())
 
+    def has_file(self, name: str) -> bool:
+        """Return whether a file exists."""
+        with suppress(FileNotFoundError), as_os_errors():
+            self._store.head(name)
+            return True
+        return False
+
     def list(self, prefix: str) -> Iterator[StoredFile]:
         """Yield the files in a folder and below it; the library follows the pages."""
-        with _as_os_errors():
+        with as_os_errors():
             for page in self._store.list(prefix or None, chunk_size=1000):
                 for found in page:
                     modified_ms = round(found["last_modified"].timestamp() * 1000)
@@ -120,8 +148,30 @@ class BucketStore:
 
     def delete(self, name: str) -> None:
         """Remove a file."""
-        with suppress(FileNotFoundError), _as_os_errors():
+        with suppress(FileNotFoundError), as_os_errors():
             self._store.delete(name)
+
+
+def _client(bucket: str, prefix: str, config: S3Config) -> S3Store:
+    def build(options: ClientConfig | None) -> S3Store:
+        return S3Store(
+            bucket,
+            prefix=prefix or None,
+            # Not every store that speaks S3 has DeleteObjects.
+            config={**config, "disable_bulk_delete": True},
+            client_options=options,
+            retry_config={"max_retries": _RETRIES, "retry_timeout": _RETRY_TIMEOUT},
+        )
+
+    if bundle := os.environ.get("AWS_CA_BUNDLE"):
+        variables = {name: os.environ.get(f"AWS_{name.upper()}") for name in _CLIENT_OPTIONS}
+        options = {name: value for name, value in variables.items() if value is not None}
+        # The variable may be meant for other programs, so an unusable file prevents no start.
+        # If the store needs the file, the certificate error names the variable.
+        with suppress(OSError, ValueError, BaseError):
+            roots = Path(bundle).read_bytes()
+            return build(cast("ClientConfig", {**options, "root_certificate": roots}))
+    return build(None)
 
 
 def _receive(queue: Queue[bytes | bool]) -> Iterator[bytes]:
@@ -130,25 +180,3 @@ def _receive(queue: Queue[bytes | bool]) -> Iterator[bytes]:
     if not item:
         # The library then aborts the upload.
         raise InterruptedError
-
-
-@contextmanager
-def _as_os_errors() -> Iterator[None]:
-    try:
-        yield
-    except (BaseError, OSError, ValueError) as error:
-        text = _describe(error)
-        is_absent = isinstance(error, FileNotFoundError) and "NoSuchBucket" not in text
-        raise (FileNotFoundError if is_absent else OSError)(f"S3: {text}") from None
-
-
-def _describe(error: Exception) -> str:
-    """Return one line without the body of the response, which may repeat credentials."""
-    text, _, details = str(error).partition("\n\nDebug source:")
-    summary = " ".join(text.partition("<")[0].split()).rstrip(": ")
-    # The summary of a network error lacks its cause.
-    causes = re.findall(r"<(?:Code|Message)>([^<]*)<", text)
-    causes = causes or re.findall(
-        r'(?:message: "|\b(?=TimedOut|InvalidCertificate))([\w ]+)', details
-    )
-    return ": ".join([summary, *dict.fromkeys(causes)])

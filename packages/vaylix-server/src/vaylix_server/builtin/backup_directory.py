@@ -42,6 +42,8 @@ class DirectoryStore:
         file = self._vfs.create(staged)
         try:
             try:
+                # Before the first write, which may need their space.
+                self._remove_abandoned(staged)
                 offset = 0
                 for chunk in chunks:
                     file.write_at(offset, chunk)
@@ -52,7 +54,6 @@ class DirectoryStore:
                 file.sync()
             finally:
                 file.close()
-            self._remove_abandoned(staged)
             self._vfs.make_directory(path.parent)
             self._vfs.rename(staged, path)
         finally:
@@ -66,11 +67,17 @@ class DirectoryStore:
             while chunk := file.read(_READ_BYTES):
                 yield chunk
 
+    def has_file(self, name: str) -> bool:
+        """Return whether a file exists. Opens it, since NFS answers `stat` from a cache."""
+        with suppress(FileNotFoundError), (self._root / name).open("rb"):
+            return True
+        return False
+
     def list(self, prefix: str) -> Iterator[StoredFile]:
         """Yield the files in a folder and below it."""
         # A folder or file can be removed at any time, by another node.
-        with suppress(FileNotFoundError), os.scandir(self._root / prefix) as entries:
-            for entry in entries:
+        with suppress(FileNotFoundError):
+            for entry in _scan(self._root / prefix):
                 name = prefix + entry.name
                 if entry.is_file():
                     with suppress(FileNotFoundError):
@@ -105,6 +112,20 @@ class DirectoryStore:
             with suppress(FileNotFoundError):
                 if _STAGED_NAME.fullmatch(other.name) and other.stat().st_mtime < limit:
                     other.unlink()
+
+
+def _scan(folder: Path) -> Iterator[os.DirEntry[str]]:
+    """Yield the entries of a folder, without a gap among files that are added in name order.
+
+    A scan may skip a file that is added meanwhile, and show a later one. So the first scan only
+    finds the last name. All files before it exist when the second scan begins.
+    """
+    with os.scandir(folder) as entries:
+        last = max(entries, key=lambda entry: entry.name, default=None)
+    if last is not None:
+        yield last
+        with os.scandir(folder) as entries:
+            yield from (entry for entry in entries if entry.name < last.name)
 
 
 def _open(url: str) -> DirectoryStore:

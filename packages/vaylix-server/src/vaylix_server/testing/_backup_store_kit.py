@@ -78,17 +78,21 @@ def check_deletes_one_file(store: BackupStore) -> None:
     store.delete("a/file")
     store.delete("a/file")
     assert _names(store) == ["a/file2"], "delete removes other than the named file"
+    if (has_file := getattr(store, "has_file", None)) is not None:
+        assert has_file("a/file2"), "has_file misses a file"
+        assert not has_file("a/file"), "has_file finds a deleted file"
     with suppress(FileNotFoundError):
         list(store.get("a/file"))
         raise AssertionError("get of an absent file raises no FileNotFoundError")
 
 
 def check_serves_threads(store: BackupStore) -> None:
-    """Put files from several threads at once."""
+    """Put and get files from several threads at once."""
     names = [f"a/{number:02}" for number in range(16)]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda name: store.put(name, [name.encode()]), names))
-    assert [b"".join(store.get(name)).decode() for name in names] == names, "uploads were mixed"
+        read = list(pool.map(lambda name: b"".join(store.get(name)).decode(), names))
+    assert read == names, "uploads were mixed"
 
 
 BACKUP_STORE_CHECKS: Final[tuple[Callable[[BackupStore], None], ...]] = (

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Self, cast
 
 import msgspec
 
+from vaylix_server.interfaces import PermanentStoreError
 from vaylix_storage import Batch, SnapshotMeta
 from vaylix_storage.errors import (
     CorruptionError,
@@ -37,6 +38,12 @@ _BATCHES: Final = "batches"
 
 class StoreError(StorageError):
     """The backup store has failed, which says nothing about the files in it."""
+
+    @property
+    def is_permanent(self) -> bool:
+        """Whether a retry is futile until an operator acts."""
+        kinds = (PermissionError, PermanentStoreError, NotADirectoryError, IsADirectoryError)
+        return isinstance(self.__cause__, kinds)
 
 
 class DamagedFileError(CorruptionError):
@@ -91,7 +98,10 @@ class BackupFiles:
             self._store.delete(self.key.path(file))
 
     def exists(self, file: FileName) -> bool:
-        """Return whether a file is there, at the cost of its first chunk."""
+        """Return whether a file is there. A store without `has_file` sends its first chunk."""
+        if (has_file := getattr(self._store, "has_file", None)) is not None:
+            with _store_errors("read"):
+                return bool(has_file(self.key.path(file)))
         try:
             with closing(self._download(file)) as chunks:
                 next(chunks, None)

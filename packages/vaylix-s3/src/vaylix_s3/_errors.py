@@ -1,0 +1,56 @@
+"""Translates the errors of the S3 library into those of a `BackupStore`."""
+
+from __future__ import annotations
+
+import re
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from obstore.exceptions import BaseError
+
+from vaylix_server.interfaces import PermanentStoreError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+class BadRequestError(PermanentStoreError):
+    """The store does not accept a request in this form."""
+
+
+# The first match counts. For most failures, the library has the status only in its text.
+_KINDS: Final = (
+    (r": (RequestTimeout|IncompleteBody|BadDigest)\b", OSError),
+    (r"status code: 40[13] |: (ExpiredToken|InvalidToken)\b", PermissionError),
+    (r"status code: (400|501) ", BadRequestError),
+    (
+        r"status code: (301|405) |: (NoSuchBucket|InvalidCert)|Received redirect",
+        PermanentStoreError,
+    ),
+)
+
+
+@contextmanager
+def as_os_errors() -> Iterator[None]:
+    """Raise each failure as the kind of `OSError` that says whether a retry can help."""
+    try:
+        yield
+    except (BaseError, OSError, ValueError) as error:
+        text = describe(error)
+        other = FileNotFoundError if isinstance(error, FileNotFoundError) else OSError
+        kind = next((kind for pattern, kind in _KINDS if re.search(pattern, text)), other)
+        if ": InvalidCertificate" in text:
+            text += "; for a private CA, AWS_CA_BUNDLE must name a readable PEM file"
+        raise kind(f"S3: {text}") from None
+
+
+def describe(error: Exception) -> str:
+    """Return one line without the body of the response, which may repeat credentials."""
+    text, _, details = str(error).partition("\n\nDebug source:")
+    summary = " ".join(text.partition("<")[0].split()).rstrip(": ")
+    # The summary of a network error lacks its cause.
+    causes = re.findall(r"<(?:Code|Message)>([^<]*)<", text)
+    causes = causes or re.findall(
+        r'(?:message: "|\b(?=TimedOut|InvalidCertificate))([\w ]+)', details
+    )
+    return ": ".join([summary, *dict.fromkeys(causes)])
