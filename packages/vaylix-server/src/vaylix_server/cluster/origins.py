@@ -11,8 +11,9 @@ import hashlib
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_protocol.recovery import NO_REQUEST, UNRECOVERABLE
+from vaylix_protocol import ErrorReply
+from vaylix_protocol.recovery import NO_REQUEST
+from vaylix_protocol.refusals import unrecoverable
 from vaylix_server.state.keyspace_payload import ID_BYTES
 from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write.origins import Origin
@@ -32,13 +33,6 @@ if TYPE_CHECKING:
 # The rest of an origin's name identifies the cluster.
 _RANDOM_BYTES: Final = 12
 _CLOSE_BYTES: Final = 64
-
-
-def unrecoverable(why: str) -> ErrorReply:
-    """Return the error for outcomes that this node cannot know, however long the client waits."""
-    return ErrorCode.ACK_UNAVAILABLE.reply(
-        f"{UNRECOVERABLE}{why}; find out whether the write has happened before you repeat it"
-    )
 
 
 class Origins:

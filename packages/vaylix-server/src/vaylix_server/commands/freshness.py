@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
+from vaylix_protocol.refusals import USE_ANOTHER_NODE
 from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS, record_of
@@ -231,5 +232,5 @@ def _in_doubt(refusal: ErrorReply) -> ErrorReply:
     """Return a refusal of a login that clients may repeat: the password may be a new one."""
     if refusal.code != ErrorCode.AUTH_FAILED.code:
         return refusal
-    why = "this node cannot confirm that its users are current; try again, or use another node"
+    why = f"this node cannot confirm that its users are current; try again, or {USE_ANOTHER_NODE}"
     return ErrorCode.NOT_LEADER.reply(f"{refusal.message}, but {why}")

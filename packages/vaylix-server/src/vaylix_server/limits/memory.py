@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol.refusals import memory_limit
 from vaylix_storage import ENTRY_OVERHEAD_BYTES, INDEX_BYTES_PER_KEY
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
@@ -117,7 +118,8 @@ class MemoryLimit:
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""
-        why = f"the memory limit of {self._limit_bytes} bytes is reached; remove keys, or wait"
+        assert self._limit_bytes is not None
+        why = f"{memory_limit(self._limit_bytes)} is reached; remove keys, or wait"
         return ErrorCode.QUOTA_EXCEEDED.reply(why)
 
     def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
@@ -127,8 +129,8 @@ class MemoryLimit:
             return None
         code = ErrorCode.QUOTA_EXCEEDED
         why = (
-            f"this needs some {needed} bytes more, beyond the memory limit of {self._limit_bytes} "
-            f"bytes; raise --max-memory-bytes, or use an empty server"
+            f"this needs some {needed} bytes more, beyond {memory_limit(self._limit_bytes)}; "
+            "raise --max-memory-bytes, or use an empty server"
         )
         return code.reply(why)
 
