@@ -1,7 +1,7 @@
 """What the flags of storage do to the files and the memory of the real server.
 
 What the growth of the log, the clock and a stop do to snapshots, and numbers of files that are
-kept, is in `packages/vaylix-server/tests/test_snapshots.py`; the directory of backups in
+kept, is in `packages/vaylix-server/tests/backups/test_snapshots.py`; the directory of backups in
 `tests/conformance/test_configuration.py`; a complete archive in `test_tools.py` here.
 
 More keys that die at once: `VAYLIX_EXPIRED_KEYS=1000000 python3 noxfile.py -s tests -- -k die_in`.

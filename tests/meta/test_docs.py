@@ -198,7 +198,7 @@ def test_every_mistake_of_0_9_has_tests_that_keep_it_out():
         tests = re.findall(r"`(\w+\.py)::(test_\w+)`", row)
         assert tests, f"no test keeps out {numbers}"
         for file, name in tests:
-            paths = [*ROOT.glob(f"packages/*/tests/{file}"), *ROOT.glob(f"tests/*/{file}")]
+            paths = [*ROOT.glob(f"packages/*/tests/**/{file}"), *ROOT.glob(f"tests/*/{file}")]
             sources = [path.read_text(encoding="utf-8") for path in paths]
             found = [re.search(rf"^(async )?def {name}\(", text, re.MULTILINE) for text in sources]
             assert any(found), f"{numbers}: {file}::{name}"

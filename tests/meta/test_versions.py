@@ -70,7 +70,7 @@ def test_a_package_is_complete(name: str) -> None:
         module / "__init__.py",
     ):
         assert path.exists(), path
-    assert any((home / "tests").glob("test_*.py"))
+    assert any((home / "tests").rglob("test_*.py"))
 
 
 @pytest.mark.parametrize("name", PROJECTS)

@@ -20,7 +20,7 @@ from vaylix_server.cli.tools.pitr import pitr as pitr_tool
 from vaylix_server.cli.tools.storage import storage as storage_tool
 from vaylix_server.testing import serve_in_memory
 
-FORMAT_3 = Path(__file__).parents[2] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
+FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
 DAY_MS = 86_400_000
 KEYS = tuple(b"%d" % number for number in range(7))
 # Runs of plain requests, which may take a native path, between commands that take every other.

@@ -16,7 +16,7 @@ from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings, read_configuration, settings_from_text, variable_of
 from vaylix_server.telemetry.event_log import EventLog
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 
 
 @pytest.fixture(autouse=True)

@@ -24,7 +24,7 @@ from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
-LOG_OF_0_9 = Path(__file__).parents[2] / "vaylix-audit" / "tests" / "data" / "audit" / "audit.log"
+LOG_OF_0_9 = Path(__file__).parents[3] / "vaylix-audit" / "tests" / "data" / "audit" / "audit.log"
 PASSWORD = "correct horse 1"
 # A login takes its time on a busy machine.
 QUIET = Settings(slow_command_threshold_ms=0)

@@ -181,7 +181,7 @@ def test_a_process_serves_an_installed_protocol_on_a_free_port(tmp_path) -> None
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: lines\nVersion: 1\n")
     (metadata / "entry_points.txt").write_text("[vaylix.server]\nlines = lines:PLUGIN\n")
     (tmp_path / "lines.py").write_text("from support.line_protocol import Lines\nPLUGIN = Lines()")
-    tests = Path(__file__).resolve().parents[3] / "tests"
+    tests = Path(__file__).resolve().parents[4] / "tests"
     path = os.pathsep.join([str(tmp_path), str(tests), *sys.path])
     variables = {"PYTHONPATH": path, "VAYLIX_LISTEN": ANY_PORT}
     with (
