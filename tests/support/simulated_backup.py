@@ -14,10 +14,10 @@ from functools import lru_cache
 from pathlib import Path
 from types import SimpleNamespace
 
-from vaylix_server.backups.continuous.catalog import Database
+from vaylix_server.backups.continuous.catalog import Database, databases_in
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import BackupKey
-from vaylix_server.backups.continuous.restore import rebuild
+from vaylix_server.backups.continuous.restore import read_heads, rebuild
 from vaylix_server.backups.continuous.source import NodeSource
 from vaylix_server.backups.continuous.writer import BackupWriter
 from vaylix_server.interfaces import StoredFile
@@ -354,11 +354,10 @@ class World:
     # The rules
 
     def database(self, names) -> Database:
-        parsed = {name: KEY.parse(name) for name in names}
-        sizes = {file: len(self.store.ever[name]) for name, file in parsed.items() if file}
-        return Database(
-            KEY.database("cluster" if self.is_cluster else "n0", is_cluster=self.is_cluster), sizes
-        )
+        ever = self.store.ever
+        listing = (StoredFile(name, len(ever[name]), 0) for name in names if name in ever)
+        name = KEY.database("cluster" if self.is_cluster else "n0", is_cluster=self.is_cluster)
+        return databases_in(listing, KEY).get(name) or Database(name, {}, "", 0)
 
     def check_retention(self) -> None:
         """Require all that the store would offer within the window without any retention."""
@@ -385,7 +384,7 @@ class World:
             with suppress(StorageError if store.damaged & store.files.keys() else ()):
                 return rebuild(
                     self.files,
-                    self.database(store.files),
+                    read_heads(self.files, self.database(store.files)),
                     time_ms=time_ms,
                     chain=None,
                     wall_ms=self.real_ms,
@@ -427,7 +426,9 @@ class World:
         database = self.database(self.store.files)
         first_ms = database.spans()[-1].first_ms
         if -1 not in self._signs:
-            assert len(database.sizes) < len(self.nodes) * 4 * WINDOW / INTERVAL, "too much is kept"
+            assert len([*database.files()]) < len(self.nodes) * 4 * WINDOW / INTERVAL, (
+                "too much is kept"
+            )
         for time_ms in (None, first_ms):
             if (restored := self._restore(time_ms)) is not None:
                 machine = restored.machine

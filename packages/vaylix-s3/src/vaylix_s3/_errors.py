@@ -21,6 +21,7 @@ class BadRequestError(PermanentStoreError):
 # The first match counts. For most failures, the library has the status only in its text.
 _KINDS: Final = (
     (r": (RequestTimeout|IncompleteBody|BadDigest)\b", OSError),
+    (r": Connection refused\b", ConnectionRefusedError),
     (r"status code: 40[13] |: (ExpiredToken|InvalidToken)\b", PermissionError),
     (r"status code: (400|501) ", BadRequestError),
     (

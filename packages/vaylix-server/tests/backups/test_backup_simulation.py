@@ -46,8 +46,8 @@ def _fixed_salt(*arguments, create=SnapshotWriter.create, **keywords):
     return create(*arguments, **keywords, random_bytes=bytes)
 
 
-def _ignoring_the_time(files, needed, sizes, _time_ms, progress, replay=restore._replay):
-    return replay(files, needed, sizes, None, progress)
+def _ignoring_the_time(files, needed, _time_ms, progress, replay=restore._replay):
+    return replay(files, needed, None, progress)
 
 
 # What is replaced, by what, the first seed to try, and the rule that it breaks.

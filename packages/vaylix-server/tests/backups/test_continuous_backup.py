@@ -314,18 +314,60 @@ async def test_revisions_also_pass_those_of_a_database_that_served_meanwhile(
 
 
 @pytest.mark.medium
-async def test_verify_follows_a_restored_database_unless_the_original_goes_on(site) -> None:
+async def test_the_commands_follow_a_restored_database_unless_the_original_goes_on(site) -> None:
     async with site.server() as client:
         await site.write(client, b"1")
+    (original,) = site.store.glob("server-*")
     assert site.restore(name="b").exit_code == 0
     async with site.server("b") as client:
         await site.write(client, b"2")
     assert site.tool("verify").exit_code == 0
-    assert "was restored as" in site.tool("list").stdout
-    assert "--database" in site.restore().stderr
+    listed = site.tool("list").stdout
+    for text in ("was restored as", f"from {original.name} as of 2", str(site.path / "b")):
+        assert text in listed
+    assert await site.restored_value() == b"2"
     async with site.server() as client:
         await site.write(client, b"3")
-    assert "--database" in site.tool("verify").stderr
+    for done in (site.tool("verify"), site.restore()):
+        assert done.exit_code == 0
+        assert f"took {original.name}, which has outlived" in done.stderr
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("copied_early", [0, 2])
+async def test_files_that_arrive_late_in_a_new_store_are_no_fork(site, copied_early) -> None:
+    times = []
+    for value in (b"0", b"1", b"2"):
+        async with site.server() as client:
+            await site.write(client, b"first")
+            times.append(await site.write(client, value))
+    old = site.store.rename(site.path / "old")
+    for path in sorted(old.glob("server-*/*/*"))[:copied_early]:
+        (site.store / path.parent.relative_to(old)).mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, site.store / path.relative_to(old))
+    async with site.server() as client:
+        await site.write(client, b"moved")
+    shutil.copytree(old, site.store, dirs_exist_ok=True)
+    assert site.tool("verify").exit_code == 0
+    assert await site.restored_value() == b"moved"
+    for number, time_ms in enumerate(times):
+        assert await site.restored_value("--to-time", time_text(time_ms)) == b"%d" % number
+
+
+async def test_a_restore_says_that_it_retries_a_listing_that_broke_off(site, monkeypatch) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    listing, failures = list(DirectoryStore(site.store).list("")), [OSError("503 SlowDown")]
+
+    def failing_once(_store, _prefix):
+        yield from listing
+        if failures:
+            raise failures.pop()
+
+    monkeypatch.setattr(DirectoryStore, "list", failing_once)
+    done = site.restore()
+    assert "503 SlowDown; retrying" in done.stderr
+    assert "keys=1" in done.stdout
 
 
 @pytest.mark.medium

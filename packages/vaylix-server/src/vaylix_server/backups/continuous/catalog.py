@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import struct
+from bisect import bisect_left
 from collections import defaultdict
+from copy import copy
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from itertools import count, takewhile
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import groupby, pairwise
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.names import chain_number, database_of, is_cluster
-from vaylix_storage.errors import KeyringError, RestorePointError
+from vaylix_server.backups.continuous.names import FileName, chain_number, database_of, is_cluster
+from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from vaylix_server.backups.continuous.files import Origin
-    from vaylix_server.backups.continuous.names import BackupKey, FileName
+    from vaylix_server.backups.continuous.files import Origin, PieceHead
+    from vaylix_server.backups.continuous.names import BackupKey
     from vaylix_server.interfaces import StoredFile
 
 
 EPOCH = datetime.fromtimestamp(0, UTC)
+# A listed piece: serial, index, time, uptime and size. A week can have millions, and as objects
+# they would take six times the memory. Records sort by serial.
+_RECORD: Final = struct.Struct(">5Q")
 
 
 class Span(NamedTuple):
@@ -29,83 +36,169 @@ class Span(NamedTuple):
 
 
 class Route(NamedTuple):
-    """A base, and the pieces that follow it without a gap."""
+    """A base, and the last of the pieces that follow it without a gap."""
 
     base: FileName
-    pieces: list[FileName]
+    last: FileName
 
     @property
     def span(self) -> Span:
         """The times that it reaches; none if the first is after the last."""
-        return Span(self.base.time_ms, self.pieces[-1].time_ms)
+        return Span(self.base.time_ms, self.last.time_ms)
 
 
 class Chain:
-    """The files of one chain."""
+    """The files of one chain, with their sizes."""
 
-    def __init__(self) -> None:
-        self.bases: list[FileName] = []
-        self.pieces: dict[int, FileName] = {}
+    def __init__(self, database: str, name: str) -> None:
+        self._folder = database, name
+        self.bases: dict[FileName, int] = {}
+        self._records: list[bytes] = []
+
+    def add(self, file: FileName, size_bytes: int) -> None:
+        """Take a listed file; `sort` must follow the last."""
+        if file.is_base:
+            self.bases[file] = size_bytes
+        else:
+            self._records.append(_RECORD.pack(*file[2:6], size_bytes))
+
+    def sort(self) -> None:
+        """Order the pieces. Of several with one serial, the newest stays."""
+        self._records = [max(same) for _, same in groupby(sorted(self._records), _serial)]
+
+    def without(self, file: FileName) -> Chain:
+        """Return the same without a file."""
+        other = copy(self)
+        other.bases = {base: size for base, size in self.bases.items() if base != file}
+        if not file.is_base:
+            first, end = self._position(file.serial), self._position(file.serial + 1)
+            other._records = self._records[:first] + self._records[end:]  # noqa: SLF001
+        return other
+
+    def __contains__(self, file: FileName) -> bool:
+        return file in self.bases or file in dict(self.pieces(file.serial, file.serial))
+
+    @property
+    def piece_count(self) -> int:
+        """The number of its pieces."""
+        return len(self._records)
+
+    def pieces(self, first: int = 0, last: int = 2**64) -> Iterator[tuple[FileName, int]]:
+        """Yield name and size of the pieces between two serials, both included."""
+        return map(self._piece, range(self._position(first), self._position(last + 1)))
+
+    def pieces_from_last(self) -> Iterator[tuple[FileName, int]]:
+        """Yield name and size of all pieces, the newest first."""
+        return map(self._piece, reversed(range(self.piece_count)))
+
+    def files(self) -> Iterator[tuple[FileName, int]]:
+        """Yield name and size of bases and pieces."""
+        yield from self.bases.items()
+        yield from self.pieces()
 
     @property
     def last_piece(self) -> FileName:
         """The piece with the highest serial."""
-        return self.pieces[max(self.pieces)]
+        return self._piece(-1)[0]
 
     @property
     def begun_ms(self) -> int:
         """The time of its first base; that of its first piece if it has lost all bases."""
-        return min(file.time_ms for file in self.bases or self.pieces.values())
+        return min(file.time_ms for file in self.bases or [self._piece(0)[0]])
 
     def routes(self) -> Iterator[Route]:
         """Yield a route for each base that the pieces have caught up with."""
         for base in self.bases:
-            serials = takewhile(self.pieces.__contains__, count(base.serial))
-            pieces = [self.pieces[serial] for serial in serials]
-            if pieces and pieces[-1].last_index >= base.last_index:
-                yield Route(base, pieces)
+            if (last := self._last_before_gap(base.serial)) and last.last_index >= base.last_index:
+                yield Route(base, last)
 
     def orphans(self) -> set[int]:
         """Return the pieces before the first base: it is lost, or retention is removing them."""
-        first = min((base.serial for base in self.bases), default=max(self.pieces) + 1)
-        return {serial for serial in self.pieces if serial < first}
+        first = min((base.serial for base in self.bases), default=self.last_piece.serial + 1)
+        return set(map(_serial, self._records[: self._position(first)]))
 
     def missing_serials(self) -> set[int]:
         """Return the pieces that are missing between the first base and the last piece."""
-        first = min((base.serial for base in self.bases), default=max(self.pieces))
-        return set(range(first, max(self.pieces))) - self.pieces.keys()
+        first = min((base.serial for base in self.bases), default=self.last_piece.serial)
+        serials = [first - 1, *map(_serial, self._records[self._position(first) :])]
+        return {serial for low, high in pairwise(serials) for serial in range(low + 1, high)}
+
+    def _position(self, serial: int) -> int:
+        return bisect_left(self._records, serial, key=_serial)
+
+    def _piece(self, position: int) -> tuple[FileName, int]:
+        serial, index, time_ms, uptime_ms, size = _RECORD.unpack(self._records[position])
+        return FileName(*self._folder, serial, index, time_ms, uptime_ms, is_base=False), size
+
+    def _last_before_gap(self, serial: int) -> FileName | None:
+        records, start = self._records, self._position(serial)
+        # The key counts the missing pieces up to a position.
+        end = bisect_left(
+            range(len(records)), 1, start, key=lambda at: _serial(records[at]) - serial - at + start
+        )
+        return self._piece(end - 1)[0] if end > start else None
 
 
+def _serial(record: bytes) -> int:
+    return int.from_bytes(record[:8])
+
+
+@dataclass(frozen=True, slots=True)
 class Database:
-    """The files of one folder. A chain counts once it has a piece."""
+    """The chains of one folder, in the order in which they began. A chain counts with a piece."""
 
-    def __init__(self, name: str, sizes: Mapping[FileName, int]) -> None:
-        self.name = name
-        self.sizes = sizes
-        chains: defaultdict[str, Chain] = defaultdict(Chain)
-        for file in sizes:
-            if file.is_base:
-                chains[file.chain].bases.append(file)
-            else:
-                chains[file.chain].pieces[file.serial] = file
-        order = sorted(chains, key=lambda name: (chain_number(name), name))
-        self.chains = {name: chains[name] for name in order if chains[name].pieces}
+    name: str
+    chains: Mapping[str, Chain]
+    # The name, and a number that changes with each upload.
+    version: str
+    # The newest file, by the store's clock.
+    modified_ms: int
+    # The head of the last readable piece of each chain; see `with_heads`.
+    heads: Mapping[str, PieceHead] = field(default_factory=dict)
 
-    @property
-    def version(self) -> str:
-        """The name, and a number that changes with each upload."""
-        return f"{self.name}@{max((file.uptime_ms for file in self.sizes), default=0)}"
+    def files(self) -> Iterator[tuple[FileName, int]]:
+        """Yield name and size of all files."""
+        for chain in self.chains.values():
+            yield from chain.files()
 
     def without(self, file: FileName) -> Database:
         """Return the same without a file."""
-        return Database(
-            self.name, {each: size for each, size in self.sizes.items() if each != file}
-        )
+        left = {**self.chains, file.chain: self.chains[file.chain].without(file)}
+        return replace(self, chains={name: each for name, each in left.items() if each.piece_count})
 
-    def only(self, chain: str) -> Database:
-        """Return the same with one chain."""
-        sizes = {file: size for file, size in self.sizes.items() if file.chain == chain}
-        return Database(self.name, sizes)
+    def only(self, chain: str | None) -> Database:
+        """Return the same with one chain, if one is named; raises RestorePointError."""
+        if chain is None:
+            return self
+        if chain not in self.chains:
+            raise RestorePointError(
+                f"{self.name} has no chain {chain}", remedy="`vaylix backup list` shows the chains"
+            )
+        return replace(self, chains={chain: self.chains[chain]})
+
+    def with_heads(self, heads: Mapping[str, PieceHead]) -> Database:
+        """Return the same with heads, and with each chain before those that continue it.
+
+        Numbers begin again in an empty store, so files that arrive late can have higher ones.
+        """
+        known = replace(self, heads=heads)
+        order: list[str] = []
+        for name in self.chains:
+            position = len(order)
+            for at in reversed(range(len(order))):
+                if name not in heads or order[at] in heads[name].origin.seen:
+                    break
+                if known.continues(order[at], name):
+                    position = at
+            order.insert(position, name)
+        return replace(known, chains={name: self.chains[name] for name in order})
+
+    def continues(self, later: str, earlier: str) -> bool:
+        """Return whether a chain began after the end of another, by both entries and time."""
+        end, chain = self.chains[earlier].last_piece, self.chains[later]
+        head = self.heads.get(later)
+        index = chain.last_piece.last_index if head is None else head.origin.first_index
+        return end.last_index <= index and end.time_ms <= chain.begun_ms
 
     def serving(self, time_ms: int | None) -> Database:
         """Return the chains that may serve a time, or the newest state.
@@ -146,7 +239,7 @@ class Database:
             for chain in self.chains.values()
             for route in chain.routes()
             if (
-                route.pieces[-1].last_index >= newest_index
+                route.last.last_index >= newest_index
                 if time_ms is None
                 else route.span.first_ms <= time_ms <= route.span.last_ms
             )
@@ -156,41 +249,35 @@ class Database:
 
 def _merit(route: Route) -> tuple[int, int, int]:
     """Prefer the chain that reaches furthest, then the least to replay."""
-    return route.pieces[-1].last_index, route.base.last_index, route.base.time_ms
+    return route.last.last_index, route.base.last_index, route.base.time_ms
 
 
 def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Database]:
-    """Return the databases of a store by name. Those of another key have no files."""
-    sizes: dict[str, dict[FileName, int]] = {}
+    """Return the databases of a store by name. Those of another key have no chains."""
+    folders: defaultdict[str, dict[str, Chain]] = defaultdict(dict)
+    uptime_ms: defaultdict[str, int] = defaultdict(int)
+    modified_ms: defaultdict[str, int] = defaultdict(int)
     for stored in listing:
-        file, folder = key.parse(stored.name), database_of(stored.name)
-        if file is not None:
-            sizes.setdefault(file.database, {})[file] = stored.size_bytes
-        elif folder is not None and not key.opens(folder):
-            sizes.setdefault(folder, {})
-    if not sizes:
-        raise RestorePointError("there is no backup at this URL", remedy="check --backup-url")
-    if not any(sizes.values()):
-        raise _wrong_key()
-    return {name: Database(name, sizes[name]) for name in sorted(sizes)}
+        if (file := key.parse(stored.name)) is not None:
+            name = file.database
+            if file.chain not in folders[name]:
+                folders[name][file.chain] = Chain(name, file.chain)
+            folders[name][file.chain].add(file, stored.size_bytes)
+            uptime_ms[name] = max(uptime_ms[name], file.uptime_ms)
+            modified_ms[name] = max(modified_ms[name], stored.modified_ms)
+        elif (folder := database_of(stored.name)) is not None and not key.opens(folder):
+            folders[folder] = {}
+    return {
+        name: Database(name, _sorted(folders[name]), f"{name}@{uptime_ms[name]}", modified_ms[name])
+        for name in sorted(folders)
+    }
 
 
-def choose(databases: Mapping[str, Database], name: str | None) -> Database:
-    """Return the named database, or the only one. An empty replacement must not win as newest."""
-    if name is not None and name not in databases:
-        raise RestorePointError(
-            f"this URL has no database {name}", remedy=f"name one of {', '.join(databases)}"
-        )
-    names = list(databases) if name is None else [name]
-    if len(names) != 1:
-        raise RestorePointError(
-            f"this URL has the databases {', '.join(databases)}",
-            remedy="`vaylix backup list` shows their times; name one of them with --database, or "
-            "delete the folders that are no longer needed",
-        )
-    if not databases[names[0]].sizes:
-        raise _wrong_key()
-    return databases[names[0]]
+def _sorted(chains: Mapping[str, Chain]) -> dict[str, Chain]:
+    for chain in chains.values():
+        chain.sort()
+    order = sorted(chains, key=lambda name: (chain_number(name), name))
+    return {name: chains[name] for name in order if chains[name].piece_count}
 
 
 def is_fork(earlier: FileName, later: str, origin: Origin) -> bool:
@@ -210,10 +297,3 @@ def time_text(time_ms: int) -> str:
     """Return a time as `--to-time` takes it."""
     moment = EPOCH + timedelta(milliseconds=time_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-
-
-def _wrong_key() -> KeyringError:
-    return KeyringError(
-        "the backup was written with another key",
-        remedy="pass the --backup-key-file that its servers had",
-    )

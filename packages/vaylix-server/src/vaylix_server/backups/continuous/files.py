@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.backups.continuous.names import BackupKey, FileName
     from vaylix_server.interfaces import BackupStore, StoredFile
+    from vaylix_server.state.restore_report import RestoreReport
     from vaylix_storage import Vfs
     from vaylix_storage.backend import SnapshotTransfer
 
@@ -54,25 +55,42 @@ class DamagedFileError(CorruptionError):
         self.file = file
 
 
-class Origin(msgspec.Struct, frozen=True):
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     """How a chain began: in which data directory, and at which entry.
 
     `seen` has the last serial that the most recent other chains had then. `restored_from` is the
-    `Database.version` that the directory was restored from.
+    `Database.version` that the directory was restored from, up to an entry and a time. Pieces of
+    older releases lack the fields after it.
     """
 
     node_id: str
     first_index: int
     seen: dict[str, int]
     restored_from: str | None = None
+    restored_index: int = -1
+    restored_time: str | None = None
+    node_name: str | None = None
+
+    def after(self, restore: RestoreReport | None) -> Origin:
+        """Return the same for a directory that a restore may have made."""
+        if restore is None:
+            return self
+        return msgspec.structs.replace(
+            self,
+            restored_from=restore.backup_version,
+            restored_index=restore.sequence,
+            restored_time=restore.time,
+        )
 
 
 class PieceHead(msgspec.Struct, frozen=True):
-    """The first chunk of a piece. The last two fields are those of the header of a dump."""
+    """The first chunk of a piece. Time and revision are those of the header of a dump."""
 
     origin: Origin
     created_at_ms: int
     source_revision: int | None
+    # A node that uploads nothing for longer has ended or is cut off; 0 if the node is stopping.
+    next_within_ms: int = 600_000
 
 
 class BackupFiles:
@@ -103,7 +121,7 @@ class BackupFiles:
             with _store_errors("read"):
                 return bool(has_file(self.key.path(file)))
         try:
-            with closing(self._download(file)) as chunks:
+            with closing(self.download(file)) as chunks:
                 next(chunks, None)
         except DamagedFileError:
             return False
@@ -136,11 +154,16 @@ class BackupFiles:
 
     @contextmanager
     def open(
-        self, file: FileName, size_bytes: int, on_read: Callable[[int], None] | None = None
+        self,
+        file: FileName,
+        size_bytes: int,
+        on_read: Callable[[int], None] | None = None,
+        prefetched: Sequence[bytes] | None = None,
     ) -> Iterator[SnapshotReader]:
         """Stream a file. Its content is authentic chunk by chunk, and whole only at the end."""
         path = self.key.path(file)
-        with closing(self._download(file)) as chunks:
+        with closing(self.download(file)) as download:
+            chunks = download if prefetched is None else iter(prefetched)
             source = cast("Vfs", _Source(chunks, size_bytes, on_read))
             try:
                 yield SnapshotReader.open(
@@ -151,11 +174,9 @@ class BackupFiles:
             except (CorruptionError, ForeignFormatError, KeyringError) as error:
                 raise DamagedFileError(file, path, f"it is damaged: {error.reason}") from error
 
-    def authenticate(
-        self, file: FileName, size_bytes: int, on_read: Callable[[int], None] | None = None
-    ) -> None:
+    def authenticate(self, file: FileName, size_bytes: int) -> None:
         """Read a file to its end."""
-        with self.open(file, size_bytes, on_read) as reader:
+        with self.open(file, size_bytes) as reader:
             for _ in reader.chunks():
                 pass
 
@@ -165,10 +186,10 @@ class BackupFiles:
             return msgspec.msgpack.decode(next(reader.chunks())[1], type=PieceHead)
 
     def batches(
-        self, file: FileName, size_bytes: int, on_read: Callable[[int], None]
+        self, file: FileName, size_bytes: int, prefetched: Sequence[bytes] | None
     ) -> Iterator[Batch]:
         """Yield the batches of a piece."""
-        with self.open(file, size_bytes, on_read) as reader:
+        with self.open(file, size_bytes, prefetched=prefetched) as reader:
             for section, plain in reader.chunks():
                 if section == _BATCHES:
                     yield from msgspec.msgpack.decode(plain, type=tuple[Batch, ...])
@@ -182,7 +203,8 @@ class BackupFiles:
             timeline=self.key.mac(file),
         )
 
-    def _download(self, file: FileName) -> Generator[bytes]:
+    def download(self, file: FileName) -> Generator[bytes]:
+        """Yield the sealed content of a file."""
         path = self.key.path(file)
         with _store_errors("read"):
             try:

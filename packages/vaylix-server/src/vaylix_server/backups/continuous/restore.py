@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_server.backups.continuous.catalog import is_fork, time_text
+from vaylix_server.backups.continuous.catalog import databases_in, is_fork, time_text
+from vaylix_server.backups.continuous.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
 from vaylix_server.state.machine import StateMachine
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database, Route
     from vaylix_server.backups.continuous.files import BackupFiles, PieceHead
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_storage import KeyProvider
+    from vaylix_storage import Batch, KeyProvider
     from vaylix_storage.offline import Progress
     from vaylix_storage.offline.internal import RestoreTarget
 
@@ -55,8 +56,31 @@ class Restored:
     time_ms: int
     # The wall clock of each chain's node at its last piece.
     uploaded_at_ms: list[int]
-    used: list[FileName]
+    used: Mapping[FileName, int]
     damage: list[DamagedFileError] = field(default_factory=list)
+
+
+def read_databases(files: BackupFiles) -> dict[str, Database]:
+    """Return the databases of a store by name, with their heads."""
+    listed = databases_in(files.list(), files.key)
+    return {name: read_heads(files, database) for name, database in listed.items()}
+
+
+def read_heads(files: BackupFiles, database: Database) -> Database:
+    """Return a database with the head of the last readable piece of each chain."""
+
+    def last_head(last: FileName, _size: int) -> PieceHead | None:
+        for piece, size in database.chains[last.chain].pieces_from_last():
+            with suppress(DamagedFileError):
+                head = files.head(piece, size)
+                # An idle node replaces its last piece. The listed name still dates that upload.
+                at_ms = head.created_at_ms + last.uptime_ms - piece.uptime_ms
+                return msgspec.structs.replace(head, created_at_ms=at_ms)
+        return None
+
+    ends = (next(chain.pieces_from_last()) for chain in database.chains.values())
+    heads = {file.chain: head.result() for file, _, head in concurrently(last_head, ends)}
+    return database.with_heads({name: head for name, head in heads.items() if head is not None})
 
 
 def rebuild(
@@ -72,23 +96,20 @@ def rebuild(
     """Return the state at a time, or the newest; raises StorageError rather than return less.
 
     Revisions also pass those of `others`, which may have served the same applications meanwhile.
+    All databases must have their heads.
     """
-    if chain is not None and chain not in database.chains:
-        raise RestorePointError(
-            f"{database.name} has no chain {chain}", remedy="`vaylix backup list` shows the chains"
-        )
-    offered = database if chain is None else database.only(chain)
+    offered = database.only(chain)
     usable = offered.serving(time_ms)
     newest = max((each.last_piece.last_index for each in usable.chains.values()), default=0)
-    heads = last_heads(files, database)
-    other_heads = [head for other in others for head in last_heads(files, other).values()]
+    heads = database.heads
+    other_heads = [head for other in others for head in other.heads.values()]
     damage: list[DamagedFileError] = []
     while (route := usable.route_to(time_ms, newest)) is not None:
         if chain is None:
-            _refuse_fork(database, heads, route.base.chain, time_ms)
-        used = _with_entries(route)
+            refuse_fork(database, route.base.chain, time_ms)
+        used = needed_files(usable, route)
         try:
-            machine = _replay(files, used, database.sizes, time_ms, progress)
+            machine = _replay(files, used, time_ms, progress)
         except DamagedFileError as error:
             # Without its traceback, which holds the partial state.
             damage.append(error.with_traceback(None))
@@ -158,63 +179,71 @@ def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], N
     return add
 
 
-def _with_entries(route: Route) -> list[FileName]:
-    """Return the base and those of its pieces that add entries."""
-    needed = [route.base]
-    for piece in route.pieces:
-        if piece.last_index > needed[-1].last_index:
-            needed.append(piece)
+def needed_files(database: Database, route: Route) -> dict[FileName, int]:
+    """Return the base of a route and those of its pieces that add entries, with their sizes."""
+    base, chain = route.base, database.chains[route.base.chain]
+    needed, index = {base: chain.bases[base]}, base.last_index
+    for piece, size in chain.pieces(base.serial, route.last.serial):
+        if piece.last_index > index:
+            needed[piece], index = size, piece.last_index
     return needed
 
 
-def _replay(
-    files: BackupFiles,
-    needed: list[FileName],
-    sizes: Mapping[FileName, int],
-    time_ms: int | None,
-    progress: Progress,
-) -> StateMachine:
-    """Replay until an entry is too late. A member that lagged may have named too late a time."""
-    base, *pieces = needed
-    expected = [base, *(each for each in pieces if time_ms is None or each.time_ms <= time_ms)]
-    on_read = byte_counter(progress, "reading the backup", sum(sizes[file] for file in expected))
-    machine = StateMachine(Keyspace())
-    with files.open(base, sizes[base], on_read) as reader:
+def open_route(
+    files: BackupFiles, needed: Mapping[FileName, int], on_read: Callable[[int], None]
+) -> tuple[StateMachine, Iterator[Batch]]:
+    """Return the state of the base of `needed_files`, and the batches of its pieces."""
+    machine, listed = StateMachine(Keyspace()), iter(needed.items())
+    with files.open(*next(listed), on_read) as reader:
         loader = StateLoader(machine, reader.meta)
         for section, plain in reader.chunks():
             loader.add(section, plain)
         loader.finish()
-    is_in_time = True
-    for piece in pieces:
-        for batch in files.batches(piece, sizes[piece], on_read):
-            is_in_time = time_ms is None or batch.timestamp_ms <= time_ms
-            if is_in_time and batch.last_index > machine.last_applied:
-                machine.replay(batch)
-                machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
-        if not is_in_time:
+
+    def prefetch(piece: FileName, size: int) -> list[bytes] | None:
+        # Pieces stay compressed until their turn, so the listed size bounds their memory.
+        return list(files.download(piece)) if size <= AHEAD_BYTES else None
+
+    def batches() -> Iterator[Batch]:
+        for piece, size, content in concurrently(prefetch, listed):
+            whole = list(files.batches(piece, size, content.result()))
+            on_read(size)
+            yield from whole
+
+    return machine, batches()
+
+
+def apply_batch(machine: StateMachine, batch: Batch) -> None:
+    """Replay a batch, unless the base had it."""
+    if batch.last_index > machine.last_applied:
+        machine.replay(batch)
+        machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
+
+
+def _replay(
+    files: BackupFiles, needed: Mapping[FileName, int], time_ms: int | None, progress: Progress
+) -> StateMachine:
+    """Replay until an entry is too late. A member that lagged may have named too late a time."""
+    total = sum(size for file, size in needed.items() if time_ms is None or file.time_ms <= time_ms)
+    on_read = byte_counter(progress, "reading the backup", total)
+    machine, batches = open_route(files, needed, on_read)
+    for batch in batches:
+        if time_ms is not None and batch.timestamp_ms > time_ms:
             break
+        apply_batch(machine, batch)
     return machine
 
 
-def last_heads(files: BackupFiles, database: Database) -> dict[str, PieceHead]:
-    """Return the head of the last readable piece of each chain."""
-    heads = {}
-    for name, chain in database.chains.items():
-        for piece in sorted(chain.pieces.values(), reverse=True):
-            with suppress(DamagedFileError):
-                heads[name] = files.head(piece, database.sizes[piece])
-                break
-    return heads
-
-
-def _refuse_fork(
-    database: Database, heads: Mapping[str, PieceHead], chosen: str, time_ms: int | None
-) -> None:
+def refuse_fork(database: Database, chosen: str, time_ms: int | None) -> None:
+    """Raise RestorePointError if another chain may hold another history than the chosen one."""
+    heads = database.heads
     if chosen not in heads:
         return
     own = heads[chosen].origin
     for name, head in heads.items():
         if name == chosen or head.origin.node_id != own.node_id:
+            continue
+        if database.continues(chosen, name) or database.continues(name, chosen):
             continue
         other = database.chains[name]
         # On a single server, a later chain that was begun by then would be the chosen one.

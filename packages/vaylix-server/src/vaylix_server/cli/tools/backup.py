@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_server.app.plugins import load_plugins
-from vaylix_server.backups.continuous.catalog import choose, databases_in, time_text
-from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.choice import candidates, choose, lifetimes
+from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import install, rebuild
-from vaylix_server.backups.continuous.verify import find_damage, successors
+from vaylix_server.backups.continuous.restore import install, read_databases, rebuild
+from vaylix_server.backups.continuous.verify import find_damage
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     PathOption,
@@ -29,12 +30,15 @@ from vaylix_server.cli.tools._common import (
 from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage import RealVfs
-from vaylix_storage.errors import RestorePointError
+from vaylix_storage.errors import KeyringError, RestorePointError
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
+    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.choice import Lifetime
+    from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.restore import Restored
 
 
@@ -59,7 +63,9 @@ def _store_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 _database_option = click.option(
-    "--database", metavar="NAME", help="Which database, if the URL has several."
+    "--database",
+    metavar="NAME",
+    help="Which database; by default the one that has outlived the others.",
 )
 _chain_option = click.option(
     "--chain", metavar="NAME", help="Use only this chain; needed if a copy of a server has run."
@@ -74,22 +80,27 @@ def backup() -> None:
 @backup.command("list")
 @_store_options
 def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
-    """Show the times that can be restored, judging by the names of the files."""
+    """Show the databases, and the times that can be restored, judging by the names of the files."""
     with errors_reported():
         files = _open(backup_url, backup_key_file)
-        databases = databases_in(files.list(), files.key)
-        replaced = successors(files, databases)
+        databases = _databases(files)
+    lives, current = lifetimes(databases), candidates(databases)
     for name, database in databases.items():
         emit(f"database {name}")
-        if name in replaced:
-            emit(f"  ended, and was restored as {replaced[name]}")
-        if not database.sizes:
+        for successor, life in lives.items():
+            if name in lives and life.resumes(lives[name]):
+                emit(f"  ended, and was restored as {successor}")
+        if not files.key.opens(name):
             emit("  written with another key")
         for span in database.spans():
             emit(f"  restorable from {time_text(span.first_ms)} to {time_text(span.last_ms)}")
+        if name in lives:
+            _show_lifetime(lives[name])
+        if len(databases) > 1 and current == [name]:
+            emit("  the default, since it has outlived the others")
         for chain_name, chain in database.chains.items():
             last = chain.last_piece
-            size = sum(database.sizes[file] for file in (*chain.bases, *chain.pieces.values()))
+            size = sum(size for _, size in chain.files())
             gaps = ", files are missing" if chain.missing_serials() or chain.orphans() else ""
             emit(
                 f"  chain {chain_name}: {time_text(chain.begun_ms)} to "
@@ -112,11 +123,8 @@ def verify_command(
     """
     with errors_reported():
         files = _open(backup_url, backup_key_file)
-        listed_ms, databases = now_ms(), databases_in(files.list(), files.key)
-        for ended, successor in ({} if database else successors(files, databases)).items():
-            click.echo(f"note: {ended} is not checked; it was restored as {successor}", err=True)
-            del databases[ended]
-        chosen = choose(databases, database)
+        listed_ms = now_ms()
+        chosen = _choose(files, _databases(files), database, may_guess=True)
         restored = rebuild(
             files, chosen, time_ms=None, chain=chain, wall_ms=now_ms, progress=progress()
         )
@@ -132,7 +140,8 @@ def verify_command(
             click.echo("the newest state can be restored, but some earlier times may not", err=True)
             sys.exit(EXIT_CORRUPT)
         _check_age(restored, listed_ms)
-    click.echo(f"the backup restores, and its {len(chosen.sizes)} files are intact", err=True)
+    count = sum(len(each.bases) + each.piece_count for each in chosen.chains.values())
+    click.echo(f"the backup restores, and its {count} files are intact", err=True)
 
 
 @backup.command("restore")
@@ -176,8 +185,8 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         files = _open(backup_url, backup_key_file)
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
-        databases = databases_in(files.list(), files.key)
-        chosen = choose(databases, database)
+        databases = _databases(files)
+        chosen = _choose(files, databases, database)
         restored = rebuild(
             files,
             chosen,
@@ -191,7 +200,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
     for error in restored.damage:
-        click.echo(f"note: other files replaced {error.path}: {error.reason}", err=True)
+        _note(f"other files replaced {error.path}: {error.reason}")
     if replaced is not None:
         click.echo(f"the old target is kept in {replaced}", err=True)
     _show(restored)
@@ -202,7 +211,61 @@ def _open(url: str | None, key_file: Path | None) -> BackupFiles:
     if not url or key_file is None:
         raise click.UsageError("pass --backup-url and --backup-key-file, or a --config with both")
     store = load_plugins(disabled=disabled_plugins()).backup_store(unwrapped(url))
-    return BackupFiles(store, read_key(key_file))
+    files = RetryingFiles(store, read_key(key_file), _note)
+    click.get_current_context().call_on_close(files.close)
+    return files
+
+
+def _note(text: str) -> None:
+    click.echo(f"note: {text}", err=True)
+
+
+def _databases(files: BackupFiles) -> dict[str, Database]:
+    if not (databases := read_databases(files)):
+        raise RestorePointError("there is no backup at this URL", remedy="check --backup-url")
+    _check_key(files, *databases)
+    return databases
+
+
+def _check_key(files: BackupFiles, *databases: str) -> None:
+    if not any(map(files.key.opens, databases)):
+        raise KeyringError(
+            "the backup was written with another key",
+            remedy="pass the --backup-key-file that its servers had",
+        )
+
+
+def _choose(
+    files: BackupFiles,
+    databases: Mapping[str, Database],
+    name: str | None,
+    *,
+    may_guess: bool = False,
+) -> Database:
+    chosen = choose(databases, name, may_guess=may_guess)
+    _check_key(files, chosen.name)
+    if name is None and (others := ", ".join(sorted(databases.keys() - {chosen.name}))):
+        if len(candidates(databases)) == 1:
+            _note(f"took {chosen.name}, which has outlived {others}; --database takes another")
+        else:
+            _note(f"took {chosen.name}, and not {others}; a restore would need --database now")
+    return chosen
+
+
+def _show_lifetime(life: Lifetime) -> None:
+    point = f" as of {life.origin.restored_time}" if life.origin.restored_time else ""
+    emit(
+        f"  origin: restored from {life.source}{point}"
+        if life.source
+        else "  origin: not a restore"
+    )
+    emit(f"  nodes: {', '.join(life.nodes)}")
+    emit(
+        f"  last write: by {time_text(life.written_ms)}"
+        if life.written_ms
+        else "  last write: none in this backup"
+    )
+    emit(f"  last upload: {time_text(life.uploaded_ms)}{', at a stop' if life.is_stopped else ''}")
 
 
 def _check_age(restored: Restored, listed_ms: int) -> None:

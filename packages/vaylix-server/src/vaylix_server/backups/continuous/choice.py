@@ -1,0 +1,130 @@
+"""Which database of a URL the commands take. Reads no file and no clock.
+
+A database *outlives* another if it has uploaded after the other stopped or missed an upload, by the
+clocks of both the nodes and the store. It then *supersedes* the other:
+
+1. if it is the older one, as production is beside a copy that ran for a while;
+2. if it was restored or grown from earlier data, and has taken writes since the other ended;
+3. if it was restored from all entries of the other.
+
+So neither an empty replacement nor a forgotten copy supersedes a database that was lost.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
+
+from vaylix_storage.errors import RestorePointError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from vaylix_server.backups.continuous.catalog import Chain, Database
+
+
+# The resolution of the timestamps of S3.
+_STORE_TICK_MS: Final = 1000
+
+
+class Lifetime:
+    """When a database with heads began, was written and ended. Times are Unix time in ms."""
+
+    def __init__(self, database: Database) -> None:
+        self.database, heads, chains = database, database.heads, database.chains
+        origins = [head.origin for head in heads.values()]
+        self.directories = {origin.node_id for origin in origins}
+        self.nodes = sorted({origin.node_name or origin.node_id for origin in origins})
+        # In a cluster, only the restored node knows of the restore.
+        self.origin = max(reversed(origins), key=lambda origin: bool(origin.restored_from))
+        self.source = (self.origin.restored_from or "").partition("@")[0]
+        self.uploaded_ms = max(head.created_at_ms for head in heads.values())
+        self.due_ms = max(head.created_at_ms + head.next_within_ms for head in heads.values())
+        self.is_stopped = self.due_ms == self.uploaded_ms
+        # Retention removes the first files, but the uptime goes on.
+        self.begun_ms = min(
+            min(chains[name].begun_ms, head.created_at_ms - chains[name].last_piece.uptime_ms)
+            for name, head in heads.items()
+        )
+        self.last_index = max(chain.last_piece.last_index for chain in chains.values())
+        # The first piece that has the last entry; 0 if no chain has added an entry.
+        self.written_ms = max(
+            _written_ms(chains[name], head.origin.first_index) for name, head in heads.items()
+        )
+
+    def outlives(self, other: Lifetime) -> bool:
+        """Return whether it has uploaded after the other had ended."""
+        by_store_ms = self.database.modified_ms - other.database.modified_ms + _STORE_TICK_MS
+        return min(self.uploaded_ms, other.uploaded_ms + by_store_ms) > other.due_ms
+
+    def supersedes(self, other: Lifetime) -> bool:
+        """Return whether a restore prefers it to the other."""
+        is_original = other.source == self.database.name
+        is_copy = self.source == other.database.name
+        if is_original and other.is_stopped and not other.written_ms:
+            # The copy has nothing of its own, so the next upload of the original is not awaited.
+            return self.due_ms > other.due_ms
+        is_derived = bool(self.source or self.directories & other.directories)
+        return self.outlives(other) and (
+            is_original
+            or (not is_copy and self.begun_ms < other.begun_ms)
+            or (is_derived and self.written_ms > other.uploaded_ms)
+            or (is_copy and self.origin.restored_index >= other.last_index)
+        )
+
+    def resumes(self, other: Lifetime) -> bool:
+        """Return whether it was restored from the other, which has uploaded nothing since."""
+        return self.origin.restored_from == other.database.version and not other.supersedes(self)
+
+
+def _written_ms(chain: Chain, first_index: int) -> int:
+    index = chain.last_piece.last_index
+    same = takewhile(lambda piece: piece[0].last_index == index, chain.pieces_from_last())
+    return min(file.time_ms for file, _ in same) if index > first_index else 0
+
+
+def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
+    """Return the lifetimes of the databases that have a readable piece."""
+    return {name: Lifetime(database) for name, database in databases.items() if database.heads}
+
+
+def candidates(databases: Mapping[str, Database]) -> list[str]:
+    """Return the databases that no other supersedes. An unreadable one may be the right one."""
+    lives = lifetimes(databases)
+    ended = {name for name in lives if any(each.supersedes(lives[name]) for each in lives.values())}
+    return [name for name in databases if name not in ended]
+
+
+def likeliest(databases: Mapping[str, Database]) -> list[str]:
+    """Narrow the candidates by a guess, which only a check may use.
+
+    A database yields to one that resumes it, and a copy to its original while both upload.
+    """
+    lives, names = lifetimes(databases), candidates(databases)
+    ended = {name for name in lives if any(each.resumes(lives[name]) for each in lives.values())}
+    names = [name for name in names if name not in ended] or names
+    originals = lives.keys() & names
+    copies = {
+        name
+        for name, life in lives.items()
+        if life.source in originals and not life.outlives(lives[life.source])
+    }
+    return [name for name in names if name not in copies]
+
+
+def choose(
+    databases: Mapping[str, Database], name: str | None, *, may_guess: bool = False
+) -> Database:
+    """Return the named database, or the one that supersedes all others; RestorePointError."""
+    if name is not None and name not in databases:
+        raise RestorePointError(
+            f"this URL has no database {name}", remedy=f"name one of {', '.join(databases)}"
+        )
+    names = [name] if name else (likeliest if may_guess else candidates)(databases)
+    if len(names) != 1:
+        raise RestorePointError(
+            f"this URL has the databases {', '.join(names)}, and each may be the one in use",
+            remedy="`vaylix backup list` shows their origins, nodes and last writes; name one of "
+            "them with --database",
+        )
+    return databases[names[0]]

@@ -1,0 +1,71 @@
+"""What a listing costs, and which of its databases the commands take."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+import pytest
+
+from vaylix_server.backups.continuous.catalog import databases_in
+from vaylix_server.backups.continuous.choice import candidates, likeliest
+from vaylix_server.backups.continuous.files import Origin, PieceHead
+from vaylix_server.backups.continuous.names import BackupKey, FileName
+from vaylix_server.interfaces import StoredFile
+
+KEY, CHAIN, MINUTE = BackupKey(bytes(32)), f"000001-{0:016}", 60_000
+
+
+def database(identity, first, last, *, wrote=0, source=None, skew=0, **options):
+    """Return a database that has uploaded each minute, and has written until the minute `wrote`."""
+    name, listing = KEY.database(identity, is_cluster=False), []
+    for minute in range(options.get("kept_from", first), last + 1):
+        times = (minute + skew) * MINUTE, (minute - first) * MINUTE
+        file = FileName(name, CHAIN, minute, max(first, min(minute, wrote)), *times, is_base=False)
+        listing.append(StoredFile(KEY.path(file), 1, minute * MINUTE))
+    version = source and (source.version if options.get("resumes") else f"{source.name}@1")
+    origin = Origin(options.get("directory", identity), first, {}, version, options.get("index", 0))
+    head = PieceHead(origin, times[0], None, 0 if options.get("stopped") else 2 * MINUTE)
+    return databases_in(listing, KEY)[name].with_heads({CHAIN: head})
+
+
+P = database("p", 100, 200, wrote=150, kept_from=140)
+COPY = {"source": P}
+SUCCESSOR = {"source": P, "resumes": True}
+# The minutes and options of another database, what `restore` takes, and what `verify` takes.
+CASES = {
+    "a copy was killed": (160, 170, COPY | {"wrote": 170}, "p", "p"),
+    "a copy has just stopped": (190, 201, SUCCESSOR | {"stopped": True}, "p", "p"),
+    "a copy runs": (160, 201, COPY | {"wrote": 201}, "px", "p"),
+    "a copy runs with a clock ahead": (160, 200, COPY | {"wrote": 200, "skew": 60}, "px", "p"),
+    "a copy runs with a clock behind": (160, 200, COPY | {"skew": -60}, "px", "p"),
+    "a copy was forgotten": (120, 300, COPY | {"wrote": 125}, "px", "px"),
+    "the applications moved to a copy": (160, 300, COPY | {"wrote": 250}, "x", "x"),
+    "all entries were restored": (210, 220, SUCCESSOR | {"index": 150}, "x", "x"),
+    "an earlier time was restored": (210, 220, SUCCESSOR, "px", "x"),
+    "an earlier time is in use": (210, 220, SUCCESSOR | {"wrote": 215}, "x", "x"),
+    "an empty replacement": (210, 900, {"wrote": 900}, "px", "px"),
+    "a stray server before the window": (110, 120, {"wrote": 120}, "p", "p"),
+    "an unrelated server runs": (110, 199, {}, "px", "px"),
+    "it has become a cluster": (210, 220, {"wrote": 215, "directory": "p"}, "x", "x"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_database_is_taken_only_if_it_supersedes_the_other(case) -> None:
+    first, last, options, restored, verified = CASES[case]
+    both = {"p": P, "x": database("x", first, last, **options)}
+    databases = {each.name: each for each in both.values()}
+    assert candidates(databases) == [both[letter].name for letter in restored]
+    assert likeliest(databases) == [both[letter].name for letter in verified]
+
+
+def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() -> None:
+    sample, week = 1000, 3 * 8 * 86_400 / 0.8
+    files = (FileName(P.name, CHAIN, *[2**40 + n] * 4, is_base=False) for n in range(sample))
+    listing = [StoredFile(KEY.path(file), 600, 0) for file in files]
+    tracemalloc.start()
+    try:
+        databases_in(listing, KEY)
+        assert tracemalloc.get_traced_memory()[1] / sample * week < 300 << 20
+    finally:
+        tracemalloc.stop()
