@@ -18,7 +18,7 @@ from vaylix_resp._connection.router import Router
 from vaylix_resp._direct.outstanding import Outstanding
 from vaylix_resp._direct.runs import new_decoder
 from vaylix_resp._jobs.batch import Limits
-from vaylix_resp._jobs.service import JobService
+from vaylix_resp._jobs.service import Jobs, JobService
 from vaylix_resp._keyless import Connection
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._wire.parser import MalformedInput, Parser
@@ -46,7 +46,7 @@ class RespService:
     def __init__(self, context: ServiceContext) -> None:
         self.settings = context.settings
         self.status = context.status
-        self.jobs = JobService(Limits.of(context.settings), context.budget, context.warn)
+        self.jobs: Jobs = JobService(Limits.of(context.settings), context.budget, context.warn)
         self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
 
     async def start(self) -> None:

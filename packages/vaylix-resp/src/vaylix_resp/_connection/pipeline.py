@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_resp._jobs.job import Step
-    from vaylix_resp._jobs.service import JobService
+    from vaylix_resp._jobs.service import Jobs
     from vaylix_resp._keyless import Connection
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import CodecEvent
@@ -37,7 +37,7 @@ _UNREPORTED_BYTES_MAX: Final = 8 * 1024
 class Pipeline:
     """The commands of one connection outside of MULTI that are not answered yet."""
 
-    def __init__(self, connection: Connection, service: JobService) -> None:
+    def __init__(self, connection: Connection, service: Jobs) -> None:
         self._connection = connection
         self._service = service
         self._keys_max: int = service.shared_keys_max

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from vaylix_resp._connection.transaction import Deferred
     from vaylix_resp._direct.outstanding import Outstanding
     from vaylix_resp._jobs.job import Step
-    from vaylix_resp._jobs.service import JobService
+    from vaylix_resp._jobs.service import Jobs
     from vaylix_resp._keyless import Connection, Exchange, KeylessCommand
     from vaylix_resp._scripts.runner import Scripts
     from vaylix_resp._wire.values import Value
@@ -58,7 +58,7 @@ class Router:
     """The state of one connection beyond its input."""
 
     def __init__(
-        self, connection: Connection, outstanding: Outstanding, jobs: JobService, scripts: Scripts
+        self, connection: Connection, outstanding: Outstanding, jobs: Jobs, scripts: Scripts
     ) -> None:
         self._connection = connection
         self._client = connection.client

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from vaylix_resp._commands import Direct
     from vaylix_resp._jobs.job import Step
-    from vaylix_resp._jobs.service import JobService
+    from vaylix_resp._jobs.service import Jobs
     from vaylix_resp._keyless import Connection
     from vaylix_resp._wire.values import Value
 
@@ -52,7 +52,7 @@ class Transaction:
     """
 
     def __init__(
-        self, connection: Connection, service: JobService, step_of: Callable[[list[bytes]], Step]
+        self, connection: Connection, service: Jobs, step_of: Callable[[list[bytes]], Step]
     ) -> None:
         self._client = connection.client
         self._settings = connection.settings

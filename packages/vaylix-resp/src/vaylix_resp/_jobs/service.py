@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from vaylix_protocol import GUARDS_MAX, ErrorCode, error_reply
 from vaylix_resp._jobs.batch import SENT_STEPS_PER_TURN, carry_out, send, take_jobs
@@ -43,6 +43,19 @@ _TURNS_TO_WORKER: Final = 3
 
 # The user, `has_script` and `may_write`.
 _Kind: TypeAlias = tuple[str | None, bool, bool]
+
+
+class Jobs(Protocol):
+    """The interface of `JobService`, so that a compiled codec also runs without an event loop."""
+
+    limits: Limits
+    shared_keys_max: int
+
+    def submit(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
+        """Carry out a job, and call `done` with its replies."""
+
+    async def stop(self) -> None:
+        """End all jobs."""
 
 
 class JobService:
