@@ -144,16 +144,6 @@ def entry_of(key: bytes, items: Items, now_ms: int) -> Entry:
     return entry
 
 
-def prefix_index(entries: list[Entry]) -> int:
-    """Return an index that differs after any change of these keys.
-
-    A write raises the highest index. A delete and the end of a holder leave no revision behind, so
-    they lower the sum. A holder counts twice, since its end may also raise the highest index by 1.
-    """
-    highest = max([entry.index for entry in entries], default=EMPTY_INDEX)
-    return highest + sum([3 if entry.session else 1 for entry in entries])
-
-
 def deletions(page: Items, now_ms: int, name_bytes_max: int) -> list[vtp.Atomic]:
     """Return the writes that delete a page of a prefix. A lock delay outlasts them.
 
