@@ -10,7 +10,7 @@ EVERY_KEY = ((b"",), None)
 
 def hold_natively(run, commands):
     """Put commands into an empty run as a session does: as a span, where there is one."""
-    span = _admit(commands) if encoded.IS_NATIVE else None
+    span = admit(commands) if encoded.IS_NATIVE else None
     if span is not None and span.count == len(commands):
         run.hold(span, span.count, span.write_count, None, 0)
         return
@@ -26,7 +26,7 @@ def results_of(run, results):
     return list(encoded.decode_results(run.encoded_results) if run.encoded_results else results)
 
 
-def _admit(commands):
+def admit(commands, reply_bytes_max=LARGE):
     admission = encoded.Admission(
         key_bytes_max=1024,
         value_bytes_max=LARGE,
@@ -34,7 +34,7 @@ def _admit(commands):
         queue_max=256,
         guards_max=256,
         command_bytes_max=LARGE,
-        reply_bytes_max=LARGE,
+        reply_bytes_max=reply_bytes_max,
         readable=EVERY_KEY,
         writable=EVERY_KEY,
         value_weight=1,

@@ -6,6 +6,7 @@ import asyncio
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_resp._commands.sizes import over_quota
 from vaylix_resp._jobs.job import ABANDONED, Call, Script, reply_bytes
 from vaylix_resp._wire.values import Error
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 # Not Final: tests lower these. A log entry has at most 16 MiB.
 WRITTEN_BYTES_MAX = 15 * 1024 * 1024
-REPLY_BYTES_MAX = 16 * 1024 * 1024
+REPLY_BYTES_MAX = EXEC_EACH_REPLY_BYTES_MAX
 TURN_SECONDS = 0.005
 # A batch is slow once its scripts have run for this time together.
 SLOW_SECONDS = 0.1
