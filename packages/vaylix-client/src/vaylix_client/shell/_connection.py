@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.settings import Settings
-from vaylix_client._connection.failover import FAILURES, Failover, is_redirected
+from vaylix_client._connection.failover import FAILURES, LEFT, Failover, is_redirected
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
 from vaylix_client._connection.search import Search
@@ -25,6 +25,7 @@ from vaylix_client.errors import (
     ClientError,
     ConnectError,
     InvalidCallError,
+    NotLeaderError,
     ServerError,
     server_error,
 )
@@ -196,6 +197,8 @@ class ShellConnection:
             if not isinstance(outcome, ServerError):
                 raise cause.not_connected() from outcome
             outcome = ErrorReply(cause.code, cause.name, cause.message)
+        if isinstance(outcome, ErrorReply) and self._must_leave(command, outcome):
+            self._link.abort(LEFT)
         self._is_left = (
             isinstance(outcome, ErrorReply) and self._link.recovers and not self._link.is_usable
         )
@@ -205,6 +208,15 @@ class ShellConnection:
             self._ask = None
             self._link.note_login((command.username, command.password))
         return outcome
+
+    def _must_leave(self, command: Command, refusal: ErrorReply) -> bool:
+        """Return whether the next command dials again, which would lose a transaction or a pin."""
+        assert self._link is not None, "not connected"
+        if self._is_pinned or self._queued is not None or isinstance(command, Auth):
+            return False
+        error = server_error(refusal)
+        is_cut_off = isinstance(error, NotLeaderError) and self._route.is_cut_off(error)
+        return is_cut_off and self._link.recovers
 
     @property
     def _credentials(self) -> tuple[str, str] | None:

@@ -118,8 +118,7 @@ class MemoryLimit:
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""
-        assert self._limit_bytes is not None
-        why = f"{memory_limit(self._limit_bytes)} is reached; remove keys, or wait"
+        why = f"{memory_limit(self._limit_bytes or 0)} is reached; remove keys, or wait"
         return ErrorCode.QUOTA_EXCEEDED.reply(why)
 
     def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
