@@ -26,6 +26,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} problems; HEALTH gives the reason"
+      # Twelve rounds of the default --data-check-interval-seconds. A difference raises one of the two rules above.
+      - alert: VaylixDataNotCompared
+        expr: vaylix_replication_data_agreement_age_seconds > 2 * 3600
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "no majority has confirmed the data of {{ $labels.node }} for {{ $value | humanizeDuration }}"
       - alert: VaylixFrequentElections
         expr: delta(vaylix_replication_term[15m]) > 5
         for: 5m

@@ -26,6 +26,20 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{alertname="VaylixNotReady"}', value: 1 }]
 
+  - name: a node that has diverged alerts, and so does one whose data are not compared
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_server_ready{instance="x"}', values: 0x10 }
+      - { series: 'vaylix_replication_has_leader{instance="x", node="a"}', values: 1x10 }
+      - { series: 'vaylix_replication_data_agreement_age_seconds{instance="y", node="b"}', values: 7000+60x10 }
+      - { series: 'vaylix_replication_data_agreement_age_seconds{instance="z", node="c"}', values: 1200+60x10 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="VaylixNotReady", instance="x"}', value: 1 }
+          - { labels: '{alertname="VaylixDataNotCompared", instance="y"}', value: 1 }
+
   - name: the newest backup of any node counts
     interval: 1m
     input_series:

@@ -22,6 +22,7 @@ from vaylix_tui.widgets.node_tables import resource_table, service_table
 HEALTHY = (node("node-1"), node("node-2"), node("node-3", applied=1_284_911))
 
 DISK = {"ready": "false", "status": "degraded", "reason": "log_failed: no space left on device"}
+DIVERGED = DISK | {"reason": "data_diverged: the data of this node differ"}
 MAINTENANCE = {"maintenance_mode": "true"}
 READER = {"replication": {}, "refused": {"SHOW REPLICATION": "SRV-017"}}
 # The leader has not heard from node-3 since it stopped answering the console.
@@ -58,6 +59,11 @@ SITUATIONS = {
         cluster(HEALTHY[0], HEALTHY[1], node("node-3", said=DISK)),
         "× node-3 cannot write: log_failed",
         "It serves only reads. Repair the disk, restart the server.",
+    ),
+    "data diverged": (
+        cluster(HEALTHY[0], HEALTHY[1], node("node-3", said=DIVERGED)),
+        "× node-3 has other data than the majority: data_diverged",
+        "It serves no clients. Test its memory, replace it with an empty node.",
     ),
     "two disks": (
         cluster(electing("node-1"), node("node-2", said=DISK), node("node-3", said=DISK)),

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from vaylix_node.internal.network.wire import SECRET_ID_BYTES, Control
+from vaylix_server.state.digest import Digest
 
 # The largest forwarded run, and the most results in one reply.
 FORWARD_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -92,6 +93,9 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     disk_bytes: int | None = None
     # It answers with another directory. This is no `state`, which older releases take as reachable.
     is_emptied: bool = False
+    # Only in what a member says of itself; see `monitors.data_check`.
+    digests: tuple[Digest, ...] = ()
+    is_diverged: bool = False
 
     @property
     def is_reachable(self) -> bool | None:
@@ -102,7 +106,7 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 class ClusterView(Control, frozen=True, tag=64, kw_only=True):
     """The members as `observer` sees them. Only for a node whose hello has `accepts_views`.
 
-    With the term 0, which is never current, a member only reports on its own backup and disk.
+    With the term 0, which is never current, a member only reports on itself.
     """
 
     observer: str

@@ -174,6 +174,16 @@ class ClusterReport:
         text = None if self._node is None else self._node.emptied()
         return [] if text is None else [("emptied", text)]
 
+    def agreement(self) -> _Pairs:
+        """Return the field of HEALTH for a node whose data have agreed since its start."""
+        agreed = None if self._node is None else self._node.data_check.agreed
+        return [] if agreed is None else [("data_agreed_index", agreed.index)]
+
+    @property
+    def agreement_age_seconds(self) -> float | None:
+        """The time since its data last agreed with a majority; None if it does not compare them."""
+        return None if self._node is None else self._node.data_check.agreement_age_seconds
+
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""
         return [
@@ -345,6 +355,11 @@ class ClusterReport:
             f"CLUSTER JOIN {name} {address}"
             for name, address, _ in self._members()
             if name in view.members and view.members[name].is_emptied
+        ]
+        warnings += [
+            f"the data of {name} differ from those of the majority: replace that node"
+            for name, member in view.members.items()
+            if member.is_diverged
         ]
         return [*pairs, ("warning", "; ".join(warnings) or None)]
 

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Status
     from vaylix_server.cluster.messages import ClusterView
+    from vaylix_server.state.digest import Digest
 
 
 class _Membership(Protocol):
@@ -27,6 +28,14 @@ class _CatchUp(Protocol):
 class _Voters(Protocol):
     @property
     def missing(self) -> dict[str, bool]: ...
+
+
+class _DataCheck(Protocol):
+    @property
+    def agreed(self) -> Digest | None: ...
+    @property
+    def agreement_age_seconds(self) -> float | None: ...
+    def suspect_entries(self) -> range | None: ...
 
 
 class _Secret(Protocol):
@@ -63,6 +72,7 @@ class ClusterStatus:
     membership: _Membership
     catch_up: _CatchUp
     voters: _Voters
+    data_check: _DataCheck
     view: Callable[[], ClusterView | None]
     silent_members: Callable[[], list[str]]
     # Cause and remedy, if the members know this node with another directory.

@@ -138,6 +138,14 @@ class Replication:
         default=3000,
         metadata=setting(Number(1, U32), "Upper bound of the randomized election timeout."),
     )
+    data_check_interval_seconds: int = field(
+        default=600,
+        metadata=setting(
+            Number(0, U32),
+            "Interval at which nodes compare digests of their data; the same on every node. "
+            "0 turns the comparison off.",
+        ),
+    )
     follower_mode: str = field(
         default="redirect",
         metadata=setting(

@@ -11,7 +11,7 @@ from vaylix_server.snapshots.gc_tuning import GcPause
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Callable
 
     from vaylix_storage.backend import Storage
 
@@ -24,19 +24,33 @@ class StateReplacedError(StorageError):
 
 
 class IterationLock:
-    """Shared by snapshots, backups and restores; for the loop's thread."""
+    """Shared by snapshots, backups, restores and digests; for the loop's thread."""
 
     def __init__(self, storage: Storage) -> None:
         self._snapshots = storage.snapshots
         self._lock = asyncio.Lock()
         self._pause = GcPause()
+        # Ends an iteration that runs without the lock, and yields to any other.
+        self.cancel_background: Callable[[], None] | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether an iteration has the lock."""
+        return self._lock.locked()
 
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[None]:
         """For an iteration over all keys, of which there can be one at a time."""
         async with self._lock:
+            if self.cancel_background is not None:
+                self.cancel_background()
             with self._pause:
                 yield
+
+    def is_replaced(self, index: int) -> bool:
+        """Return whether there is a snapshot of a later entry."""
+        current = self._snapshots.current
+        return current is not None and current.index > index
 
     def check(self, index: int) -> None:
         """End the iteration over the state of this entry if a leader has replaced that state.
@@ -44,8 +58,7 @@ class IterationLock:
         It would keep all old keys in memory beside the new ones. This node takes no snapshot during
         another iteration, so a later one was installed.
         """
-        current = self._snapshots.current
-        if current is not None and current.index > index:
+        if self.is_replaced(index):
             raise StateReplacedError(
                 "this follower has replaced its data with a snapshot of the leader; try again"
             )

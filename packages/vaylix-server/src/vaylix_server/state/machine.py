@@ -128,6 +128,9 @@ class StateMachine:
         self.on_maintenance: Callable[[str | None], None] | None = None
         # Called after each batch and each installed snapshot; set while keys are watched.
         self.on_applied: Callable[[], None] | None = None
+        # Called after the first batch of each period of the log's time, if there is a period.
+        self.on_new_period: Callable[[], None] = lambda: None
+        self.period_ms = 0
         self.semantics_version = 0
         self.last_applied = 0
         self.last_term = 0
@@ -234,7 +237,9 @@ class StateMachine:
         assert batch.timestamp_ms >= self.last_timestamp_ms, "time does not go back"
         self.last_applied += batch.count
         self.last_term = batch.term
-        self.last_timestamp_ms = batch.timestamp_ms
+        previous_ms, self.last_timestamp_ms = self.last_timestamp_ms, batch.timestamp_ms
+        if self.period_ms and previous_ms // self.period_ms != batch.timestamp_ms // self.period_ms:
+            self.on_new_period()
         has_no_sources = self.semantics_version < SOURCES_VERSION and batch.kind == _KEYSPACE
         if has_no_sources and self.outcomes is not None:
             self.outcomes.note_loss(self.last_applied)

@@ -33,6 +33,8 @@ _OWN_NAMES: Final = frozenset(
         "LOCK",
         "UNFINISHED",
         "cluster-state.json",
+        "data-agreed.json",
+        "data-diverged.json",
         "data-engine",
         "fence.json",
         "keyring.bin",

@@ -156,6 +156,12 @@ def _disk(cluster: ClusterFacts) -> Verdict | None:
         return None
     node = failed[0]
     name, _, explanation = (node.problem or "").partition(":")
+    if name == "data_diverged":
+        return Verdict(
+            Grade.BAD,
+            f"{node.name} has other data than the majority: {name}",
+            "It serves no clients. Test its memory, replace it with an empty node.",
+        )
     if name != "log_failed":
         return Verdict(Grade.BAD, f"{node.name} is not serving: {name}", explanation.strip())
     alike = [each for each in failed if (each.problem or "").startswith(f"{name}:")]

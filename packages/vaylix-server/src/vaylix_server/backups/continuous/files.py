@@ -107,8 +107,12 @@ class BackupFiles:
 
     def put(self, file: FileName, sealed: Iterable[bytes]) -> None:
         """Upload a file."""
+        self.put_path(self.key.path(file), sealed)
+
+    def put_path(self, path: str, chunks: Iterable[bytes]) -> None:
+        """Upload a file under any name."""
         with _store_errors("written"):
-            self._store.put(self.key.path(file), sealed)
+            self._store.put(path, chunks)
 
     def delete(self, file: FileName) -> None:
         """Remove a file."""

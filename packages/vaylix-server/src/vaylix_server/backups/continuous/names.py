@@ -63,7 +63,11 @@ class BackupKey:
 
     def mac(self, file: FileName) -> bytes:
         """Return the MAC of a name. It is also the timeline of the file, which binds the two."""
-        return hmac.digest(self._name_key, f"{_stem(file)}.{_kind(file)}".encode(), "sha256")[:16]
+        return self.sign(f"{_stem(file)}.{_kind(file)}")
+
+    def sign(self, text: str) -> bytes:
+        """Return the MAC of any name."""
+        return hmac.digest(self._name_key, text.encode(), "sha256")[:16]
 
     def path(self, file: FileName) -> str:
         """Return the name in the store."""

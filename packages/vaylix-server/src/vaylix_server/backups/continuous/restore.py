@@ -18,6 +18,7 @@ from vaylix_server.backups.continuous.catalog import databases_in, is_fork, time
 from vaylix_server.backups.continuous.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport
 from vaylix_server.state.sections import StateLoader, StateSnapshot
@@ -58,6 +59,7 @@ class Restored:
     uploaded_at_ms: list[int]
     used: Mapping[FileName, int]
     damage: list[DamagedFileError] = field(default_factory=list)
+    is_suspect: bool = False
 
 
 def read_databases(files: BackupFiles) -> dict[str, Database]:
@@ -104,10 +106,12 @@ def rebuild(
     heads = database.heads
     other_heads = [head for other in others for head in other.heads.values()]
     damage: list[DamagedFileError] = []
+    suspects = find_suspects(files, database)
     while (route := usable.route_to(time_ms, newest)) is not None:
-        if chain is None:
-            refuse_fork(database, route.base.chain, time_ms)
-        used = needed_files(usable, route)
+        legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=chain is not None)
+        for leg in legs if chain is None else ():
+            refuse_fork(database, leg.base.chain, time_ms)
+        used = needed_files(usable, *legs)
         try:
             machine = _replay(files, used, time_ms, progress)
         except DamagedFileError as error:
@@ -121,11 +125,12 @@ def rebuild(
         return Restored(
             machine=machine,
             database=database,
-            chain=route.base.chain,
+            chain=legs[0].base.chain,
             time_ms=reached_ms if time_ms is None else time_ms,
             uploaded_at_ms=[head.created_at_ms for head in heads.values()],
             used=used,
             damage=damage,
+            is_suspect=legs[0].base in suspects,
         )
     raise _out_of_reach(offered, time_ms, damage)
 
@@ -179,13 +184,14 @@ def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], N
     return add
 
 
-def needed_files(database: Database, route: Route) -> dict[FileName, int]:
-    """Return the base of a route and those of its pieces that add entries, with their sizes."""
-    base, chain = route.base, database.chains[route.base.chain]
-    needed, index = {base: chain.bases[base]}, base.last_index
-    for piece, size in chain.pieces(base.serial, route.last.serial):
-        if piece.last_index > index:
-            needed[piece], index = size, piece.last_index
+def needed_files(database: Database, *routes: Route) -> dict[FileName, int]:
+    """Return the first base of these routes and their pieces that add entries, with sizes."""
+    first = routes[0].base
+    needed, index = {first: database.chains[first.chain].bases[first]}, first.last_index
+    for base, last in routes:
+        for piece, size in database.chains[base.chain].pieces(base.serial, last.serial):
+            if piece.last_index > index:
+                needed[piece], index = size, piece.last_index
     return needed
 
 

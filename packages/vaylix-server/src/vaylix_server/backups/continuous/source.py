@@ -50,6 +50,10 @@ class Source(Protocol):
     def log_bytes(self) -> int:
         """Return the size of the log."""
 
+    @property
+    def suspect_entries(self) -> Callable[[], range | None]:
+        """Returns the entries at which its bases may be wrong, once the node has diverged."""
+
     async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer]:
         """Open a snapshot of all that is applied."""
 
@@ -81,6 +85,7 @@ class NodeSource:
     cluster_id: Callable[[], str | None]
     is_current: Callable[[], bool]
     stale_ms: int
+    suspect_entries: Callable[[], range | None] = lambda: None
 
     def identity(self) -> tuple[str, str | None]:
         """Return the ids of the data directory and of the cluster."""

@@ -286,6 +286,8 @@ def _check_age(restored: Restored, listed_ms: int) -> None:
 
 def _show(restored: Restored) -> None:
     machine = restored.machine
+    if restored.is_suspect:
+        click.echo("warning: the node of this chain had diverged; the data may be wrong", err=True)
     emit(f"database={restored.database.name}")
     emit(f"chain={restored.chain}")
     emit(f"time={time_text(restored.time_ms)}")

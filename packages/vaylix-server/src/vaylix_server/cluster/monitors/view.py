@@ -1,4 +1,4 @@
-"""The state of each member, for SHOW CLUSTER. No decision of the cluster depends on it.
+"""The state of each member, for SHOW CLUSTER and the data check. Raft does not depend on it.
 
 Only the leader knows the lag of the members, and how many may fail. It sends its view to them once
 a second, and when a state changes. A node without a recent view of a leader that it reaches shows
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import PeerStatus, Status
+    from vaylix_server.cluster.monitors.data_check import DataCheck
     from vaylix_server.cluster.monitors.voters import VoterWatch
     from vaylix_server.limits.maintenance import Maintenance
 
@@ -47,6 +48,7 @@ class ViewExchange:
         peers: Peers,
         voters: VoterWatch,
         maintenance: Maintenance,
+        data_check: DataCheck,
         backup_lag_seconds: Callable[[], int | None] = lambda: None,
         disk_bytes: Callable[[], int | None] = lambda: None,
     ) -> None:
@@ -57,6 +59,7 @@ class ViewExchange:
         self._peers = peers
         self._voters = voters
         self._maintenance = maintenance
+        self._data_check = data_check
         self._received: ClusterView | None = None
         self._received_at = 0.0
         self._sent_summary: object = None
@@ -93,6 +96,14 @@ class ViewExchange:
             return self._silent_among(self._members(status))
         is_current = view is not None and view.term == status.term
         return self._silent_among(view.members) if view is not None and is_current else []
+
+    def reports(self) -> dict[str, MemberView]:
+        """Return what the other members have recently said of themselves."""
+        return {
+            name: report
+            for name, (report, reported_at) in self._reports.items()
+            if self._ms_since(reported_at) <= self._timeout_ms
+        }
 
     def receive(self, sender: str, view: ClusterView) -> None:
         """Keep the view of the present leader, and what the sender says of itself."""
@@ -159,6 +170,8 @@ class ViewExchange:
                 version=self._version,
                 backup_lag_seconds=self._backup_lag_seconds(),
                 disk_bytes=self._disk_bytes(),
+                digests=self._data_check.digests,
+                is_diverged=self._data_check.divergence is not None,
             )
         contact = self._peers.contact(name)
         if contact is None:
@@ -177,7 +190,12 @@ class ViewExchange:
         own, reported_at = self._reports.get(name, (member, 0.0))
         if self._ms_since(reported_at) > self._timeout_ms:
             return member
-        return replace(member, backup_lag_seconds=own.backup_lag_seconds, disk_bytes=own.disk_bytes)
+        return replace(
+            member,
+            backup_lag_seconds=own.backup_lag_seconds,
+            disk_bytes=own.disk_bytes,
+            is_diverged=own.is_diverged,
+        )
 
     def _with_progress(self, member: MemberView, peer: PeerStatus, status: Status) -> MemberView:
         """Add what only the leader knows. `match` is 0 until the member confirms in this term."""

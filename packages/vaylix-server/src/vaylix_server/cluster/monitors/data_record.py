@@ -1,0 +1,45 @@
+"""What the comparison of data keeps in the data directory, for the next start."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_node import DirectoryError
+from vaylix_storage import RealVfs, replace_file_durably
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_node.internal.members.state import ClusterState
+
+
+AGREED_NAME: Final = "data-agreed.json"
+DIVERGED_NAME: Final = "data-diverged.json"
+
+
+class DataRecord(msgspec.Struct, frozen=True):
+    """The entry of the last agreement, and the last one that was applied when this was written."""
+
+    cluster_id: str
+    agreed_index: int
+    applied_index: int
+
+    def write(self, path: Path) -> None:
+        """Store it durably; raises OSError or StorageError."""
+        replace_file_durably(RealVfs(), path, msgspec.json.encode(self) + b"\n")
+
+
+def read_record(path: Path, state: ClusterState | None) -> DataRecord | None:
+    """Return the record, unless it is of an earlier cluster; raises `DirectoryError`."""
+    try:
+        record = msgspec.json.decode(path.read_bytes(), type=DataRecord)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.MsgspecError) as error:
+        raise DirectoryError(
+            f"{path} cannot be read: {error}",
+            "replace the node if its earlier log reports data_diverged; otherwise delete the file",
+        ) from error
+    return record if state is not None and record.cluster_id == state.cluster_id else None

@@ -1,0 +1,218 @@
+"""A value changes in the memory of one node of a cluster."""
+
+import asyncio
+import re
+import shutil
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, stop_all, until
+from vaylix_server.backups.continuous import writer
+from vaylix_server.cli import tools
+from vaylix_server.cluster.monitors import data_check, view
+from vaylix_server.errors import StartupError
+from vaylix_server.settings import Settings
+from vaylix_server.state.digest import Digest
+from vaylix_server.testing import free_ports, serve_in_memory
+from vaylix_storage.keyspace._entry import make_entry
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch):
+    monkeypatch.setattr(view, "_SEND_INTERVAL_MS", 100)
+    monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.2)
+
+
+def corrupt(node):
+    table = node.server.services.keyspace.table
+    entry = table.find(b"k", 0)
+    table.put(b"k", make_entry(b"bad", entry.version, entry.expires_at_ms, entry.revision))
+
+
+async def write_and_agree(leader, *nodes):
+    assert await leader.ask(vtp.Set(b"k", b"good")) == vtp.Ok()
+    index = int((await leader.health())["last_applied_index"])
+
+    async def agree():
+        healths = [await node.health() for node in nodes]
+        return all(int(each.get("data_agreed_index", 0)) >= index for each in healths)
+
+    await until(agree)
+
+
+async def restart(node, **settings):
+    await node.stop()
+    node.settings = replace(node.settings, **settings)
+    await node.start()
+
+
+async def get(port, path):
+    reader, stream = await asyncio.open_connection("127.0.0.1", port)
+    stream.write(b"GET %s HTTP/1.1\r\n\r\n" % path)
+    with closing(stream):
+        return (await reader.read()).decode()
+
+
+async def test_a_leader_that_differs_hands_over_and_serves_nothing_until_it_is_replaced(tmp_path):
+    settings = {"data_check_interval_seconds": 1, "follower_mode": "serve"}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        bad, *others = await cluster.roles()
+        await write_and_agree(bad, *cluster.nodes)
+        corrupt(bad)
+        await bad.wait_for(role="follower", ready="false")
+        leader, other = await cluster.roles(others)
+        for command in (vtp.Get(b"k"), vtp.Set(b"k", b"1"), vtp.Backup()):
+            assert "data_diverged" in (await bad.ask(command)).message
+
+        async def warns():
+            return (
+                f"data of {bad.name} differ" in (await other.fields(vtp.ShowCluster()))["warning"]
+            )
+
+        await until(warns)
+        (port,) = free_ports(1)
+        await restart(bad, http_bind=f"127.0.0.1:{port}")
+        assert (await bad.ask(vtp.Get(b"k"))).code == "SRV-037"
+        assert re.match(r"(?s)HTTP/1.1 503.*data_diverged", await get(port, b"/readyz"))
+
+        # Only the diverged node has the last write, so only it can be elected.
+        await other.stop()
+        assert await leader.ask(vtp.Set(b"last", b"1")) == vtp.Ok()
+        await stop_all([leader, bad])
+        await bad.start()
+        await other.start()
+        await other.wait_for(role="leader", ready="true")
+        assert await other.ask(vtp.Get(b"last")) == vtp.Value(b"1")
+        await leader.start()
+
+        await bad.stop()
+        directory = bad.settings.data_dir
+        dry_run = CliRunner().invoke(tools.cluster, ["recover", f"--data-dir={directory}"])
+        assert "have diverged" in dry_run.stderr
+        (directory / "data-diverged.json").write_text("{")
+        with pytest.raises(StartupError, match=r"data-diverged\.json cannot be read"):
+            await bad.start()
+        shutil.rmtree(directory)
+        await bad.start()
+        leader, _ = await cluster.roles(others)
+        assert await leader.ask(vtp.ClusterRemove(bad.name)) == vtp.Ok()
+        join = vtp.ClusterJoin(bad.name, f"127.0.0.1:{bad.settings.port}")
+        assert await leader.ask(join) == vtp.Ok()
+        await write_and_agree(leader, *await cluster.roles())
+        assert f'data_agreement_age_seconds{{node="{bad.name}"}}' in await get(port, b"/metrics")
+
+
+async def test_a_read_replica_is_compared_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(data_check, "DIGESTS_MAX", 1)
+    async with LocalCluster(tmp_path, data_check_interval_seconds=1) as cluster:
+        leader, *others = await cluster.roles()
+        replica = await cluster.add("r", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        await write_and_agree(leader, leader, replica)
+        corrupt(replica)
+        await replica.wait_for_line("this node stops serving")
+        await write_and_agree(leader, leader, *others)
+        assert len(leader.server.services.cluster.status.view().members[leader.name].digests) == 1
+
+
+async def test_without_a_majority_nodes_only_report_until_they_agree(tmp_path, monkeypatch):
+    monkeypatch.setattr(data_check, "UNDECIDED_SECONDS", 0)
+    cluster = LocalCluster(tmp_path, data_check_interval_seconds=1)
+    *compared, off = cluster.nodes
+    off.settings = replace(off.settings, data_check_interval_seconds=0)
+    async with cluster:
+        leader, *_ = await cluster.roles()
+        await write_and_agree(leader, *compared)
+        corrupt(compared[0])
+        for node in compared:
+            await node.wait_for(status="degraded", ready="true")
+            assert (await node.health())["reason"].startswith("data_diverged:")
+        await write_and_agree(leader, *compared)
+        assert {(await node.health())["status"] for node in cluster.nodes} == {"ready"}
+
+
+async def test_digests_of_another_scheme_are_not_compared(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path, data_check_interval_seconds=1) as cluster:
+        leader, other, newer = await cluster.roles()
+        check = newer.server.services.cluster.status.data_check
+        monkeypatch.setattr(
+            check._rounds,
+            "_on_digest",
+            lambda own: check._add(Digest(own.scheme + 1, own.index, own.term, 0)),
+        )
+        for _ in range(2):
+            await write_and_agree(leader, leader, other)
+        assert check.digests[0].value == 0
+        assert not [node for node in cluster.nodes if "differ" in node.output.getvalue()]
+
+
+async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
+    store, key = tmp_path / "store", tmp_path / "key"
+    key.write_text("ab" * 32)
+    cluster = LocalCluster(tmp_path, data_check_interval_seconds=1)
+    cluster.nodes[1].settings = replace(cluster.nodes[1].settings, replication_role="leader")
+    # The only node with a backup, so a restore needs its base from before the agreement.
+    bad = cluster.nodes[0]
+    backup = {"backup_url": str(store), "backup_key_file": key, "backup_interval_seconds": 1}
+    bad.settings = replace(bad.settings, **backup)
+
+    async def uploaded(pattern):
+        async def find():
+            return list(store.glob(pattern))
+
+        return (await until(find))[0]
+
+    async def restore(*flags):
+        target = tmp_path / "restored"
+        shutil.rmtree(target, ignore_errors=True)
+        places = [
+            f"--backup-url={store}",
+            f"--backup-key-file={key}",
+            f"--target-dir={target}/data",
+        ]
+        done = CliRunner().invoke(tools.backup, ["restore", *places, *flags])
+        if done.exit_code:
+            return None, done.stderr
+        async with serve_in_memory(target, Settings(disable_auth=True)) as running:
+            return dict((await (await running.handshake()).ask(vtp.List())).pairs), done.stderr
+
+    async with cluster:
+        await cluster.nodes[1].wait_for(role="leader")
+        leader, *_ = await cluster.roles()
+        await uploaded("*/000001-*/*.log")
+        await write_and_agree(leader, bad)
+        # With the check off, the wrong value reaches a snapshot, and the base of the next start.
+        await restart(bad, data_check_interval_seconds=0)
+        leader, *_ = await cluster.roles()
+        await uploaded("*/000002-*/*.log")
+        corrupt(bad)
+        assert await leader.ask(vtp.Set(b"a", b"1")) == vtp.Ok()
+        await bad.wait_for(last_applied_index=(await leader.health())["last_applied_index"])
+        assert await bad.ask(vtp.Save()) == vtp.Ok()
+        await restart(bad)
+        chain = (await uploaded("*/000003-*/*.log")).parent.name
+        assert await leader.ask(vtp.Set(b"b", b"2")) == vtp.Ok()
+        await bad.wait_for(last_applied_index=(await leader.health())["last_applied_index"])
+        await bad.stop()
+        assert (await restore())[0] == {b"k": b"bad", b"a": b"1", b"b": b"2"}
+
+        await restart(bad, data_check_interval_seconds=1)
+        marker = await uploaded("*/diverged/*")
+        await bad.stop()
+        marker.unlink()
+        bases = set(store.rglob("*.base"))
+        await bad.start()
+        assert await uploaded("*/diverged/*") == marker
+        await bad.wait_for(follower_phase="streaming")
+    assert set(store.rglob("*.base")) == bases
+    assert (await restore())[0] == {b"k": b"good", b"a": b"1", b"b": b"2"}
+    data, output = await restore(f"--chain={chain}")
+    assert (data[b"k"], "may be wrong" in output) == (b"bad", True)
+    shutil.rmtree(await uploaded("*/000001-*"))
+    data, output = await restore()
+    assert (data, "a node whose data differed" in output) == (None, True)
