@@ -13,6 +13,8 @@ import stat
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
+from vaylix_audit._platform import sync_to_disk
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
@@ -133,7 +135,7 @@ def _open_for_owner(path: Path, flags: int) -> int:
 
 
 class RealFileSystem:
-    """The file system of the machine (Linux)."""
+    """The file system of the machine."""
 
     def exists(self, path: Path) -> bool:
         """Return whether there is something at this path."""
@@ -185,7 +187,7 @@ class RealFileSystem:
         """Return when all names in a directory are on the disk."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_to_disk(descriptor, is_directory=True)
         finally:
             os.close(descriptor)
 
@@ -215,7 +217,7 @@ class _RealFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_to_disk(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)

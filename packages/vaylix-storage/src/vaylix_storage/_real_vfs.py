@@ -1,4 +1,4 @@
-"""The file system of the machine (Linux), behind the interface of `_vfs`.
+"""The file system of the machine, behind the interface of `_vfs`.
 
 Root works on data that belong to a service user: it rotates keys, copies a directory, or starts the
 server once by mistake. So a file that root creates gets the owner of its directory, and a
@@ -18,6 +18,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage._platform import sync_to_disk
 from vaylix_storage._vfs import (
     DIRECTORY_MODE,
     FILE_MODE,
@@ -32,12 +33,12 @@ if TYPE_CHECKING:
 
 
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR})
-_CANNOT_LOCK: Final = frozenset({errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS})
+_CANNOT_LOCK: Final = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS})
 _CANNOT_ALLOCATE: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM})
 
 
 class RealVfs:
-    """The file system of the machine (Linux)."""
+    """The file system of the machine."""
 
     def create(self, path: Path) -> File:
         """Create a file that must not exist."""
@@ -132,7 +133,7 @@ class RealVfs:
         """Return when all names in the directory are on the disk."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_to_disk(descriptor, is_directory=True)
         finally:
             os.close(descriptor)
 
@@ -270,7 +271,7 @@ class _RealFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_to_disk(self._descriptor)
 
     def is_at(self, path: Path) -> bool:
         status = _stat(path)
