@@ -9,6 +9,7 @@ from contextlib import suppress
 from vaylix_node.internal.system.listening import close_server
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
+from vaylix_server.system.platform import is_listening
 
 # How many connections the kernel may finish before the loop picks them up. After a failover all
 # clients come at once, and one that does not fit waits a second.
@@ -95,9 +96,7 @@ class TcpListener:
 
 
 def _is_listening(bound: socket.socket | None) -> bool:
-    if bound is None or bound.fileno() < 0:
-        return False
-    return bool(bound.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
+    return bound is not None and bound.fileno() >= 0 and is_listening(bound)
 
 
 async def _listen(host: str, port: int, session_factory: SessionFactory) -> Listener:

@@ -10,15 +10,16 @@ A value beyond 256 KiB weighs by its size in the keyspace when its command is ac
 
 from __future__ import annotations
 
-import fcntl
 import select
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.system.platform import enable_keepalive, set_option
 from vaylix_protocol import Request
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
+from vaylix_server.system.platform import has_peer_finished, has_unsent_bytes, is_disconnected
 from vaylix_server.wire_protocols import Answer
 from vaylix_server.write.run_cursor import cursor_of
 from vaylix_storage import commands as log
@@ -55,8 +56,6 @@ STOCK_READ_BYTES_MAX: Final = 32 * 1024
 KEEPALIVE_IDLE_SECONDS: Final = 60
 KEEPALIVE_INTERVAL_SECONDS: Final = 10
 KEEPALIVE_PROBES: Final = 6
-# Asks Linux how many bytes of a TCP socket are not sent yet.
-_SIOCOUTQNSD: Final = 0x894B
 
 
 class Hold:
@@ -109,15 +108,9 @@ def presence_of(transport: asyncio.Transport) -> Presence:
     if transport.is_closing():
         return Presence.GONE
     sock = transport.get_extra_info("socket")
-    if sock is None:
+    if sock is None or not has_peer_finished(sock):
         return Presence.CONNECTED
-    poll = select.poll()
-    poll.register(sock.fileno(), select.POLLRDHUP)
-    events = poll.poll(0)
-    if not events:
-        return Presence.CONNECTED
-    is_gone = events[0][1] & (select.POLLHUP | select.POLLERR)
-    return Presence.GONE if is_gone else Presence.FINISHED_SENDING
+    return Presence.GONE if is_disconnected(sock) else Presence.FINISHED_SENDING
 
 
 def has_input(transport: asyncio.Transport) -> bool:
@@ -139,7 +132,7 @@ def may_lose_replies(transport: asyncio.Transport) -> bool:
     if sock is None or presence_of(transport) is Presence.GONE:
         return False
     with suppress(OSError):
-        if any(fcntl.ioctl(sock.fileno(), _SIOCOUTQNSD, bytes(4))):
+        if has_unsent_bytes(sock):
             return True
     return bool(transport.get_write_buffer_size())
 
@@ -148,11 +141,9 @@ def tune(transport: asyncio.Transport) -> None:
     """Send small frames at once, and read in chunks that the stock event loop is quick with."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_SECONDS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_SECONDS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        enable_keepalive(sock, KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS)
+        set_option(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
     if hasattr(transport, "max_size"):
         transport.max_size = STOCK_READ_BYTES_MAX
 

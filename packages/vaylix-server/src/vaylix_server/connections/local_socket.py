@@ -12,7 +12,6 @@ import errno
 import os
 import socket
 import stat
-import struct
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -21,6 +20,7 @@ from vaylix_node.internal.system.listening import close_server
 from vaylix_server.access import Rights
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.session import Session
+from vaylix_server.system.platform import HAS_PEER_UID, peer_uid
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
 
 SOCKET_NAME: Final = "server.sock"
-# Process, user and group of the other end, as SO_PEERCRED returns them.
-_CREDENTIALS: Final = struct.Struct("3i")
 
 
 async def open_local_socket(
@@ -44,6 +42,11 @@ async def open_local_socket(
     """
     settings = services.settings
     if settings.local_socket == "off" or (settings.local_socket is None and not has_directory):
+        return None
+    if not HAS_PEER_UID:
+        services.log.warning(
+            "server.startup", "no local socket: this system cannot identify its users; use TCP"
+        )
         return None
     path = Path(settings.local_socket or settings.data_dir / SOCKET_NAME)
     opens_data = _opens_data(settings)
@@ -130,9 +133,11 @@ class _PeerCredentials(asyncio.Protocol):
         self._make_session = make_session
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        sock = transport.get_extra_info("socket")
-        credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        _, uid, _ = _CREDENTIALS.unpack(credentials)
+        try:
+            uid = peer_uid(transport.get_extra_info("socket"))
+        except OSError:
+            transport.close()
+            return
         session = self._make_session(uid)
         cast("asyncio.Transport", transport).set_protocol(session)
         session.connection_made(transport)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_protocol.refusals import memory_limit
+from vaylix_server.system.platform import resident_bytes
 from vaylix_storage import ENTRY_OVERHEAD_BYTES, INDEX_BYTES_PER_KEY
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
@@ -41,7 +42,6 @@ _RETRY_SHARE: Final = 0.75
 # of the limit stays below the rest of a container's memory.
 _OVERSHOOT_SHARE: Final = 0.08
 _PROBLEM: Final = "memory_low"
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 def may_grow(command: log.Command) -> bool:
@@ -159,7 +159,7 @@ class MemoryLimit:
 
 def held_bytes() -> int:
     """Return how much memory the process holds."""
-    return int(Path("/proc/self/statm").read_bytes().split()[1]) * _PAGE_BYTES
+    return resident_bytes()
 
 
 def container_limit(root: Path = Path("/")) -> int | None:

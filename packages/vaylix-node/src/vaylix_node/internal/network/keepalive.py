@@ -9,6 +9,8 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.system.platform import enable_keepalive, set_user_timeout
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -20,7 +22,5 @@ def keep_alive(transport: asyncio.BaseTransport, timeout_ms: int) -> None:
     """Have a TCP connection closed when its data or probes stay unacknowledged for so long."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _INTERVAL_SECONDS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _INTERVAL_SECONDS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+        enable_keepalive(sock, _INTERVAL_SECONDS, _INTERVAL_SECONDS)
+        set_user_timeout(sock, timeout_ms, _INTERVAL_SECONDS)
