@@ -59,7 +59,7 @@ DIRECTORIES = ("/var/lib", "/var/backups", "/archive", "/backup", "/mnt", "/etc"
 DIRECTORY = re.compile(rf"(?<![\w/.])(?=(?:{'|'.join(DIRECTORIES)})/)")
 SERVER = re.compile(r"vaylix --(?!.* config show$)")
 # An entry and a moment that a restore should go back to.
-PLACEHOLDERS = frozenset({"1000", "2026-11-24T20:15:00+01:00"})
+PLACEHOLDERS = frozenset({"1000", "'1h ago'", "2026-11-24T20:15:00+01:00"})
 
 Result = subprocess.CompletedProcess[str]
 DATA = "/var/lib/vaylix"
@@ -134,8 +134,8 @@ class Recipe:
         """Put values in the place of placeholders, which have to be there."""
         for placeholder, value in values.items():
             assert placeholder in PLACEHOLDERS
-            assert any(placeholder in step.text.split() for step in self.steps)
             words = rf"(?<!\S){re.escape(placeholder)}(?!\S)"
+            assert any(re.search(words, step.text) for step in self.steps)
             self.steps = deque(Step(s.kind, re.sub(words, value, s.text)) for s in self.steps)
 
     def sh(self) -> Result:

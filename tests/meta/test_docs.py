@@ -171,7 +171,7 @@ def commands_in(path: Path) -> list[list[str]]:
     """Return the `vaylix` commands that a document shows."""
     flags = re.DOTALL | re.MULTILINE
     blocks = re.findall(r"^ *```sh\n(.*?)```", path.read_text(encoding="utf-8"), flags)
-    lines = [line.strip() for block in blocks for line in block.splitlines()]
+    lines = [line.strip() for block in blocks for line in re.split(r"\n| \| ", block)]
     return [shlex.split(line)[1:] for line in lines if line.startswith("vaylix ")]
 
 

@@ -82,10 +82,33 @@ def go_back(recipe: Recipe) -> None:
         time.sleep(0.01)
         assert client.ask(vtp.Set(b"k", b"mistake")) == vtp.Ok()
     recipe.fill_in({"2026-11-24T20:15:00+01:00": moment})
-    restored = recipe.sh()
+    inherited = recipe.local(f"export VAYLIX_BACKUP_URL={STORE}")
+    restored = recipe.script(f"{inherited}\n{recipe.take('sh').text}env")
     assert restored.returncode == 0, restored.stderr
+    assert "VAYLIX_BACKUP_URL" not in restored.stdout
     with recipe.serve():
         assert recipe.commands("get k") == ["good"]
+
+
+def undo(recipe: Recipe) -> None:
+    recipe.write_password("vaylix")
+    assert recipe.borrow("Continuous backup").returncode == 0
+    config = recipe.path("/etc/vaylix/vaylix.toml")
+    settings = f'backup-url = "{STORE}"\nbackup-key-file = "/etc/vaylix/backup.key"\n'
+    config.write_text(recipe.local(settings))
+    data = recipe.path("/var/lib/vaylix")
+    server = ServerProcess(data, f"--config={config}", environment=EACH_SECOND)
+    with recipe.run(server), server.admin() as client:
+        for key in (b"config/mode", b"config/newer", b"other"):
+            assert client.ask(vtp.Set(key, b"\xff")) == vtp.Ok()
+        wait_for_upload(recipe.path(STORE))
+        recipe.fill_in({"'1h ago'": datetime.now(UTC).isoformat(timespec="milliseconds")})
+        recipe.commands("del config/mode other\nset config/newer kept")
+        wait_for_upload(recipe.path(STORE))
+        undone = recipe.sh()
+        assert " deleted; " in undone.stdout, undone
+        items = client.ask(vtp.Read((b"config/mode", b"config/newer", b"other"))).items
+        assert [item.value for item in items] == [b"\xff", b"kept", None], undone
 
 
 def configure_nodes(recipe: Recipe) -> dict[str, tuple[Path, Path]]:
@@ -184,6 +207,7 @@ def lose_all_machines(recipe: Recipe) -> None:
 
 CONTINUOUS_BACKUP_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
     "Continuous backup": turn_on,
+    "Undo one mistake": undo,
     "All machines are lost": lose_all_machines,
     "Go back in time": go_back,
 }

@@ -37,7 +37,7 @@ spec:
         - name: restore
           image: vaylix
           imagePullPolicy: IfNotPresent
-          # Add --to-time=TIME for an earlier state, and --database=NAME if the URL has several.
+          # Add --to-time=TIME for an earlier state, and --database=NAME if the Job asks for it.
           # A volume that holds data is refused.
           command:
             - vaylix

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import random
 import shutil
 import threading
@@ -214,6 +215,9 @@ async def test_a_harmed_piece_is_an_error_that_names_the_last_good_time(site, ha
     done = site.restore()
     assert done.exit_code == site.tool("verify").exit_code == 8
     assert not (site.path / "restored" / "data").exists()
+    exported, history = site.tool("export"), site.tool("history", "k", "--values")
+    assert (exported.exit_code, exported.stdout, history.exit_code) == (8, "", 8)
+    assert history.stdout.endswith('value="good"\n')
     assert await site.restored_value("--to-time", done.stderr.split()[-1]) == b"good"
 
 
@@ -352,6 +356,52 @@ async def test_files_that_arrive_late_in_a_new_store_are_no_fork(site, copied_ea
     assert await site.restored_value() == b"moved"
     for number, time_ms in enumerate(times):
         assert await site.restored_value("--to-time", time_text(time_ms)) == b"%d" % number
+
+
+@pytest.mark.medium
+async def test_history_lists_what_has_changed_a_key_also_across_a_restart(site) -> None:
+    async with site.server() as client:
+        await site.uploaded(0)
+        await site.write(client, b"secret")
+        for command in (
+            vtp.Set(b"k", b"refused", vtp.SetCondition.NX),
+            vtp.Expire(b"k", 3600),
+            vtp.Rename(b"k", b"k2"),
+            vtp.Rename(b"k2", b"k"),
+            vtp.BackupTo("dump.json"),
+        ):
+            assert not isinstance(await client.ask(command), vtp.ErrorReply)
+    async with site.server() as client:
+        await site.uploaded(0, chains=2)
+        await client.ask(vtp.Clear())
+        await client.ask(vtp.RestoreFrom("dump.json"))
+        brief = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, 1)
+        await client.ask(vtp.Set(b"k", b"\xff", vtp.SetCondition.NONE, brief))
+        await site.uploaded(site.running.server.services.write_path.read_time_ms() + 1)
+    done = site.tool("history", "k")
+    lines = [line.split() for line in done.stdout.splitlines()]
+    assert " ".join(words[1] for words in lines) == (
+        "absent written expiry-changed deleted; written cleared; written written expired"
+    )
+    assert done.exit_code == 0
+    assert "secret" not in done.output
+    assert 'ttl_ms=1 value_base64="/w=="' in site.tool("history", "k", "--values").stdout
+    before = lines[5][-1]
+    assert json.loads(site.tool("export", "--to-time", before).stdout)["expires_at_ms"] > 0
+
+
+async def test_export_takes_a_literal_prefix_and_a_relative_time(site, monkeypatch) -> None:
+    async with site.server() as client:
+        await site.write(client, b"other", b"ab")
+        time_ms = await site.write(client, b"good", b"a*")
+        await site.write(client, b"mistake", b"a*")
+    monkeypatch.setattr("vaylix_server.cli.tools._common.now_ms", lambda: time_ms + 5_400_000)
+    for time in ("90m ago", "1.5h ago", "1h30m ago", "1 h 1800 s ago"):
+        done = site.tool("export", "--to-time", time, "--prefix", "a*")
+        assert done.stdout == '{"key":"a*","value":"good"}\n'
+    for time in ("1h", "5 ago", " ago", "-1h ago", "1M ago"):
+        assert "nor like '1h30m ago'" in site.tool("export", "--to-time", time).stderr
+    assert "does not reach" in site.tool("export", "--to-time", "9999999999d ago").stderr
 
 
 async def test_a_restore_says_that_it_retries_a_listing_that_broke_off(site, monkeypatch) -> None:
@@ -527,6 +577,7 @@ async def test_a_lost_cluster_begins_again_on_its_first_node_only(site) -> None:
         await site.uploaded(0, chains=3)
     # Two chains remain.
     min(site.store.rglob("*.base")).write_bytes(b"damaged")
+    assert site.tool("history", "k", "--values").stdout.count('value="1"') == 1
     new = LocalCluster(site.path / "new", **site.settings)
     first, second, third = new.nodes
     for node in (first, second):

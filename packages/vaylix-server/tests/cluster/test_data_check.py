@@ -211,6 +211,12 @@ async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
         await bad.wait_for(follower_phase="streaming")
     assert set(store.rglob("*.base")) == bases
     assert (await restore())[0] == {b"k": b"good", b"a": b"1", b"b": b"2"}
+    places = [f"--backup-url={store}", f"--backup-key-file={key}"]
+    for command in (["export"], ["history", "k", "--values"]):
+        printed = CliRunner().invoke(tools.backup, [*command, *places]).stdout
+        assert ('"good"' in printed, '"bad"' in printed) == (True, False)
+    exported = CliRunner().invoke(tools.backup, ["export", f"--chain={chain}", *places])
+    assert "may be wrong" in exported.stderr
     data, output = await restore(f"--chain={chain}")
     assert (data[b"k"], "may be wrong" in output) == (b"bad", True)
     shutil.rmtree(await uploaded("*/000001-*"))

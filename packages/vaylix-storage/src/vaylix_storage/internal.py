@@ -2,11 +2,12 @@
 
 from vaylix_storage._text import as_utf8
 from vaylix_storage.keyspace._scan import restricted_page
-from vaylix_storage.keyspace._table import revision_before
+from vaylix_storage.keyspace._table import SHARD_COUNT, revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
 from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 
 __all__ = [
+    "SHARD_COUNT",
     "advance_past",
     "as_utf8",
     "restricted_page",

@@ -44,10 +44,11 @@ class Unit:
         return None if rest else int(value)
 
 
+MILLISECONDS: Final = Unit("milliseconds", "250ms or 2s", _MS)
 _UNITS: Final = {
     "bytes": Unit("bytes", "64MB (decimal) or 64MiB (binary)", _BYTES, ignores_case=True),
     "seconds": Unit("seconds", "30s, 5m, 2h or 7d", _MS, own_factor=1000),
-    "ms": Unit("milliseconds", "250ms or 2s", _MS),
+    "ms": MILLISECONDS,
 }
 
 

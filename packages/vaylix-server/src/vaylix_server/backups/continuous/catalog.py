@@ -148,7 +148,7 @@ class Database:
     """The chains of one folder, in the order in which they began. A chain counts with a piece."""
 
     name: str
-    chains: Mapping[str, Chain]
+    chains: dict[str, Chain]
     # The name, and a number that changes with each upload.
     version: str
     # The newest file, by the store's clock.
@@ -174,7 +174,8 @@ class Database:
             raise RestorePointError(
                 f"{self.name} has no chain {chain}", remedy="`vaylix backup list` shows the chains"
             )
-        return replace(self, chains={chain: self.chains[chain]})
+        heads = {name: head for name, head in self.heads.items() if name == chain}
+        return replace(self, chains={chain: self.chains[chain]}, heads=heads)
 
     def with_heads(self, heads: Mapping[str, PieceHead]) -> Database:
         """Return the same with heads, and with each chain before those that continue it.

@@ -1,23 +1,27 @@
-"""`vaylix backup`: list, verify and restore the continuous backup."""
+"""`vaylix backup`: list, verify and restore the continuous backup, and read keys from it."""
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
+import msgspec
 
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.choice import candidates, choose, lifetimes
 from vaylix_server.backups.continuous.fetching import RetryingFiles
+from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.restore import install, read_databases, rebuild
 from vaylix_server.backups.continuous.verify import find_damage
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
+    TIME_FORMS,
     PathOption,
     emit,
     errors_reported,
@@ -31,18 +35,22 @@ from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import KeyringError, RestorePointError
+from vaylix_storage.internal import SHARD_COUNT
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.choice import Lifetime
     from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.key_history import Change
     from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_storage import Entry, Keyspace
 
 
 _FRESH_SECONDS: Final = 600
+_IMPORTED_EXPIRY_MAX: Final = 2**63 - 1
 
 
 def _store_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -67,6 +75,9 @@ _database_option = click.option(
     metavar="NAME",
     help="Which database; by default the one that has outlived the others.",
 )
+_time_option = click.option(
+    "--to-time", help=f"Take the state at this time, {TIME_FORMS}; the newest when unset."
+)
 _chain_option = click.option(
     "--chain", metavar="NAME", help="Use only this chain; needed if a copy of a server has run."
 )
@@ -74,7 +85,7 @@ _chain_option = click.option(
 
 @click.group()
 def backup() -> None:
-    """List, verify and restore the continuous backup."""
+    """List, verify, restore and export the continuous backup."""
 
 
 @backup.command("list")
@@ -147,10 +158,7 @@ def verify_command(
 @backup.command("restore")
 @_store_options
 @click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
-@click.option(
-    "--to-time",
-    help="Restore to this ISO 8601 time, such as 2026-11-24T20:15:00+01:00; the newest when unset.",
-)
+@_time_option
 @_database_option
 @_chain_option
 @key_provider_option
@@ -199,12 +207,125 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
-    for error in restored.damage:
-        _note(f"other files replaced {error.path}: {error.reason}")
+    _note_damage(restored)
     if replaced is not None:
         click.echo(f"the old target is kept in {replaced}", err=True)
     _show(restored)
     click.echo(f"restored the state of {time_text(restored.time_ms)} into {target_dir}", err=True)
+
+
+@backup.command("export")
+@_store_options
+@_time_option
+@click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
+@_database_option
+@_chain_option
+def export_command(
+    *,
+    backup_url: str | None,
+    backup_key_file: Path | None,
+    to_time: str | None,
+    prefix: str,
+    database: str | None,
+    chain: str | None,
+) -> None:
+    """Print keys as JSON lines, for `vaylix-client import -`.
+
+    It prints nothing unless the whole state was read, and needs the memory of a server.
+    """
+    time_ms = None if to_time is None else parse_time(to_time)
+    with errors_reported():
+        files = _open(backup_url, backup_key_file)
+        chosen = _choose(files, _databases(files), database)
+        restored = rebuild(
+            files, chosen, time_ms=time_ms, chain=chain, wall_ms=now_ms, progress=progress()
+        )
+    _note_damage(restored)
+    _warn_if_suspect(restored)
+    count = 0
+    for key, entry in _entries(restored.machine.keyspace, os.fsencode(prefix), restored.time_ms):
+        expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
+        expiry = {"expires_at_ms": expires_at_ms} if expires_at_ms else {}
+        name, value = _value_field(entry.value)
+        emit(msgspec.json.encode({"key": key.decode(), name: value, **expiry}))
+        count += 1
+    keys = "1 key" if count == 1 else f"{count} keys"
+    click.echo(f"exported {keys} of {chosen.name} as of {time_text(restored.time_ms)}", err=True)
+
+
+@backup.command("history")
+@click.argument("key")
+@_store_options
+@click.option("--values", is_flag=True, help="Show the values, too.")
+@_database_option
+@_chain_option
+def history_command(
+    *,
+    key: str,
+    backup_url: str | None,
+    backup_key_file: Path | None,
+    values: bool,
+    database: str | None,
+    chain: str | None,
+) -> None:
+    """List when KEY was written, deleted or cleared, or has expired.
+
+    It replays the whole backup, and needs the memory of a server.
+    """
+    with errors_reported():
+        files = _open(backup_url, backup_key_file)
+        chosen = _choose(files, _databases(files), database)
+        history = KeyHistory(files, os.fsencode(key), progress())
+        for change in history.changes(chosen.only(chain)):
+            if sys.stderr.isatty():
+                # Erases the progress bar.
+                click.echo("\x1b[K", err=True, nl=False)
+            emit(_change_line(change, has_value=values))
+    for line in history.damage:
+        click.echo(f"unusable: {line}", err=True)
+    if history.damage:
+        click.echo("changes may be missing; `vaylix backup verify` checks all files", err=True)
+        sys.exit(EXIT_CORRUPT)
+
+
+def _entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[bytes, Entry]]:
+    for shard in range(SHARD_COUNT):
+        for key in keyspace.table.keys_in(shard):
+            if key.startswith(prefix) and (entry := keyspace.table.find(key, time_ms)) is not None:
+                yield key, entry
+
+
+def _value_field(value: bytes) -> tuple[str, str | bytes]:
+    """Return the field of a value in an export. msgspec encodes bytes as base64."""
+    try:
+        return "value", value.decode()
+    except UnicodeDecodeError:
+        return "value_base64", value
+
+
+def _change_line(change: Change, *, has_value: bool) -> str:
+    time_ms, kind, entry = change
+    line = f"{time_text(time_ms)} {kind}"
+    if kind in {Kind.DELETED, Kind.CLEARED}:
+        line += f"; the state before is --to-time {time_text(time_ms - 1)}"
+    elif entry is not None:
+        line += f" revision={entry.revision} bytes={len(entry.value)}"
+        if entry.expires_at_ms:
+            line += f" ttl_ms={entry.expires_at_ms - time_ms}"
+        if has_value:
+            name, value = _value_field(entry.value)
+            line += f" {name}={msgspec.json.encode(value).decode()}"
+    return line
+
+
+def _note_damage(restored: Restored) -> None:
+    for error in restored.damage:
+        _note(f"other files replaced {error.path}: {error.reason}")
+
+
+def _warn_if_suspect(restored: Restored) -> None:
+    if restored.is_suspect:
+        click.echo("warning: the node of this chain had diverged; the data may be wrong", err=True)
 
 
 def _open(url: str | None, key_file: Path | None) -> BackupFiles:
@@ -286,8 +407,7 @@ def _check_age(restored: Restored, listed_ms: int) -> None:
 
 def _show(restored: Restored) -> None:
     machine = restored.machine
-    if restored.is_suspect:
-        click.echo("warning: the node of this chain had diverged; the data may be wrong", err=True)
+    _warn_if_suspect(restored)
     emit(f"database={restored.database.name}")
     emit(f"chain={restored.chain}")
     emit(f"time={time_text(restored.time_ms)}")

@@ -1,0 +1,142 @@
+"""The changes of one key in a backup.
+
+The log holds commands, whose effects depend on other keys and on grants. So the whole state is
+replayed, and the key is compared after each batch.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, NamedTuple
+
+from vaylix_server.backups.continuous.files import DamagedFileError
+from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.restore import (
+    apply_batch,
+    byte_counter,
+    needed_files,
+    open_route,
+    refuse_fork,
+)
+from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
+from vaylix_storage.errors import RestorePointError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from vaylix_server.backups.continuous.catalog import Database, Route
+    from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.names import FileName
+    from vaylix_storage import Entry
+    from vaylix_storage.offline import Progress
+
+
+class Kind(StrEnum):
+    """What has happened. The first two are states: at the first snapshot, and after a gap."""
+
+    PRESENT = "present"
+    ABSENT = "absent"
+    WRITTEN = "written"
+    EXPIRY_CHANGED = "expiry-changed"
+    DELETED = "deleted"
+    CLEARED = "cleared"
+    EXPIRED = "expired"
+
+
+class Change(NamedTuple):
+    """An event at a time of the log, and the entry of the key after it."""
+
+    time_ms: int
+    kind: Kind
+    entry: Entry | None
+
+
+class KeyHistory:
+    """Follows a key through a database, once. `damage` then has the files that were unusable."""
+
+    def __init__(self, files: BackupFiles, key: bytes, progress: Progress) -> None:
+        self._files, self._key, self._progress = files, key, progress
+        self._entry: Entry | None = None
+        # The last entry that was compared, and the same for the previous chain of a single server.
+        self._index = self._previous_index = -1
+        self.damage: list[str] = []
+
+    def changes(self, database: Database) -> Iterator[Change]:
+        """Yield the changes, the oldest first; raises StorageError."""
+        # A single server can go back at a start, so each of its chains is a history of its own.
+        parts = [database] if is_cluster(database.name) else map(database.only, database.chains)
+        suspects = find_suspects(self._files, database)
+        for part in parts:
+            usable, self._previous_index, self._index = part, self._index, -1
+            while (route := self._next_route(usable)) is not None:
+                refuse_fork(database, route.base.chain, None)
+                try:
+                    time_ms = route.base.time_ms
+                    legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=False)
+                    yield from self._replay(needed_files(usable, *legs))
+                except RestorePointError:
+                    self.damage.append(f"{self._files.key.path(route.base)}: its node had diverged")
+                    usable = usable.without(route.base)
+                except DamagedFileError as error:
+                    self.damage.append(f"{error.path}: {error.reason}")
+                    usable = usable.without(error.file)
+            ends = [chain.last_piece for chain in part.chains.values()]
+            if any(end.last_index > self._index for end in ends):
+                self.damage.append(f"{part.name}: the last entries of a chain cannot be reached")
+            elif ends:
+                yield from self._expiry(max(end.time_ms for end in ends))
+
+    def _next_route(self, database: Database) -> Route | None:
+        """Prefer the smallest gap, then the furthest end, then the least to replay."""
+        routes = (route for chain in database.chains.values() for route in chain.routes())
+        return min(
+            (route for route in routes if route.last.last_index > self._index),
+            key=lambda route: (
+                max(route.base.last_index, self._index),
+                -route.last.last_index,
+                -route.base.last_index,
+                route.base.time_ms,
+            ),
+            default=None,
+        )
+
+    def _replay(self, needed: Mapping[FileName, int]) -> Iterator[Change]:
+        base = next(iter(needed))
+        on_read = byte_counter(self._progress, "reading the backup", sum(needed.values()))
+        machine, batches = open_route(self._files, needed, on_read)
+        table = machine.keyspace.table
+        if base.last_index > self._index:
+            is_gapless = self._index < 0 and base.last_index == self._previous_index
+            if is_gapless:
+                yield from self._expiry(base.time_ms)
+            entry = table.find(self._key, base.time_ms)
+            if not is_gapless or entry != self._entry:
+                yield Change(base.time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
+            self._index, self._entry = base.last_index, entry
+        for batch in batches:
+            generation, time_ms = table.generation, batch.timestamp_ms
+            apply_batch(machine, batch)
+            if batch.last_index <= self._index:
+                continue
+            self._index, is_cleared = batch.last_index, table.generation != generation
+            yield from self._expiry(time_ms)
+            # Only a command that names the key, or one on all keys, can change it.
+            if is_cleared or self._key in batch.payload:
+                before, self._entry = self._entry, table.find(self._key, time_ms)
+                if self._entry != before:
+                    kind = _kind(before, self._entry, is_cleared=is_cleared)
+                    yield Change(time_ms, kind, self._entry)
+
+    def _expiry(self, time_ms: int) -> Iterator[Change]:
+        if self._entry is not None and 0 < self._entry.expires_at_ms <= time_ms:
+            yield Change(self._entry.expires_at_ms, Kind.EXPIRED, None)
+            self._entry = None
+
+
+def _kind(before: Entry | None, after: Entry | None, *, is_cleared: bool) -> Kind:
+    if after is None:
+        return Kind.CLEARED if is_cleared else Kind.DELETED
+    if before is None or before.expires_at_ms == after.expires_at_ms:
+        return Kind.WRITTEN
+    is_same = (before.value, before.revision) == (after.value, after.revision)
+    return Kind.EXPIRY_CHANGED if is_same else Kind.WRITTEN
