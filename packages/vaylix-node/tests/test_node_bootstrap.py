@@ -73,3 +73,11 @@ async def test_wiped_nodes_form_no_cluster_with_a_node_that_has_joined_since_its
         await cluster.start("n2")
         with pytest.raises(NotAppliedError, match="this node is new"):
             await wiped.propose(b"other", timeout_seconds=3)
+
+
+async def test_an_only_voter_leads_after_a_restart_without_an_election_timeout(tmp_path):
+    async with Cluster(tmp_path, count=1) as cluster:
+        assert await (await cluster.start()).propose(b"first") == 1
+        await cluster.stop()
+        node = await cluster.start(election_timeout_seconds=3600)
+        assert await node.propose(b"second") == 2

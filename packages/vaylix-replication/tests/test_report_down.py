@@ -94,3 +94,14 @@ def test_without_leases_a_new_group_elects_at_once_and_a_restarted_node_waits() 
     assert group.leader.node_id == "b"
     with pytest.raises(LeaderHeardError):
         SoloNode([1], allows_leases=False).raft.campaign()
+
+
+@pytest.mark.parametrize(("voters", "leads"), [("a", True), ("ab", False), ("b", False)])
+def test_only_a_sole_voter_without_leases_skips_its_timeout(voters: str, leads: bool) -> None:
+    node = SoloNode([1], voters=voters, allows_leases=False)
+    for _ in range(2):
+        node.raft.campaign_alone()
+        node.run()
+        assert (node.role(), node.raft.term) == ((Role.LEADER, 2) if leads else (Role.FOLLOWER, 1))
+    with pytest.raises(SettingsError, match="allows_leases=False"):
+        SoloNode([1], voters=voters).raft.campaign_alone()

@@ -63,6 +63,16 @@ def campaign(state: NodeState) -> None:
     _start_pre_vote(state)
 
 
+def campaign_alone(state: NodeState) -> None:
+    """Start an election now if this node is the only voter, and knows no leader."""
+    if state.settings.allows_leases:
+        # A leader that is removing itself may hold a lease that this node has confirmed.
+        raise SettingsError("campaign_alone would break leases; it needs allows_leases=False")
+    is_waiting = state.role is Role.FOLLOWER and state.leader_id is None
+    if is_waiting and state.voters == (state.node_id,) and may_campaign(state):
+        _start_pre_vote(state)
+
+
 def report_down(state: NodeState, node_id: str | None) -> None:
     """Follower: forget a leader that is down, and campaign soon."""
     if state.settings.allows_leases:

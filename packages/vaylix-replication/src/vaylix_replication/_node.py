@@ -132,6 +132,14 @@ class RaftNode:
         """Start an election now. Raises `LeaderHeardError` while there is a leader."""
         _elections.campaign(self._state)
 
+    def campaign_alone(self) -> None:
+        """Elect this node now if it is the only voter and knows no leader; else do nothing.
+
+        Unlike `campaign` it works right after a restart. Raises `SettingsError` unless
+        `Settings.allows_leases` is False.
+        """
+        _elections.campaign_alone(self._state)
+
     def announce_commit(self) -> None:
         """Send the commit index now, not with the next append or heartbeat; only a leader does."""
         if self._state.leading is not None:

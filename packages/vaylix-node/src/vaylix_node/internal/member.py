@@ -287,10 +287,13 @@ class Member(Observer):
     # Called by the driver, before the application
 
     def on_tick(self) -> None:
-        """Look for faults of the disk, log elections, and store the commit index."""
+        """Look for faults of the disk, log elections, store the commit index, and lead alone."""
         self._disks.tick()
         self._election_log.tick()
         self._commits.tick()
+        # A copy of a directory must not lead before it has looked for the original.
+        if self.driver.status.leader_id is None and self.identity.is_checked:
+            self._leadership.lead_if_only_voter()
 
     def on_elected(self) -> None:
         """Record the election."""
@@ -317,6 +320,7 @@ class Member(Observer):
         self.emptied.end()
         self._leadership.on_bootstrapped()
         self._start_raft(state)
+        self.driver.campaign_alone()
 
     def _start_raft(self, state: ClusterState) -> None:
         self.driver.join(state)

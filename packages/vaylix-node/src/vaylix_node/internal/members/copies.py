@@ -26,13 +26,13 @@ class AddressCheck:
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
         self._task: asyncio.Task[None] | None = None
-        self._has_tried = False
+        self.has_tried = False
         self._has_ended = False
 
     @property
     def is_pending(self) -> bool:
         """Whether the first attempt is under way."""
-        return self._task is not None and not self._has_tried and not self._has_ended
+        return self._task is not None and not self.has_tried and not self._has_ended
 
     def attempt(self, own: StoredMember) -> None:
         """Dial once, unless that is under way or no longer needed."""
@@ -53,4 +53,4 @@ class AddressCheck:
             self._has_ended = error.is_other_node
         else:
             self._has_ended = True
-        self._has_tried = True
+        self.has_tried = True

@@ -77,6 +77,12 @@ class IdentityGuard:
         """Whether this node may ask for another address: a copy would displace the original."""
         return self.fence is None and not self._address_check.is_pending
 
+    @property
+    def is_checked(self) -> bool:
+        """Whether this node has looked for another process with its directory, or need not."""
+        state = self._store.state
+        return self._address_check.has_tried or (state is not None and len(state.members) == 1)
+
     def start(self) -> None:
         """Admit peers from now on."""
         self._is_started = True

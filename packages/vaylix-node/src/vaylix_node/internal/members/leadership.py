@@ -1,4 +1,4 @@
-"""Leadership transfers: on request, to the preferred first leader, and at shutdown."""
+"""Elections without a timeout, and transfers: on request, to the first leader, and at shutdown."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.network.links import BACKOFF_SECONDS_MAX
 from vaylix_node.internal.network.wire import TransferLeader
 from vaylix_replication.errors import RefusedError
 
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
 
 # How often the preferred first leader asks for votes while the links of a new cluster come up.
 FIRST_CAMPAIGN_SECONDS: Final = 0.05
+# How long an only voter listens after a restart. Its disk may have been rolled back to before the
+# cluster grew, and the later members dial it within this time.
+_ONLY_VOTER_LISTEN_MS: Final = 1000 * BACKOFF_SECONDS_MAX + 100
 _HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
@@ -94,6 +98,16 @@ class Leadership:
         leader = self._driver.status.leader
         if self._wants_first_lead and leader is not None and leader[0] != self._node_id:
             self._peers.request(leader[0], TransferLeader())
+
+    def lead_if_only_voter(self) -> None:
+        """Skip the election timeout, unless another node may have a newer log or a notice."""
+        peers, status = self._peers, self._driver.status
+        is_listening = status.tick_count * status.tick_ms < _ONLY_VOTER_LISTEN_MS
+        if is_listening or peers.is_closed or peers.unauthenticated_count:
+            return
+        contacts = map(peers.contact, peers.addresses)
+        if all(each and each.hello and each.hello.log_end <= status.log_end for each in contacts):
+            self._driver.campaign_alone()
 
     def on_bootstrapped(self) -> None:
         """Apply `Options.leads_first`, which counts only for a new node."""

@@ -419,6 +419,12 @@ class Driver:
         self._node.campaign()
         self._wake()
 
+    def campaign_alone(self) -> None:
+        """Elect this node now, if it is the only voter."""
+        if self.status.is_running:
+            self._node.campaign_alone()
+            self._wake()
+
     def report_down(self, name: str) -> None:
         """Elect another leader soon, if this node, which has ended, was the leader."""
         node = self._state.node
