@@ -120,6 +120,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value }} logins a second"
+      - alert: VaylixRefusedConnections
+        expr: increase(vaylix_server_connection_refused_count_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients at --max-connections; SHOW CLIENTS lists the holders"
       - alert: VaylixFewDescriptors
         expr: process_open_fds{job="vaylix"} / process_max_fds{job="vaylix"} > 0.9
         for: 5m

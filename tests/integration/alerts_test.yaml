@@ -96,6 +96,16 @@ tests:
           - { labels: '{alertname="VaylixErrorReplies", instance="x"}', value: 1 }
           - { labels: '{alertname="VaylixFrequentElections", instance="x"}', value: 1 }
 
+  - name: a recent refusal of a connection alerts, and an old one does not
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_server_connection_refused_count_total{instance="x"}', values: 0x8 1x1 }
+      - { series: 'vaylix_server_connection_refused_count_total{instance="y"}', values: 0 9x9 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="VaylixRefusedConnections", instance="x"}', value: 1 }]
+
   - name: a long maintenance alerts, and a short one does not
     interval: 1m
     input_series:

@@ -12,12 +12,15 @@ from vaylix_server.wire_protocols import SpareSlot
 
 if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
 
 
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64
 # So many of them may serve one short request, such as a health check or a renewal.
 SPARE_SLOTS = {SpareSlot.CHECK: 8, SpareSlot.WRITE: 32}
+# How long HEALTH reports a refusal. A single one ends before the alert on degraded nodes fires.
+REFUSAL_REPORT_SECONDS = 30.0
 
 
 class RegisteredSession(OpenConnection, Protocol):
@@ -45,11 +48,15 @@ class SessionRegistry:
     from its login on. Until then it can be evicted by a new client that needs its slot.
     """
 
-    def __init__(self, *, slots: int, metrics: Metrics) -> None:
+    def __init__(self, *, slots: int, metrics: Metrics, problems: Problems) -> None:
         self._slots = slots
         self.outbox = Outbox()
         self.value_gate = ValueGate()
         self._metrics = metrics
+        self._problems = problems
+        # Counted as refused, and not closed yet.
+        self._refused: set[RegisteredSession] = set()
+        self._report_timer: asyncio.TimerHandle | None = None
         # By number, oldest first.
         self.members: dict[int, RegisteredSession] = {}
         self._admitted: set[RegisteredSession] = set()
@@ -77,6 +84,8 @@ class SessionRegistry:
             # Thus idle connections, however many, keep no client out.
             oldest = next(iter(self._unauthenticated))
             del self._unauthenticated[oldest]
+            if len(self._admitted) >= self._slots:
+                self.note_refusal(oldest)
             oldest.abort()
 
     def admit(self, session: RegisteredSession) -> bool:
@@ -111,6 +120,23 @@ class SessionRegistry:
         holders[session] = None
         return True
 
+    def note_refusal(self, session: RegisteredSession) -> None:
+        """Count and report a connection that is closed because all slots are in use."""
+        if session in self._refused:
+            return
+        self._refused.add(session)
+        self._metrics.connections_refused += 1
+        self._problems.report(
+            "connections_refused",
+            f"clients were refused at the limit of {self._slots} connections; raise "
+            "--max-connections, or find the holders with SHOW CLIENTS",
+        )
+        if self._report_timer is not None:
+            self._report_timer.cancel()
+        self._report_timer = asyncio.get_running_loop().call_later(
+            REFUSAL_REPORT_SECONDS, self._problems.resolve, "connections_refused"
+        )
+
     def has_slot(self, session: RegisteredSession) -> bool:
         """Return whether a connection holds a slot; peers and local clients need none."""
         return session in self._admitted
@@ -130,6 +156,7 @@ class SessionRegistry:
         self.members.pop(session.number, None)
         self._unauthenticated.pop(session, None)
         self._admitted.discard(session)
+        self._refused.discard(session)
         for holders in self._spare.values():
             holders.pop(session, None)
         if not self.members:
@@ -138,6 +165,8 @@ class SessionRegistry:
     def begin_stop(self) -> None:
         """Ask all sessions to finish, and close new connections at once."""
         self._stopping = True
+        if self._report_timer is not None:
+            self._report_timer.cancel()
         for session in list(self.members.values()):
             session.stop()
 

@@ -279,6 +279,13 @@ _OPTIONAL: Final = (
         "Connections closed because their buffers exceeded the memory budget.",
     ),
     MetricSpec(
+        "connections_refused",
+        "vaylix.server.connection.refused.count",
+        _COUNTER,
+        "{connection}",
+        "Connections refused at --max-connections, on any port.",
+    ),
+    MetricSpec(
         "forwards_sent",
         "vaylix.server.forward.sent.count",
         _COUNTER,
@@ -388,6 +395,7 @@ class Metrics:
         self.atomic_repeats = 0
         self.connections_waiting = 0
         self.connections_evicted = 0
+        self.connections_refused = 0
         self.forwards_sent = 0
         self.forward_batches = 0
         self.forwards_unknown = 0
