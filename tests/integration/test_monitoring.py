@@ -15,7 +15,9 @@ import trustme
 from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
 from support.processes import eventually
+from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import ClusterProcesses
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -163,6 +165,32 @@ def test_the_page_lists_exactly_the_metrics_and_alerts_that_exist(scraped):
     others = {name for name in scraped if name.rpartition("_")[0] not in histograms}
     assert documented("Metrics") == histograms | {n for n in others if n.startswith("vaylix_")}
     assert documented("Alerts") == set(re.findall(r"- alert: (\w+)", RULES))
+
+
+def test_each_metric_is_set_somewhere():
+    """The documented metrics that are not stored in these fields are computed at each scrape."""
+    paths = (path for kind in ("py", "pyx") for path in ROOT.glob(f"packages/*/src/**/*.{kind}"))
+    source = "".join(path.read_text(encoding="utf-8") for path in paths)
+    assigned = set(re.findall(r"metrics\.(\w+)(?=(?:, [\w.]+)* \+?= (?!0\n))", source))
+    assert set(Metrics.__slots__) - assigned == {"errors_by_code"}
+    assert "metrics.count_error(" in source
+
+
+@pytest.mark.medium
+async def test_the_read_index_lag_counts_the_entries_that_wait_to_be_applied(tmp_path):
+    async def has_lag(count):
+        return (await follower.fields(vtp.Metrics()))["vaylix.server.read.index.lag"] == str(count)
+
+    async with LocalCluster(tmp_path, count=2) as cluster:
+        leader, follower = await cluster.roles()
+        assert await follower.ask(vtp.PauseReplication()) == vtp.Ok()
+        for _ in range(3):
+            assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        ahead, behind = [int((await n.health())["last_applied_index"]) for n in (leader, follower)]
+        assert ahead - behind >= 3
+        await until(lambda: has_lag(ahead - behind))
+        assert await follower.ask(vtp.ResumeReplication()) == vtp.Ok()
+        await until(lambda: has_lag(0))
 
 
 def test_the_page_lists_exactly_the_reasons_of_health():

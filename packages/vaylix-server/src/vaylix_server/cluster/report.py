@@ -101,6 +101,12 @@ class ClusterReport:
         """The Raft term; 0 before the bootstrap, and on a standalone server."""
         return 0 if self._status is None else self._status.term
 
+    @property
+    def apply_lag(self) -> int:
+        """How many entries this node knows to be committed, and has not applied."""
+        status = self._status
+        return 0 if status is None else max(status.commit, status.leader_commit) - status.applied
+
     def _unavailable_reason(self, node: ClusterStatus) -> str | None:
         """Return the first reason that follows from the state; events report to `Problems`."""
         if self._status is not None and self._status.semantics_barrier is not None:
