@@ -1,7 +1,7 @@
 """A cluster of a release is upgraded node by node while a client writes.
 
 In the middle, snapshots travel from an old node to a new one and the other way. The rollbacks
-follow the steps of docs/guide/running.md.
+follow the steps of docs/guide/running.md and docs/reference/recovery.md.
 """
 
 import itertools
@@ -26,6 +26,8 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient,
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 # The newest release with an earlier state machine version.
 PREVIOUS_VERSION = "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d"
+# Its version. It ignores the variable, which therefore stays set in a rollback.
+HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=7")
 # Their leaders do not share what they know of the members.
 WITHOUT_LEADER_VIEW = (
     WITHOUT_REVISIONS,
@@ -377,3 +379,54 @@ def test_a_cluster_rolls_back_after_the_activation(release: Path, tmp_path: Path
             assert restored.value == b"after"
             assert restored.revision >= written.revision, "fencing tokens do not go back"
             assert client.ask(vtp.Auth("ann", "password-1234")) == vtp.Ok()
+
+
+def change_users_and_keys(client: SocketClient) -> None:
+    """Leave changes both in a snapshot and in the log behind it."""
+    wait_for_view(client, {"state_machine_version": "7", "state_machine_version_max": "7"})
+    for command in (
+        vtp.CreateUser("bob", "password-1234"),
+        vtp.Save(),
+        vtp.DropUser("ann"),
+        vtp.Set(b"mode", b"after"),
+    ):
+        assert client.ask(command) == vtp.Ok()
+
+
+def check_users_and_keys(client: SocketClient) -> None:
+    assert read_items(client, vtp.Read((b"mode",)))[0].value == b"after"
+    assert isinstance(client.ask(vtp.Auth("ann", "password-1234")), vtp.ErrorReply)
+    assert client.ask(vtp.Auth("bob", "password-1234")) == vtp.Ok()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
+def test_a_held_server_rolls_back_by_a_restart(release: Path, tmp_path: Path) -> None:
+    data, old = tmp_path / "data", (*HOLD, *wrapper_of(release))
+    with ServerProcess(data, wrapper=old) as server, server.admin() as client:
+        assert client.ask(vtp.CreateUser("ann", "password-1234")) == vtp.Ok()
+    with ServerProcess(data, wrapper=HOLD) as server, server.admin() as client:
+        change_users_and_keys(client)
+    with ServerProcess(data, wrapper=old) as server, server.admin() as client:
+        check_users_and_keys(client)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
+def test_a_held_cluster_rolls_back_by_restarts(release: Path, tmp_path: Path) -> None:
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    old = ClusterProcesses(tmp_path, ports=ports, wrapper=(*HOLD, *wrapper_of(release)))
+    new = ClusterProcesses(tmp_path, ports=ports, wrapper=HOLD)
+    with old, ExitStack() as stack:
+        stack.push(new)
+        with old.admin(old.wait_for_leader()) as client:
+            assert client.ask(vtp.CreateUser("ann", "password-1234")) == vtp.Ok()
+        for name in NAMES:
+            move(name, old, new)
+        with new.admin(new.wait_for_leader()) as client:
+            change_users_and_keys(client)
+        for name in NAMES:
+            move(name, new, old)
+        for name in NAMES:
+            with old.admin(name) as client:
+                check_users_and_keys(client)

@@ -116,7 +116,7 @@ def _require_settled(state: NodeState, leading: LeaderState) -> None:
 
 def _supported_version(state: NodeState, leading: LeaderState, member: str) -> int:
     if member == state.node_id:
-        return state.settings.semantics_version_max
+        return state.reported_version
     return leading.peers[member].semantics_version_max
 
 

@@ -137,7 +137,7 @@ def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:
         snapshot_id=meta.snapshot_id,
         received_bytes=state.incoming_bytes,
         round=message.round,
-        semantics_version_max=state.settings.semantics_version_max,
+        semantics_version_max=state.reported_version,
     )
     state.send(message.sender, reply)
 
@@ -235,7 +235,7 @@ def _send_acceptance(state: NodeState, leader_id: str, index: int, number: int) 
         accepted=True,
         index=index,
         round=number,
-        semantics_version_max=state.settings.semantics_version_max,
+        semantics_version_max=state.reported_version,
     )
     if index <= state.log.durable_index:
         state.send(leader_id, reply)
@@ -259,7 +259,7 @@ def _reject(state: NodeState, message: Append | Heartbeat, index: int, term: int
         accepted=False,
         index=index,
         round=message.round,
-        semantics_version_max=state.settings.semantics_version_max,
+        semantics_version_max=state.reported_version,
         hint_index=hint,
         hint_term=hint_term,
     )
@@ -272,7 +272,7 @@ def _reply_to_heartbeat(state: NodeState, recipient: str, number: int) -> None:
         sender=state.node_id,
         term=state.term,
         round=number,
-        semantics_version_max=state.settings.semantics_version_max,
+        semantics_version_max=state.reported_version,
     )
     state.send(recipient, reply)
 

@@ -32,6 +32,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     buffer as many while its disk is busy.
     `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
     `semantics_version_max`: the newest version of the state machine that this node supports.
+    `semantics_version_hold`: the node reports no higher version as supported, so no leader
+    activates one. It still applies, and then reports, a higher version that is in its log.
     `identity`: see `Member`. A member of this name with another identity is a predecessor.
     `allows_leases`: the same on every node of a group. False forbids leases, and in return allows
     `RaftNode.report_down`, votes without delay in a group that has never had a term, and follower
@@ -54,6 +56,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     identity: str = ""
     allows_leases: bool = True
     inflight_chunks_max: int = 1
+    semantics_version_hold: int = SEMANTICS_VERSION_MAX
 
     def validate(self) -> None:
         """Raise `SettingsError` for invalid settings."""
@@ -73,6 +76,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "inflight_chunks_max": self.inflight_chunks_max,
             "reads_waiting_max": self.reads_waiting_max,
             "semantics_version_max": self.semantics_version_max,
+            "semantics_version_hold": self.semantics_version_hold,
         }
         for name, value in bounds.items():
             if value < 1:

@@ -397,6 +397,12 @@ class NodeState:
             self.semantics.append(batch.first_index, int.from_bytes(batch.payload, "big"))
 
     @property
+    def reported_version(self) -> int:
+        """The newest state machine version that this node agrees to."""
+        allowed = max(self.settings.semantics_version_hold, self.semantics.latest)
+        return min(self.settings.semantics_version_max, allowed)
+
+    @property
     def semantics_barrier(self) -> int | None:
         """The index of the first entry that this node must not apply, if any."""
         for index, version in self.semantics.after(self.applied):

@@ -40,6 +40,8 @@ class Options:
     # The newest state machine version that the application supports. A node that announces less
     # than 4 counts as a server that cannot read `Moved` and `ClockReading`.
     semantics_version: int
+    # The node lets its cluster activate no higher version.
+    semantics_version_hold: int | None = None
     heartbeat_ms: int
     election_min_ms: int
     election_max_ms: int

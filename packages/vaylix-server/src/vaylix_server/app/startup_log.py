@@ -9,6 +9,7 @@ from vaylix_node.internal.system.addresses import host_of, may_reach
 from vaylix_node.internal.system.clock import JUMP_MS_MAX
 from vaylix_server.app.build_info import ALL_IS_COMPILED
 from vaylix_server.commands.handlers.engine import REFUSED_NAMES
+from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.status.native import IS_NATIVE, explain_slowness
 
@@ -37,6 +38,7 @@ def announce(
     log, settings = services.log, services.settings
     _warn_of_clock(composition)
     _warn_of_maintenance(services)
+    _log_version_hold(services)
     _warn_of_plugins(log, settings, plugins)
     for note in composition.storage.notes:
         log.info("server.startup", note)
@@ -77,6 +79,29 @@ def _warn_of_maintenance(services: Services) -> None:
             services.log.warning(
                 "server.startup", f"{name} is on ({why}): writes are refused until {command}"
             )
+
+
+def _log_version_hold(services: Services) -> None:
+    hold, log = services.settings.state_machine_version_max, services.log
+    if hold is None:
+        return
+    flag, active = f"--state-machine-version-max {hold}", services.write_path.state_machine_version
+    if services.cluster is not None:
+        active = services.cluster.status.driver.logged_version
+    if active > hold:
+        log.warning(
+            "server.startup",
+            f"{flag} cannot lower the active version {active}: a release that lacks that version "
+            "refuses this directory",
+        )
+    elif hold < SEMANTICS_VERSION:
+        log.warning(
+            "server.startup",
+            f"state machine version {SEMANTICS_VERSION} is held back by {flag}; to finish the "
+            "upgrade, restart without that setting",
+        )
+    else:
+        log.info("server.startup", f"{flag} holds nothing back: the newest is {SEMANTICS_VERSION}")
 
 
 def advertised_host(services: Services) -> str | None:

@@ -275,9 +275,12 @@ class Dispatcher:
         if cluster is not None and (active == 0 or since <= cluster.status.driver.logged_version):
             # The node is starting or catching up, which needs no operator.
             return VERSION_PENDING
+        remedy = "finish upgrading all nodes"
+        if (self._services.settings.state_machine_version_max or since) < since:
+            remedy += " and restart them without --state-machine-version-max"
         return code.reply(
             f"{name_of(type(request.command))} needs state machine version {since}, and the "
-            f"cluster is at version {active}; finish upgrading all nodes, then try again",
+            f"cluster is at version {active}; {remedy}, then try again",
         )
 
     def _log_request(self, request_id: bytes, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Logging, monitoring and plugins."""
+"""Logging, monitoring, upgrades and plugins."""
 
 from __future__ import annotations
 
@@ -46,6 +46,14 @@ class Operations:
     log_requests: bool = field(
         default=False,
         metadata=setting(Switch(), "Log every accepted request."),
+    )
+    state_machine_version_max: int | None = field(
+        default=None,
+        metadata=setting(
+            Number(2, 2**32 - 1),
+            "Activate no higher state machine version, so that an earlier release can still use "
+            "the data. An active version is never lowered.",
+        ),
     )
     disable_plugins: str = field(
         default="",

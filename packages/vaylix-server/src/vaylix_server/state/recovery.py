@@ -111,8 +111,9 @@ def bootstrap(
     A start without a flag must not reset a password that was changed. Returns whether the
     configured credentials are valid.
     """
-    if machine.semantics_version < SEMANTICS_VERSION:
-        payload = encode_semantics_version(SEMANTICS_VERSION)
+    version = min(SEMANTICS_VERSION, settings.state_machine_version_max or SEMANTICS_VERSION)
+    if machine.semantics_version < version:
+        payload = encode_semantics_version(version)
         _append(storage, machine, clock, BatchKind.SEMANTICS, payload)
     access = machine.access
     if settings.disable_auth:

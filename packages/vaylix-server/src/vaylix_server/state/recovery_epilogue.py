@@ -12,11 +12,12 @@ import msgspec
 
 from vaylix_server.access import decode_access_commands, decode_access_state
 from vaylix_server.state.keyspace_payload import decode_payload, encode_items, join_payload
-from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version
+from vaylix_server.state.machine import StateMachine, encode_semantics_version
 from vaylix_server.state.maintenance import SetMaintenance, decode_maintenance, encode_maintenance
-from vaylix_server.state.sections import ACCESS, MAINTENANCE
+from vaylix_server.state.sections import ACCESS, MACHINE, MAINTENANCE
 from vaylix_storage import BatchKind, Keyspace
 from vaylix_storage.internal import advance_past
+from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -25,15 +26,18 @@ if TYPE_CHECKING:
 
 
 class RecoveryEpilogue:
-    """Follows the maintenance of the target, and the users, whose rights decide over it."""
+    """Follows version and maintenance of the target, and the users, whose rights decide over it."""
 
     def __init__(self) -> None:
         self._machine = StateMachine(Keyspace())
+        self._version = 0
 
     def note_chunk(self, section: str, plain: bytes) -> None:
         """Take the next chunk of the target's snapshot."""
         if section == ACCESS:
             self._machine.access = decode_access_state(plain)
+        elif section == MACHINE:
+            (self._version,) = msgspec.msgpack.decode(plain, type=tuple[int])
         elif section == MAINTENANCE:
             (self._machine.maintenance_reason,) = msgspec.msgpack.decode(plain, type=tuple[str])
 
@@ -42,6 +46,8 @@ class RecoveryEpilogue:
         if batch.kind == BatchKind.ACCESS:
             for command in decode_access_commands(batch.payload):
                 self._machine.apply_change(command)
+        elif batch.kind == BatchKind.SEMANTICS:
+            self._version = int.from_bytes(batch.payload, "big")
         elif batch.kind == BatchKind.MAINTENANCE:
             self._machine.apply_change(decode_maintenance(batch.payload))
 
@@ -65,4 +71,6 @@ class RecoveryEpilogue:
                 for enabled in (False, True)
             )
             entries = [off, *entries, on]
-        return [(BatchKind.SEMANTICS, encode_semantics_version(SEMANTICS_VERSION)), *entries]
+        # No higher than needed: the server of the target may hold its version.
+        version = max(self._version, OPERATIONS[type(advance)].since)
+        return [(BatchKind.SEMANTICS, encode_semantics_version(version)), *entries]

@@ -141,6 +141,9 @@ class Driver:
         self._disk = disk
         self.clock = clock
         self._semantics_version = options.semantics_version
+        self._target_version = min(
+            options.semantics_version, options.semantics_version_hold or options.semantics_version
+        )
         self._times = Times(
             heartbeat_ms=options.heartbeat_ms,
             election_min_ms=options.election_min_ms,
@@ -207,6 +210,7 @@ class Driver:
             chunk_bytes_max=CHUNK_BYTES,
             inflight_chunks_max=INFLIGHT_CHUNKS_MAX,
             semantics_version_max=self._semantics_version,
+            semantics_version_hold=self._target_version,
             allows_leases=False,
         )
         applied, restored_entry = self._start
@@ -659,7 +663,7 @@ class Driver:
         if leads and self._state.lead is None:
             self.is_following.clear()
             self._writes.may_hold_loop = False
-            self._state.lead = Lead(node, self.clock, self._semantics_version)
+            self._state.lead = Lead(node, self.clock, self._target_version)
             for observer in self._observers:
                 observer.on_lead()
             self.resume()

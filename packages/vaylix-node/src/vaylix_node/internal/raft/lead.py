@@ -36,7 +36,7 @@ class Lead:
         Return True once: when this leader begins to accept writes.
         """
         node = self._node
-        if self.has_begun and node.semantics_version == self._semantics_version:
+        if self.has_begun and node.semantics_version >= self._semantics_version:
             return False
         try:
             node.propose_semantics(self._semantics_version)
