@@ -102,9 +102,9 @@ class Wire(asyncio.Transport):
     abort = close
 
 
-def open_link(wire) -> None:
+def open_link(wire, own=None) -> None:
     """Answer as the node `b` does."""
-    stream = PeerStream(hello("b"), lambda _: KEY, dials=False)
+    stream = PeerStream(own or hello("b"), lambda _: KEY, dials=False)
     for _ in range(2):
         stream.receive(wire.drain())
         answer, stream.to_send = stream.to_send, b""
@@ -286,3 +286,19 @@ async def test_both_ends_find_an_idle_link_that_has_died_without_a_reset() -> No
         finally:
             await near.close()
             await far.close()
+
+
+async def test_a_member_dials_a_new_node_again_if_a_proxy_hides_its_close(monkeypatch) -> None:
+    monkeypatch.setattr("vaylix_node.internal.network.links.HANDSHAKE_TIMEOUT_SECONDS", 0.05)
+    new = msgspec.structs.replace(hello("b"), cluster_id="")
+    answers = [new, new, hello("b"), hello("b")]
+
+    async def dial(_address, make_protocol):
+        open_link(Wire(make_protocol()), answers.pop(0))
+
+    peers = Peers(PeerHandler(), dial, pytest.fail)
+    peers.set_members({"b": "h:1"})
+    await until(lambda: not answers)
+    peers.send([("b", HEARTBEAT)])
+    assert peers.dropped_control == 0
+    await peers.close()

@@ -140,7 +140,11 @@ class Link:
             peers.opened_count += 1
             peers.reconnect_count += self._was_open
             self._was_open = True
-            await sender.closed
+            # A new node closes its streams when it becomes a member. A proxy may hide that, and no
+            # send would reveal it, since a member sends nothing more to a new node.
+            awaits_join = sender.own_hello.cluster_id and not sender.is_ready
+            timeout = HANDSHAKE_TIMEOUT_SECONDS if awaits_join else None
+            await asyncio.wait([sender.closed], timeout=timeout)
         finally:
             self._sender = self.connected_address = None
             sender.end("")
