@@ -4,6 +4,8 @@ Usable without the server. It needs no network, event loop or plugin system; fil
 through `Vfs` only, and clocks and randomness are passed in.
 """
 
+from importlib import import_module
+
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage._vfs import DiskSpace, File, Lock, Vfs, replace_file_durably
 from vaylix_storage.directory._archive import (
@@ -150,3 +152,10 @@ __all__ = [
     "scan_position",
     "tighten_modes",
 ]
+
+
+def __getattr__(name: str) -> object:
+    """Import the subpackages that most programs do not need at their first use."""
+    if name not in ("logical_backup", "offline"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return import_module(f"{__name__}.{name}")

@@ -6,20 +6,10 @@ iterator over the keyspace can be open, so a second lock is held during all of i
 
 from __future__ import annotations
 
-import os
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
-from vaylix_storage.logical_backup import (
-    BackupDirectory,
-    BackupHeader,
-    DocumentWriter,
-    SortedIterator,
-    backup_chunks,
-    restore_batches,
-)
-from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 from vaylix_storage.store._arguments import check_backup_path
 from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import (
@@ -29,7 +19,7 @@ from vaylix_storage.store._state import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
@@ -37,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_storage.store._core import Core
 
 
-_RESTORE_ID_BYTES: Final = 16
 _T = TypeVar("_T")
 
 
@@ -108,47 +97,13 @@ class Copies:
 
     def backup(self, path: Path) -> None:
         """Write all live keys to a JSON document, and its sidecar."""
+        from vaylix_storage.store._backups import write_backup  # noqa: PLC0415 - slow to import
+
         check_backup_path(path, self._core.engine.directory.path, self._vfs)
-        self.exclusively(lambda: self._backup(path))
-
-    def _backup(self, path: Path) -> None:
-        directory = BackupDirectory(path.parent.absolute(), vfs=self._vfs)
-        writer, entries = self._lock.run(self._begin_backup)
-        try:
-            directory.write(path.name, writer, self._step_by_step(writer, entries))
-        finally:
-            self._lock.run(entries.close)
-
-    def _begin_backup(self) -> tuple[DocumentWriter, SortedIterator]:
-        core = self._core
-        core.check_usable()
-        now_ms = core.read_time()
-        header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
-        header = with_revision(header, core.keyspace, now_ms)
-        writer = DocumentWriter(header, core.engine.directory.identity.node_id)
-        core.keyspace.abandon_iteration()
-        return writer, SortedIterator(core.keyspace.begin_iteration(), now_ms)
+        self.exclusively(lambda: write_backup(self._core, self._lock, self._vfs, path))
 
     def restore(self, path: Path) -> int:
         """Replace all keys by those of a document that are still alive; return how many."""
-        directory = BackupDirectory(path.parent.absolute(), vfs=self._vfs)
-        document = directory.read_checked(path.name)
+        from vaylix_storage.store._backups import restore_backup  # noqa: PLC0415 - slow to import
 
-        def replace_all() -> int:
-            now_ms = self._core.write_time()
-            restore_id = os.urandom(_RESTORE_ID_BYTES)
-            parts = list(restore_batches(document, now_ms=now_ms, restore_id=restore_id))
-            keyspace = self._core.keyspace
-            if advance := revision_advance(
-                document.header, keyspace, now_ms=now_ms, wall_ms=now_ms
-            ):
-                parts[0].insert(0, advance)
-            return cast("int", self._core.log_and_apply(parts, now_ms)[-1])
-
-        return self._lock.run(replace_all)
-
-    def _step_by_step(self, writer: DocumentWriter, entries: SortedIterator) -> Iterator[bytes]:
-        """Return the chunks of a backup, taking the lock for each."""
-        chunks = backup_chunks(writer, entries)
-        while (chunk := self._lock.run(lambda: next(chunks, None))) is not None:
-            yield chunk
+        return restore_backup(self._core, self._lock, self._vfs, path)

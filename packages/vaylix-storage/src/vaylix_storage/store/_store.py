@@ -34,7 +34,6 @@ from vaylix_storage.keyspace._results import (
     Sum,
 )
 from vaylix_storage.log._options import SEGMENT_BYTES_MAX_DEFAULT, SyncPolicy
-from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
 from vaylix_storage.store._arguments import (
     add_command,
     check_bytes,
@@ -348,6 +347,8 @@ class Store:
         target begins a new history. Without key providers the key files inside are used. Raises
         RestorePointError for a point out of reach, and other subclasses of StorageError.
         """
+        from vaylix_storage.offline import pitr  # noqa: PLC0415 - slow to import
+
         for name, number in (("sequence", sequence), ("timestamp_ms", timestamp_ms)):
             if number is not None:
                 check_number(name, number)
@@ -355,16 +356,16 @@ class Store:
         vfs, source = RealVfs(), Path(source)
         now_ms = _wall_clock_ms()
         epilogue = partial(recovery_epilogue, now_ms=now_ms)
-        result = restore(
+        result = pitr.restore(
             source,
             Path(target),
-            Point(sequence, timestamp_ms),
+            pitr.Point(sequence, timestamp_ms),
             vfs=vfs,
             provider=key_provider or FileKeyProvider(source / KEY_NAME, vfs=vfs),
             target_provider=lambda path: (
                 target_key_provider or FileKeyProvider(path / KEY_NAME, vfs=vfs)
             ),
-            options=RestoreOptions(now_ms=now_ms, archive=archive, epilogue=epilogue),
+            options=pitr.RestoreOptions(now_ms=now_ms, archive=archive, epilogue=epilogue),
         )
         return result.sequence
 
