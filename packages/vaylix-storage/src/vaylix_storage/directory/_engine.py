@@ -387,6 +387,12 @@ class Engine:
             self._remove_unnamed()
         return [*paths, *self.log.remove_before(plan.before)]
 
+    def reopen_log(self) -> None:
+        """Recover the log from its files, as a start does; the directory stays locked."""
+        self.log.abandon()
+        parts = (self.directory, self.keyring, self.manifest, self._vfs, self._options)
+        self.log = _open_log(*parts, self._random_bytes, self._archiver)
+
     def close(self) -> None:
         """Stop cleanly, and release the lock. Closing twice is allowed."""
         try:

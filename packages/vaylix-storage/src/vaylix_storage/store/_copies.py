@@ -71,6 +71,8 @@ class Copies:
                 return current.meta
             # Each index has one snapshot; the one under the new key needs another.
             core.append_marker(core.write_time())
+        # A snapshot holds all that is in memory.
+        core.free_expired()
         meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
         writer = core.engine.create_snapshot(meta)
         # An open iterator has no owner: this thread has the iteration lock.
@@ -93,7 +95,7 @@ class Copies:
             self._core.engine.commit_snapshot(info)
             self._core.engine.apply_retention(None, self._core.read_clock())
 
-        self._lock.run(commit)
+        self._lock.run(lambda: self._core.change_files(commit))
 
     def backup(self, path: Path) -> None:
         """Write all live keys to a JSON document, and its sidecar."""

@@ -38,7 +38,9 @@ __all__ = [
     "encode_for_log",
     "load",
     "marker_of",
+    "reclaim_for",
     "recovery_epilogue",
+    "replay",
 ]
 
 # A kind of batch that servers do not have; the payload gives the state machine version.
@@ -47,6 +49,8 @@ MARKER: Final = msgspec.msgpack.encode(["vaylix store", 2])
 MARKER_WITHOUT_REVISIONS: Final = msgspec.msgpack.encode(["vaylix store", 1])
 _MARKER_WITH_LEAD: Final = msgspec.msgpack.encode(["vaylix store", 3])
 STORE_SECTION: Final = "store"
+# What a written key takes in the log, at least.
+_KEY_BYTES_MIN: Final = 4
 
 
 def marker_of(keyspace: Keyspace) -> bytes:
@@ -99,7 +103,15 @@ def load(engine: Engine) -> tuple[Keyspace, int]:
         finally:
             reader.close()
         entry_ms = reader.meta.timestamp_ms
-    for batch in engine.read_behind_snapshot():
+    batches = engine.read_behind_snapshot()
+    return keyspace, replay(batches, keyspace, path, entry_ms, is_marked=is_marked)
+
+
+def replay(
+    batches: Iterable[Batch], keyspace: Keyspace, path: Path, entry_ms: int, *, is_marked: bool
+) -> int:
+    """Apply the rest of a log; return the time of its last entry, or `entry_ms` without one."""
+    for batch in batches:
         if batch.kind == MARKER_KIND:
             _adopt(batch.payload, keyspace, path)
             is_marked = True
@@ -110,7 +122,15 @@ def load(engine: Engine) -> tuple[Keyspace, int]:
         entry_ms = batch.timestamp_ms
     # A restore that a crash has interrupted is never resumed.
     keyspace.drop_restore()
-    return keyspace, entry_ms
+    return entry_ms
+
+
+def reclaim_for(payload_bytes: int, keyspace: Keyspace, now_ms: int) -> None:
+    """Free at least as many expired or cleared keys as a write of this size can add.
+
+    The keyspace frees a few for each command, but one command can hold any number of keys.
+    """
+    keyspace.expire_step(now_ms, payload_bytes // _KEY_BYTES_MIN)
 
 
 def _load_snapshot(reader: SnapshotReader, keyspace: Keyspace, path: Path) -> bool:
@@ -146,6 +166,7 @@ def _adopt(marker: bytes, keyspace: Keyspace, path: Path) -> None:
 
 
 def _apply(keyspace: Keyspace, batch: Batch, path: Path) -> None:
+    reclaim_for(len(batch.payload), keyspace, batch.timestamp_ms)
     try:
         offset = first_command_offset(batch.payload, batch.count)
         keyspace.apply_encoded(batch.payload, offset, batch.count, batch.timestamp_ms)

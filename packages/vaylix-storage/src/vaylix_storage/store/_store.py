@@ -84,6 +84,7 @@ class Store:
     ) -> None:
         """Use `Store.open`; `entry_ms` is the time of the last entry of the log."""
         self._core = Core(engine, keyspace, now_ms, entry_ms)
+        self._recovery = engine.log.recovery
         self._lock = CallLock()
         self._copies = Copies(self._core, self._lock, vfs)
 
@@ -378,7 +379,7 @@ class Store:
     @property
     def recovery(self) -> RecoveryReport:
         """The result of the recovery when the store was opened."""
-        return self._core.engine.log.recovery
+        return self._recovery
 
     def close(self) -> None:
         """Stop cleanly and let others open the directory. Closing twice is allowed.
@@ -421,7 +422,7 @@ class Store:
 
     def _check_open(self) -> None:
         """Raise what a call would raise here and now."""
-        self._lock.run(self._core.check_not_closed)
+        self._lock.run(self._core.begin_call)
 
     def _write(self, command: Command, guards: tuple[RevisionGuard, ...] = ()) -> Result:
         """Log and apply one command, if the guards hold; a conflict does not reach the log."""
