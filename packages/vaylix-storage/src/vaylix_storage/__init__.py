@@ -63,7 +63,7 @@ from vaylix_storage.log._recovery import RecoveryOutcome
 from vaylix_storage.log._segment_facts import SegmentStat
 from vaylix_storage.snapshot._manifest import Manifest, ManifestEntry
 from vaylix_storage.snapshot._snapshot import SnapshotInfo, SnapshotReader, SnapshotWriter
-from vaylix_storage.store import Store, StoreBatch, StoreItem, StoreSum
+from vaylix_storage.store import Store, StoreBatch, StoreDict, StoreItem, StoreSum
 
 __all__ = [
     "ENTRY_BYTES_MAX",
@@ -127,6 +127,7 @@ __all__ = [
     "SnapshotWriter",
     "Store",
     "StoreBatch",
+    "StoreDict",
     "StoreItem",
     "StoreSum",
     "Sum",

@@ -20,7 +20,8 @@ refused. Data change sides by logical backups.
 """
 
 from vaylix_storage.store._batch import StoreBatch
+from vaylix_storage.store._dict import StoreDict
 from vaylix_storage.store._items import StoreItem, StoreSum
 from vaylix_storage.store._store import Store
 
-__all__ = ["Store", "StoreBatch", "StoreItem", "StoreSum"]
+__all__ = ["Store", "StoreBatch", "StoreDict", "StoreItem", "StoreSum"]

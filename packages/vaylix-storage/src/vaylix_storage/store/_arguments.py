@@ -52,12 +52,19 @@ def engine_options(
     segment_bytes_max: int,
     retention: RetentionPolicy | None,
     archive_directory: Path | str | None,
+    *,
+    auto_compact: bool,
 ) -> EngineOptions:
     """Refuse options that would be taken for something else, or only fail later."""
-    _check_type("sync_policy", sync_policy, SyncPolicy)
+    check_type("sync_policy", sync_policy, SyncPolicy)
     check_number("segment_bytes_max", segment_bytes_max)
+    check_type("auto_compact", auto_compact, bool)
+    if auto_compact:
+        if retention is not None:
+            raise ValueError("auto_compact keeps no history; pass either it or a retention")
+        retention = RetentionPolicy(segments_max=0, snapshots_max=1)
     retention = RetentionPolicy() if retention is None else retention
-    _check_type("retention", retention, RetentionPolicy)
+    check_type("retention", retention, RetentionPolicy)
     for name in retention.__struct_fields__:
         limit = getattr(retention, name)
         if limit is not None:
@@ -123,8 +130,8 @@ def set_command(
         check_number("ttl_ms", ttl_ms)
     if if_version is not None:
         check_number("if_version", if_version)
-    _check_type("condition", condition, SetCondition)
-    _check_type("keep_ttl", keep_ttl, bool)
+    check_type("condition", condition, SetCondition)
+    check_type("keep_ttl", keep_ttl, bool)
     return Set(
         key,
         value,
@@ -144,6 +151,7 @@ def add_command(key: bytes, delta: int, ttl_ms: int | None) -> Add:
     return Add(key, delta, ttl_ms)
 
 
-def _check_type(name: str, value: object, kind: type) -> None:
+def check_type(name: str, value: object, kind: type) -> None:
+    """Refuse what is not exactly of a type."""
     if type(value) is not kind:
         raise TypeError(f"{name} is a {kind.__name__}, not {type(value).__name__}")

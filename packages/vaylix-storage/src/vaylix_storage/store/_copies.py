@@ -6,7 +6,7 @@ iterator over the keyspace can be open, so a second lock is held during all of i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from vaylix_storage.store._core import Core
 
 
+_Begun: TypeAlias = "SnapshotMeta | tuple[SnapshotWriter, bytes, KeyspaceDump]"
 _T = TypeVar("_T")
 
 
@@ -47,10 +48,25 @@ class Copies:
 
     def snapshot(self) -> SnapshotMeta:
         """Write a snapshot and apply the retention policy, unless the last one is current."""
-        return self.exclusively(self._snapshot)
+        return self.exclusively(lambda: self._snapshot(self._begin_snapshot))
 
-    def _snapshot(self) -> SnapshotMeta:
-        begun = self._lock.run(self._begin_snapshot)
+    def replace_log(self) -> None:
+        """Write a new snapshot that covers whole segments. The caller has the iteration lock."""
+        core = self._core
+
+        def begin() -> _Begun:
+            now_ms, current = core.write_time(), core.engine.manifest.current
+            if current is not None and current.meta.index == core.last_index:
+                # Expiry adds no entry, and each index has one snapshot.
+                core.append_marker(now_ms)
+            # Otherwise one write during the snapshot would keep the whole segment.
+            core.change_files(core.engine.log.rotate)
+            return self._begin_snapshot()
+
+        self._snapshot(begin)
+
+    def _snapshot(self, begin: Callable[[], _Begun]) -> SnapshotMeta:
+        begun = self._lock.run(begin)
         if isinstance(begun, SnapshotMeta):
             return begun
         writer, marker, dump = begun
@@ -61,7 +77,7 @@ class Copies:
             raise
         return writer.meta
 
-    def _begin_snapshot(self) -> SnapshotMeta | tuple[SnapshotWriter, bytes, KeyspaceDump]:
+    def _begin_snapshot(self) -> _Begun:
         """Begin a snapshot, or return the last one if that is current."""
         core = self._core
         core.check_usable()

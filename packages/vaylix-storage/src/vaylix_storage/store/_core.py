@@ -19,7 +19,14 @@ from typing import TYPE_CHECKING, Final
 from vaylix_storage.errors import EntryTooLargeError, LogClosedError, LogPoisonedError, StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
 from vaylix_storage.store._arguments import check_time
-from vaylix_storage.store._state import MARKER, MARKER_KIND, encode_for_log, load, reclaim_for, replay
+from vaylix_storage.store._state import (
+    MARKER,
+    MARKER_KIND,
+    encode_for_log,
+    load,
+    reclaim_for,
+    replay,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,7 +47,17 @@ _PLACE_CHECK_INTERVAL_MS: Final = 1000
 class Core:
     """An open directory with the state that was rebuilt from it."""
 
-    __slots__ = ("_clock", "_failure", "_is_closed", "_now_ms", "_place_checked_ms", "_resume_after", "engine", "entry_ms", "keyspace")
+    __slots__ = (
+        "_clock",
+        "_failure",
+        "_is_closed",
+        "_now_ms",
+        "_place_checked_ms",
+        "_resume_after",
+        "engine",
+        "entry_ms",
+        "keyspace",
+    )
 
     def __init__(
         self, engine: Engine, keyspace: Keyspace, now_ms: Callable[[], int], entry_ms: int
@@ -175,8 +192,9 @@ class Core:
         self._failure = error
         if isinstance(error, _INTERRUPTS):
             table = self.keyspace.table
-            # A write first advances the revision. Only the Python table can be torn before that.
-            if table.is_native and table.revision == revision:
+            # A write first advances the revision. Before that, only Python code can be half done:
+            # that of the table, or of the index of its keys.
+            if table.is_native and table.index is None and table.revision == revision:
                 self._apply(parts)
             else:
                 self.keyspace, _ = load(self.engine)

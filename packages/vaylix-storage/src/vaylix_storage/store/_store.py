@@ -43,6 +43,7 @@ from vaylix_storage.store._arguments import (
     set_command,
 )
 from vaylix_storage.store._batch import StoreBatch, failure_of
+from vaylix_storage.store._compaction import Compaction
 from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
 from vaylix_storage.store._items import StoreItem, StoreSum, check_guards, read_keys, read_prefix
@@ -87,12 +88,14 @@ class Store:
         self._recovery = engine.log.recovery
         self._lock = CallLock()
         self._copies = Copies(self._core, self._lock, vfs)
+        self._compaction: Compaction | None = None
 
     @classmethod
-    def open(
+    def open(  # noqa: PLR0913 - independent keyword options
         cls,
         path: Path | str,
         *,
+        auto_compact: bool = False,
         key_provider: KeyProvider | None = None,
         sync_policy: SyncPolicy = SyncPolicy.SYNC,
         segment_bytes_max: int = SEGMENT_BYTES_MAX_DEFAULT,
@@ -103,13 +106,20 @@ class Store:
     ) -> Store:
         """Open a directory, or make it, and bring back all that it holds.
 
+        With `auto_compact`, writes and `close` take snapshots and remove the history before them,
+        also that of earlier runs. The directory then stays below three times the live data plus
+        32 MiB. Without it the log grows until `snapshot`, which keeps what `retention` says for
+        `restore_to_point`.
+
         Without a key provider the wrapping key is kept in the file `storage.key` inside; it should
         be kept elsewhere if the directory is copied to where others can read it. `now_ms` returns
         Unix time in ms, an int. Raises subclasses of StorageError: DirectoryLockedError for one in
         use, ForeignFormatError for one that belongs to a server, CorruptionError, KeyringError and
         others.
         """
-        options = engine_options(sync_policy, segment_bytes_max, retention, archive_directory)
+        options = engine_options(
+            sync_policy, segment_bytes_max, retention, archive_directory, auto_compact=auto_compact
+        )
         opened_ms = now_ms()
         check_time(opened_ms)
         vfs = RealVfs() if vfs is None else vfs
@@ -124,6 +134,8 @@ class Store:
         try:
             keyspace, entry_ms = load(engine)
             store = cls(engine, keyspace, vfs, now_ms, entry_ms)
+            if auto_compact:
+                store._compaction = Compaction(store._core, store._lock, store._copies)
             if engine.log.last_index == 0:
                 store._core.append_marker(store._core.write_time())
         except BaseException:
@@ -329,7 +341,10 @@ class Store:
         subclasses of BackupError, and EntryTooLargeError.
         """
         self._check_open()
-        return self._copies.restore(Path(path))
+        count = self._copies.restore(Path(path))
+        if self._compaction is not None:
+            self._compaction.after_write()
+        return count
 
     @staticmethod
     def restore_to_point(
@@ -389,7 +404,14 @@ class Store:
         if self._lock.is_inherited:
             self._core.engine.abandon()
             return
-        self._copies.exclusively(lambda: self._lock.run(self._core.close))
+        self._copies.exclusively(self._close)
+
+    def _close(self) -> None:
+        try:
+            if self._compaction is not None:
+                self._compaction.before_close()
+        finally:
+            self._lock.run(self._core.close)
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -434,6 +456,8 @@ class Store:
             return self._core.log_and_apply([[command]], now_ms)
 
         (result,) = self._lock.run(write)
+        if self._compaction is not None:
+            self._compaction.after_write()
         if isinstance(result, CommandFailure):
             raise failure_of(result)
         return result
