@@ -14,11 +14,13 @@ from pathlib import Path
 import click
 import pytest
 
+from vaylix_client import Client
 from vaylix_protocol import ErrorCode
 from vaylix_protocol.grammar import commands_markdown
 from vaylix_server import hookspecs
 from vaylix_server.cli.command import root_command
 from vaylix_server.settings import Settings, flag_of
+from vaylix_storage import Store
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), *ROOT.glob("packages/*/*.md")])
@@ -54,6 +56,13 @@ def test_the_readme_names_every_package() -> None:
     packages = {path.parent.name for path in ROOT.glob("packages/*/pyproject.toml")}
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     assert {name for name in packages if f"| [{name}](packages/{name}) |" not in readme} == set()
+
+
+@pytest.mark.parametrize(("package", "kind"), [("client", Client), ("storage", Store)])
+def test_a_readme_lists_methods_that_exist(package: str, kind: type) -> None:
+    tables = tables_of(ROOT / f"packages/vaylix-{package}/README.md")
+    (table,) = (table for table in tables if table[0] == ["task", "methods"])
+    assert {name.strip("` ") for row in table[2:] for name in row[1].split(",")} <= set(dir(kind))
 
 
 def test_the_diagram_of_the_packages_shows_their_dependencies() -> None:

@@ -18,9 +18,9 @@ OUTPUTS = re.findall(r"```text\n(.*?)```", TEXT, re.DOTALL)
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("number", range(4))
+@pytest.mark.parametrize("number", range(5))
 def test_the_examples_run(number: int) -> None:
-    assert len(PROGRAMS) == len(OUTPUTS) == 4
+    assert len(PROGRAMS) == len(OUTPUTS) == 5
     result = subprocess.run(
         [sys.executable, "-W", "error", "-c", PROGRAMS[number]],
         capture_output=True,

@@ -46,7 +46,7 @@ def test_the_short_help_fits_two_screens_and_begins_with_an_example_and_the_tool
     assert "  vaylix --data-dir " in first_screen
     assert all(f"\n  {tool} " in first_screen for tool in root_command().commands)
     flags, full = set(re.findall(r"--[a-z-]+", text)), run("--help").output
-    assert "--help" in flags
+    assert {"--help", "--listen", "--backup-url"} <= flags
     assert flags <= set(re.findall(r"(?m)^  (--[a-z-]+)", full))
     for flag, default in re.findall(r"(--[a-z-]+) .*\(default: (.*)\)", text):
         assert str(getattr(Settings(), flag[2:].replace("-", "_"))) == default
