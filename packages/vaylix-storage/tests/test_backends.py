@@ -14,6 +14,7 @@ from vaylix_storage.backend import LogPort, SnapshotPort, Storage, memory_storag
 from vaylix_storage.errors import StorageError
 from vaylix_storage.testing import (
     BACKEND_CHECKS,
+    CLUSTER_BACKEND_CHECKS,
     BackendUnderTest,
     MemoryVfs,
     counting_random_bytes,
@@ -50,6 +51,16 @@ class Wal:
 )
 def test_wal_keeps_the_rules(check: Check, retention: RetentionPolicy) -> None:
     check(BackendUnderTest(open=Wal(retention), is_durable=True))
+
+
+@pytest.mark.parametrize("check", CLUSTER_BACKEND_CHECKS)
+@pytest.mark.parametrize(
+    "retention",
+    [RetentionPolicy(), RetentionPolicy(segments_max=0, snapshots_max=1)],
+    ids=["default", "strict"],
+)
+def test_wal_keeps_the_rules_of_a_cluster(check, retention) -> None:
+    check(*(BackendUnderTest(open=Wal(retention), is_durable=True) for _ in range(2)))
 
 
 @every_check

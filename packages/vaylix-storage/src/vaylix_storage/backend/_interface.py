@@ -118,7 +118,10 @@ class GroupLogPort(Protocol):
 
 
 class SnapshotTransfer(Protocol):
-    """A snapshot that is sent to other nodes. One thread at a time."""
+    """A snapshot that is sent to other nodes. One thread at a time.
+
+    The backend chooses the format. It stays readable when a newer snapshot replaces it.
+    """
 
     @property
     def index(self) -> int:
@@ -182,7 +185,8 @@ class GroupSnapshotPort(Protocol):
     def install(self, incoming: IncomingSnapshot) -> None:
         """Commit a received snapshot durably; the log continues after it.
 
-        Called while nothing is appended. Raises LogOrderError when there is a newer one.
+        That holds even after a crash before the `reset` that follows. Called while nothing is
+        appended. Raises LogOrderError when there is a newer one.
         """
 
 
@@ -203,7 +207,7 @@ class SnapshotSink(Protocol):
 
 
 class SnapshotSource(Protocol):
-    """Reads one snapshot. One thread at a time."""
+    """Reads one snapshot, also after a newer one has replaced it. One thread at a time."""
 
     @property
     def meta(self) -> SnapshotMeta:

@@ -10,10 +10,11 @@ written is ever changed or cut off.
 All calls that change something are counted. `crash_at` stops the process before the n-th of them;
 `fail_at` makes the n-th fail. So a test can loop over every call of a workload.
 
-`BACKEND_CHECKS` are the rules that every storage backend keeps. `random_command` draws commands to
-compare two implementations with.
+`BACKEND_CHECKS` are the rules that every storage backend keeps, and `CLUSTER_BACKEND_CHECKS` those
+for a cluster. `random_command` draws commands to compare two implementations with.
 """
 
+from vaylix_storage.testing._cluster_kit import CLUSTER_BACKEND_CHECKS
 from vaylix_storage.testing._fixed import counting_random_bytes, fixed_keyring
 from vaylix_storage.testing._memory_vfs import MemoryVfs, SimulatedCrash
 from vaylix_storage.testing._random_commands import random_command
@@ -22,6 +23,7 @@ from vaylix_storage.testing.backend_kit import BACKEND_CHECKS, BackendUnderTest
 
 __all__ = [
     "BACKEND_CHECKS",
+    "CLUSTER_BACKEND_CHECKS",
     "SURVIVALS",
     "BackendUnderTest",
     "MemoryVfs",
