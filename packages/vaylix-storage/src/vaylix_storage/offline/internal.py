@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_storage._names import WAL_NAME
+from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
 from vaylix_storage.directory._archive import files_in, list_periods, read_segment_header
 from vaylix_storage.directory._builder import NewHistory, Section
+from vaylix_storage.directory._directory import read_identity
 from vaylix_storage.log._catalog import parse_segment_name
 from vaylix_storage.offline.pitr._restore import restore_history
 from vaylix_storage.offline.pitr._restored_target import RestoreTarget
 from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
-from vaylix_storage.snapshot._transfer import SnapshotReceiver
+from vaylix_storage.snapshot._transfer import SnapshotReceiver, SnapshotSender
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -20,13 +21,16 @@ if TYPE_CHECKING:
 
 
 __all__ = [
+    "IDENTITY_NAME",
     "NewHistory",
     "RestoreTarget",
     "Section",
     "SnapshotReader",
     "SnapshotReceiver",
+    "SnapshotSender",
     "SnapshotWriter",
     "is_behind_archive",
+    "read_identity",
     "restore_history",
 ]
 

@@ -7,6 +7,7 @@ coordination of nonces. All functions block, and hold about a chunk in memory be
 from __future__ import annotations
 
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, cast
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import BackupStore, StoredFile
     from vaylix_server.state.restore_report import RestoreReport
     from vaylix_storage import Vfs
-    from vaylix_storage.backend import SnapshotTransfer
+    from vaylix_storage.backend import SnapshotSource, SnapshotTransfer
 
 
 CHUNK_BYTES: Final = 1024 * 1024
@@ -93,6 +94,18 @@ class PieceHead(msgspec.Struct, frozen=True):
     next_within_ms: int = 600_000
 
 
+@dataclass(frozen=True, slots=True)
+class PlainSnapshot:
+    """The snapshot of a plugin's backend, whose transfer has a format of its own."""
+
+    source: SnapshotSource
+    size_bytes: int
+
+    def close(self) -> None:
+        """Close the source."""
+        self.source.close()
+
+
 class BackupFiles:
     """The files of one key in one store. Methods raise `StoreError` and `DamagedFileError`."""
 
@@ -131,8 +144,28 @@ class BackupFiles:
             return False
         return True
 
-    def seal_base(self, file: FileName, snapshot: SnapshotTransfer) -> Iterator[bytes]:
+    def seal_base(
+        self, file: FileName, snapshot: SnapshotTransfer | PlainSnapshot
+    ) -> Iterator[bytes]:
         """Yield a snapshot of the node, sealed under the backup key."""
+        if isinstance(snapshot, PlainSnapshot):
+            return self._seal_chunks(file, snapshot.source)
+        return self._seal_transfer(file, snapshot)
+
+    def _seal_chunks(self, file: FileName, source: SnapshotSource) -> Iterator[bytes]:
+        sink, begun = _Sink(), None
+        writer = self._writer(file, source.meta, sink)
+        for section, plain in source.chunks():
+            if section != begun:
+                writer.begin_section(begun := section)
+            # A source does not tell the number of items, and a restore does not need it.
+            writer.add(plain, 0)
+            yield from sink.take()
+        writer.finish()
+        yield from sink.take()
+
+    def _seal_transfer(self, file: FileName, snapshot: SnapshotTransfer) -> Iterator[bytes]:
+        """Copy the chunks of `wal`, which are compressed already."""
         sink = _Sink()
         receiver = SnapshotReceiver(lambda meta: self._writer(file, meta, sink))
         for offset in range(0, snapshot.size_bytes, CHUNK_BYTES):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -9,9 +10,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 import msgspec
 
 from vaylix_node.internal.system.system_time import wall_ms
-from vaylix_server.backups.continuous.files import CHUNK_BYTES
+from vaylix_server.backups.continuous.files import CHUNK_BYTES, PlainSnapshot
 from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import BackupHeader
+from vaylix_storage.offline.internal import SnapshotSender
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +56,7 @@ class Source(Protocol):
     def suspect_entries(self) -> Callable[[], range | None]:
         """Returns the entries at which its bases may be wrong, once the node has diverged."""
 
-    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer]:
+    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         """Open a snapshot of all that is applied."""
 
     async def read(self, first_index: int, last_index: int) -> list[Batch] | None:
@@ -102,7 +104,7 @@ class NodeSource:
         """Return the size of the log."""
         return self.storage.log.size_bytes
 
-    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer]:
+    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         """Take a snapshot and open it; it stays readable when the node removes it."""
         await self.snapshotter.take()
         return await self.write_path.between_batches(self._open_snapshot)
@@ -111,7 +113,7 @@ class NodeSource:
         """Read between two batches, so a write waits for one chunk at most."""
         return await self.write_path.between_batches(lambda: self._read(first_index, last_index))
 
-    def _open_snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer]:
+    def _open_snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         assert self.storage.group_snapshots is not None
         meta, transfer = (
             self.storage.snapshots.current,
@@ -119,7 +121,12 @@ class NodeSource:
         )
         assert meta is not None
         assert transfer is not None
-        return meta, transfer
+        if isinstance(transfer, SnapshotSender):
+            return meta, transfer
+        with closing(transfer):
+            source = self.storage.snapshots.open_current()
+            assert source is not None
+            return meta, PlainSnapshot(source, transfer.size_bytes)
 
     def _read(self, first_index: int, last_index: int) -> list[Batch] | None:
         log = self.storage.group_log
