@@ -74,6 +74,7 @@ _EARLY_NAMES: Final = frozenset(
         # Whoever starts the server may redirect its output there, as the load generator does.
         "stderr.log",
         "stdout.log",
+        "storage-backend",
         "storage.key",
         "storage.key.new",
         "storage.key.tmp",

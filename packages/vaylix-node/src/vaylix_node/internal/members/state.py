@@ -296,14 +296,16 @@ class StateStore:
 def read_state(directory: Path, vfs: Vfs) -> ClusterState | None:
     """Return the cluster state of a data directory, if it has one; raises `DirectoryError`."""
     path = directory / STATE_NAME
-    # Version 0.9 had a file of that name, too. Its directories have no identity, and the storage
-    # refuses them with the command that migrates them.
-    if not vfs.exists(path) or not vfs.exists(directory / "node.json"):
+    if not vfs.exists(path):
         return None
     file = vfs.open(path)
     try:
         return ClusterState.decode(file.read_at(0, file.size()))
     except msgspec.MsgspecError as error:
+        # Version 0.9 had a file of that name, too. Its directories have neither of these, and the
+        # storage refuses them with the command that migrates them.
+        if not any(vfs.exists(directory / name) for name in ("node.json", "storage-backend")):
+            return None
         raise DirectoryError(f"{path} cannot be read: {error}", "restore the file") from error
     finally:
         file.close()
