@@ -191,3 +191,13 @@ def test_what_a_plugin_logs_is_in_the_log_of_the_server_with_its_time(tmp_path: 
         assert server.stop() == 0
     assert server.lines[0].rstrip().endswith("Z [WARN] [vault] token expires")
     assert all(line[:4].isdigit() for line in server.lines)
+
+
+def test_an_ack_mode_that_raises_stops_the_server(tmp_path: Path) -> None:
+    environment = install(tmp_path, bad=GOOD.replace("progress.commit", "1 / 0"))
+    flags = ("--disable-auth", "--write-ack-mode=committed")
+    with ServerProcess(tmp_path / "data", *flags, environment=environment) as server:
+        with server.client() as client:
+            assert client.ask(vtp.Set(b"k", b"v")).code == "SRV-036"
+        assert server.wait()[0] == 1
+    assert any("ZeroDivisionError" in line for line in server.lines)
