@@ -20,8 +20,12 @@ from vaylix_storage.errors import CorruptionError
 _HEADER = Struct("<II")
 # Bounds the buffer of a receiver; the chunks of a server are much smaller.
 _BODY_BYTES_MAX = 64 * 1024 * 1024
-# Section, content, number of items.
-_Chunk = tuple[str, bytes, int]
+
+
+class _Chunk(NamedTuple):
+    section: str
+    plain: bytes
+    item_count: int
 
 
 class Snapshot(NamedTuple):
@@ -72,7 +76,7 @@ class Writer:
 
     def add(self, plain: bytes, item_count: int) -> None:
         """Store a chunk."""
-        self._write(msgspec.msgpack.encode((self._section, plain, item_count)))
+        self._write(msgspec.msgpack.encode(_Chunk(self._section, plain, item_count)))
 
     def finish(self) -> None:
         """Store the last frame."""
