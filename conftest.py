@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from pytest_timeout import Settings
 
-pytest_plugins = ["support.expected_skips", "support.start_caches"]
+pytest_plugins = ["support.expected_skips", "support.start_caches", "support.compared_nodes"]
 
 # Far more than a test takes, so that load on the machine does not fail it.
 COROUTINE_TIMEOUT_SECONDS = 200

@@ -19,9 +19,12 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.record import export, git
+from support.compared_nodes import wait_for_agreement
 from support.processes import logged
 from vaylix_client.blocking import connect
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
+
+pytestmark = pytest.mark.usefixtures("compared_nodes")
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 # The newest release with an earlier state machine version.
@@ -291,6 +294,8 @@ def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path:
                 client.incr("count")
                 client.save()
                 client.incr("count")
+        # The third node has a release that may report no digest.
+        wait_for_agreement(new)
         for name in upgraded:
             move(name, new, old)
         for name in upgraded:
@@ -425,6 +430,7 @@ def test_a_held_cluster_rolls_back_by_restarts(release: Path, tmp_path: Path) ->
             move(name, old, new)
         with new.admin(new.wait_for_leader()) as client:
             change_users_and_keys(client)
+        wait_for_agreement(new)
         for name in NAMES:
             move(name, new, old)
         for name in NAMES:

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.compared_nodes import wait_for_agreement
 from support.faults import Clocks
 from support.processes import eventually
 from vaylix_server.testing import ClusterProcesses
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("compared_nodes")]
 
 TIMES = (
     "--replication-heartbeat-interval-ms=100",
@@ -51,9 +52,11 @@ def test_time_slews_towards_clocks_that_were_set_and_goes_on_without_a_leader(
         # The leader has not set its own clock: it learns of the step from the others.
         eventually(lambda: 0 < offset_ms(cluster, others[0]) < STEP_MS - 10)
 
+        wait_for_agreement(cluster)
         cluster.nodes[first].kill()
         assert ask_leader(cluster, vtp.Get(b"lock"), first) == vtp.Value(b"one")
 
+        wait_for_agreement(cluster)
         ask_leader(cluster, vtp.Expire(b"lock", 2), first)
         last = cluster.wait_for_leader(but=first)
         cluster.nodes[next(name for name in others if name != last)].kill()

@@ -28,7 +28,11 @@ from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
 MINUTES = float(os.environ.get("VAYLIX_CLUSTER_MINUTES", "0"))
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + 120 * MINUTES)]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(300 + 120 * MINUTES),
+    pytest.mark.usefixtures("compared_nodes"),
+]
 
 # Quicker than the defaults, and slow enough for a busy machine.
 TIMES = (

@@ -26,6 +26,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.client_kinds import KINDS
+from support.compared_nodes import wait_for_agreement
 from support.faults import Clocks, Links
 from support.processes import eventually
 from vaylix_client import blocking
@@ -33,7 +34,11 @@ from vaylix_server.testing import ClusterProcesses, free_ports
 
 MINUTES = float(os.environ.get("VAYLIX_CLUSTER_MINUTES", "0"))
 SEED = int(os.environ.get("VAYLIX_CLUSTER_SEED", "0"))
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300 + 120 * MINUTES)]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(300 + 120 * MINUTES),
+    pytest.mark.usefixtures("compared_nodes"),
+]
 
 TIMES = (
     "--replication-heartbeat-interval-ms=100",
@@ -358,6 +363,7 @@ def test_locks_counts_reads_and_watches_hold_under_faults(tmp_path: Path) -> Non
         for reader in trial.readers:
             reader.close()
         totals, journal = finish(trial)
+        wait_for_agreement(trial.cluster)
         while trial.cluster.nodes:
             trial.cluster.nodes.popitem()[1].kill()
     trial.log("end")

@@ -12,7 +12,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.testing import ClusterProcesses
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("compared_nodes")]
 
 TIMES = (
     "--replication-heartbeat-interval-ms=100",

@@ -193,6 +193,7 @@ def test_low_limits_of_size_and_rate_only_slow_a_transfer_down(client, tmp_path)
 
 @pytest.mark.long
 @pytest.mark.parametrize("mode", ["redirect", "serve"])
+@pytest.mark.usefixtures("compared_nodes")
 def test_a_failover_ends_an_upload_and_the_next_one_restores_all_nodes(tmp_path, mode):
     with ClusterProcesses(tmp_path, f"--follower-mode={mode}") as cluster:
         cluster.wait_for_leader()

@@ -109,6 +109,7 @@ def test_a_read_replica_joins_pauses_and_catches_up(tmp_path: Path) -> None:
                 wait_until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"3"))
 
 
+@pytest.mark.usefixtures("compared_nodes")
 def test_a_new_state_machine_version_is_activated_once_all_nodes_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -224,6 +224,7 @@ async def test_save_answers_after_a_crash_in_a_restore(tmp_path, monkeypatch):
 
 
 @pytest.mark.medium
+@pytest.mark.usefixtures("compared_nodes")
 async def test_a_new_leader_ends_the_restore_of_the_old_one_after_maintenance(
     tmp_path, monkeypatch
 ):

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, stop_all, until
+from support.nodes import until as until_true
 from vaylix_server.backups.continuous import writer
 from vaylix_server.cli import tools
 from vaylix_server.cluster.monitors import data_check, view
@@ -222,3 +223,28 @@ async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
     shutil.rmtree(await uploaded("*/000001-*"))
     data, output = await restore()
     assert (data, "a node whose data differed" in output) == (None, True)
+
+
+async def test_a_node_that_has_diverged_uploads_pieces_but_no_base(tmp_path):
+    (key := tmp_path / "key").write_text("ab" * 32)
+    cluster = LocalCluster(tmp_path, data_check_interval_seconds=1)
+    # A base is due once in each window.
+    backup = {"backup_key_file": key, "backup_interval_seconds": 1, "backup_window_seconds": 2}
+    for node in cluster.nodes:
+        node.settings = replace(node.settings, backup_url=f"{tmp_path}/to-{node.name}", **backup)
+
+    def newest(node, kind):
+        paths = tmp_path.glob(f"to-{node.name}/*/*/*.{kind}")
+        return max((int(path.name.split("-")[1]) for path in paths), default=0)
+
+    async with cluster:
+        leader, bad, _ = await cluster.roles()
+        await write_and_agree(leader, bad)
+        await until_true(lambda: newest(bad, "log"))
+        corrupt(bad)
+        await bad.wait_for_line("this node stops serving")
+        first = int((await leader.health())["last_applied_index"]) + 1
+        for index in (first, first + 1):
+            assert await leader.ask(vtp.Set(b"later", b"1")) == vtp.Ok()
+            await until_true(lambda at=index: min(newest(leader, "base"), newest(bad, "log")) >= at)
+        assert newest(bad, "base") < first

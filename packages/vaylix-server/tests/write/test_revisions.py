@@ -111,6 +111,7 @@ async def test_migrated_keys_have_revision_1_and_writes_a_higher_one(tmp_path) -
 
 
 @pytest.mark.medium
+@pytest.mark.usefixtures("compared_nodes")
 async def test_all_nodes_have_the_same_revisions_and_a_recovered_one_gives_higher_ones(
     tmp_path,
 ) -> None:
@@ -319,6 +320,7 @@ async def test_a_recovery_that_advances_revisions_keeps_a_held_version(tmp_path,
 
 
 @pytest.mark.medium
+@pytest.mark.usefixtures("compared_nodes")
 async def test_all_nodes_advance_their_revisions_with_a_restore(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, *followers = await cluster.roles()
