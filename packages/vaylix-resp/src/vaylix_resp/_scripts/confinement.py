@@ -10,6 +10,8 @@ import sys
 from contextlib import suppress
 from typing import Final
 
+# macOS has no seccomp, and may not enforce the limit of the address space.
+CAN_CONFINE: Final = sys.platform == "linux"
 ADDRESS_SPACE_BYTES: Final = 1024**3
 _NOBODY: Final = 65534
 
@@ -50,7 +52,7 @@ def confine() -> bool:
 
 def _filter_system_calls() -> bool:
     known = _SYSTEM_CALLS.get(os.uname().machine)
-    if known is None or sys.platform != "linux" or sys.maxsize < 2**32:
+    if known is None or not CAN_CONFINE or sys.maxsize < 2**32:
         return False
     architecture, allowed = known
     # Each instruction: operation, instructions to skip if true and if false, operand.

@@ -9,6 +9,7 @@ from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._jobs.job import Fixed, Script
 from vaylix_resp._scripts.batches import LOAD
 from vaylix_resp._scripts.cache import SCRIPTS_MAX, digest_of
+from vaylix_resp._scripts.confinement import CAN_CONFINE
 from vaylix_resp._wire.values import OK, Error, error_of
 
 if TYPE_CHECKING:
@@ -34,6 +35,11 @@ def script_step(scripts: Scripts, arguments: list[bytes], keys_max: int) -> Scri
     name = arguments[0].upper()
     if len(arguments) < SCRIPT_COMMANDS[name]:
         raise Error(f"ERR wrong number of arguments for '{name.lower().decode()}' command")
+    if not CAN_CONFINE:
+        raise Error(
+            "ERR scripts are disabled, since only Linux can confine them; "
+            "run the server on Linux or in a container"
+        )
     if not scripts.is_enabled:
         raise Error("ERR scripts are disabled on this server; start it with --resp-scripts on")
     try:
