@@ -29,7 +29,8 @@ def main() -> None:
         if is_interruptible:
             # From here on it can mean other things: the end of a wait, or of a line.
             signal.signal(signal.SIGINT, signal.default_int_handler)
-        command.main(prog_name="vaylix-client")
+        # On Windows, click would expand `*`, `~` and variables in keys, values and passwords.
+        command.main(prog_name="vaylix-client", windows_expand_args=False)
     except OSError as error:
         # Click writes the help without our functions.
         drop_output(sys.stdout)

@@ -77,7 +77,7 @@ def config_file(environment: Mapping[str, str]) -> Path | None:
     """Return where the file of this user is expected; `None` for a user without a home."""
     if Path(environment.get("XDG_CONFIG_HOME", "")).is_absolute():
         return Path(environment["XDG_CONFIG_HOME"], "vaylix", "config.toml")
-    home = environment.get("HOME")
+    home = environment.get("HOME") or environment.get("USERPROFILE")
     return Path(home, ".config", "vaylix", "config.toml") if home else None
 
 

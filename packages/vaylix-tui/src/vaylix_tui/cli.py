@@ -15,6 +15,7 @@ from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
 from vaylix_client.flags import tls_flags
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
+from vaylix_tui.platform import on_signal
 from vaylix_tui.settings import is_ascii_terminal, resolve
 
 if TYPE_CHECKING:
@@ -133,8 +134,7 @@ def main(  # noqa: PLR0913 - one for each flag
     async def run() -> None:
         # Exit through Textual, which restores the terminal.
         for number in (signal.SIGINT, signal.SIGTERM):
-            end = partial(console.exit, return_code=128 + number)
-            asyncio.get_running_loop().add_signal_handler(number, end)
+            on_signal(number, partial(console.exit, return_code=128 + number))
         await console.run_async(mouse=mouse)
 
     asyncio.run(run())

@@ -19,7 +19,8 @@ def main() -> None:
     signal.signal(signal.SIGINT, _exit_immediately)
     from vaylix_tui.cli import main as command  # noqa: PLC0415  # See above.
 
-    command.main(prog_name="vaylix-tui")
+    # On Windows, click would expand variables in the password of a URL.
+    command.main(prog_name="vaylix-tui", windows_expand_args=False)
 
 
 def _exit_immediately(number: int, frame: FrameType | None) -> None:

@@ -15,6 +15,7 @@ from vaylix_client._aio.link import Link
 from vaylix_client._aio.pacing import HelloTimer, wait_for_turn
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._base.platform import unix_family
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client._connection.search import Attempt, Search
@@ -179,6 +180,7 @@ async def _connect(
 ) -> None:
     loop = asyncio.get_running_loop()
     if settings.socket_path is not None:
+        unix_family()  # Without one, the loop would raise a bare NotImplementedError.
         await loop.create_unix_connection(lambda: link, settings.socket_path)
         return
     name = None if context is None else settings.tls_name

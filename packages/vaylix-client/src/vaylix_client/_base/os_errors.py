@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import ssl
+
+from vaylix_client._base.platform import error_text
 
 
 class DeadlineError(TimeoutError):
@@ -23,4 +24,4 @@ def describe_os_error(error: OSError) -> str:
     if error.errno is None or error.strerror is None or isinstance(error, socket.gaierror):
         return error.strerror or str(error) or type(error).__name__
     # asyncio writes its own sentence into strerror; the system's text is the stable one.
-    return f"{os.strerror(error.errno)} (os error {error.errno})"
+    return f"{error_text(error.errno, error.strerror)} (os error {error.errno})"

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from vaylix_client._base.platform import sync_file, sync_name
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -36,15 +38,11 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
         with os.fdopen(descriptor, "wb") as file:
             yield file
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         Path(partial).replace(path)
     finally:
         Path(partial).unlink(missing_ok=True)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_name(path)
 
 
 def _descriptor_of(path: Path) -> int | None:

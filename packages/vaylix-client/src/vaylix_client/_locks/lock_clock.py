@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Final
 
@@ -13,4 +14,6 @@ CLOCK_ID: Final[int | None] = getattr(
 
 def now() -> float:
     """Return seconds since an arbitrary moment."""
-    return time.monotonic() if CLOCK_ID is None else time.clock_gettime(CLOCK_ID)
+    if sys.platform != "win32" and CLOCK_ID is not None:
+        return time.clock_gettime(CLOCK_ID)
+    return time.monotonic()

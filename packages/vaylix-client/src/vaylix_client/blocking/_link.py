@@ -9,7 +9,6 @@ No selector is kept: a forked process would share it, and gevent or eventlet cou
 from __future__ import annotations
 
 import os
-import select
 import socket
 import ssl
 import time
@@ -19,6 +18,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 from vaylix_client._base.os_errors import DeadlineError, describe_os_error, is_from_system
+from vaylix_client._base.platform import is_ready
 from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._connection.leader_watch import REPLACED
@@ -240,8 +240,8 @@ class SocketLink:
         if self._pid != os.getpid():
             return
         # Not the method of a TLS socket, which drops state that the other thread uses.
-        with suppress(OSError), socket.socket(fileno=os.dup(self._socket.fileno())) as duplicate:
-            duplicate.shutdown(socket.SHUT_RDWR)
+        with suppress(OSError), socket.socket(fileno=socket.dup(self._socket.fileno())) as copy:
+            copy.shutdown(socket.SHUT_RDWR)
 
     def _probe_server(self, seconds: float | None, latest: float = inf) -> None:
         probes = [RawCommand(Info()), RawCommand(Health())]
@@ -336,7 +336,7 @@ class SocketLink:
         if self._leave_to_parent() or (self._tls is not None and self._tls.pending()):
             return True
         seconds = None if deadline is None else max(0.0, deadline - time.monotonic())
-        return _is_ready(self._socket.fileno(), seconds, is_writing=bool(self._output))
+        return is_ready(self._socket.fileno(), seconds, is_writing=bool(self._output))
 
     def _leave_to_parent(self) -> bool:
         """In a forked process, close the copy of the socket and return true.
@@ -396,16 +396,6 @@ class SocketLink:
     def _deliver(self) -> None:
         for slot, outcome in self._session.pop_settled():
             slot.outcome = outcome
-
-
-def _is_ready(descriptor: int, seconds: float | None, *, is_writing: bool) -> bool:
-    """Wait until a socket has input or, with `is_writing`, takes output; false after `seconds`."""
-    # eventlet removes `poll`. Its `select` is not limited to descriptors below 1024.
-    if not hasattr(select, "poll"):
-        return any(select.select([descriptor], [descriptor] if is_writing else [], [], seconds))
-    poll = select.poll()
-    poll.register(descriptor, select.POLLIN | (select.POLLOUT if is_writing else 0))
-    return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
 def _outcome(ticket: Ticket[_Slot]) -> Outcome:

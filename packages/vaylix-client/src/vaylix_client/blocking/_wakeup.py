@@ -5,13 +5,16 @@ from __future__ import annotations
 import queue
 from contextlib import suppress
 
+from vaylix_client._base.platform import wait_slices
+
 
 def wait_for_wakeup(wakeup: queue.SimpleQueue[None], seconds: float | None) -> None:
     """Take one item, or return after `seconds` without one."""
-    try:
-        # In CPython 3.11 a timed `get` waits for ever if its time runs out between its first two
-        # attempts to take the queue's lock. After this call it needs only one attempt.
-        wakeup.get_nowait()
-    except queue.Empty:
+    for timeout in wait_slices(seconds):
         with suppress(queue.Empty):
-            wakeup.get(timeout=seconds)
+            # In CPython 3.11 a timed `get` waits for ever if its time runs out between its first
+            # two attempts to take the queue's lock. After this call it needs only one attempt.
+            return wakeup.get_nowait()
+        with suppress(queue.Empty):
+            return wakeup.get(timeout=timeout)
+    return None

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._locks.lock_clock import CLOCK_ID
 from vaylix_client.shell import _supervisor
-from vaylix_client.shell._supervisor import FORWARDED, MESSAGE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+assert sys.platform != "win32", "Windows has `_windows_job`"
 
 _POLL_SECONDS: Final = 0.05
 
@@ -36,10 +36,10 @@ def run_job(
 
     def send(number: int, _frame: object = None) -> None:
         with suppress(OSError):
-            ours.send(MESSAGE.pack(number, valid_until()), socket.MSG_DONTWAIT)
+            ours.send(_supervisor.MESSAGE.pack(number, valid_until()), socket.MSG_DONTWAIT)
 
     with ours, theirs, ExitStack() as handlers:
-        for number in FORWARDED:
+        for number in _supervisor.FORWARDED:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 handlers.callback(signal.signal, number, signal.signal(number, send))
         # Children from before an exec of the shell are none of the job's.
@@ -73,7 +73,7 @@ def _start(
     settings = (channel.fileno(), CLOCK_ID, valid_until, grace_seconds)
     channel.set_inheritable(True)
     # The supervisor unblocks them when it has its handlers.
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _supervisor.FORWARDED)
     try:
         return subprocess.Popen(  # noqa: S603 - the user's own command
             [sys.executable, "-I", "-S", _supervisor.__file__, *map(str, settings), *command],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from contextlib import ExitStack
 from math import inf
 from typing import TYPE_CHECKING
@@ -11,8 +12,12 @@ from vaylix_client._locks import lock_clock as clock
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE
-from vaylix_client.shell._job import run_job
 from vaylix_client.shell._signals import exit_on_termination
+
+if sys.platform == "win32":
+    from vaylix_client.shell._windows_job import run_job
+else:
+    from vaylix_client.shell._job import run_job
 
 if TYPE_CHECKING:
     from collections.abc import Callable

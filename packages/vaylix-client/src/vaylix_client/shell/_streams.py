@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, TextIO
 
 from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._base.platform import sync_file
 from vaylix_client.errors import ClientError
 from vaylix_protocol import ErrorCode
 
@@ -67,7 +68,7 @@ def whole_output(stream: TextIO) -> Iterator[None]:
         try:
             yield
             try:
-                os.fsync(file)
+                sync_file(file.fileno())
             except OSError as error:
                 raise unwritable_output(error) from error
         except BaseException:

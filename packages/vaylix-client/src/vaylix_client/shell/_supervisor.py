@@ -2,7 +2,8 @@
 
 It is a process of its own, so that it acts even if the shell is killed or stopped. The job stays in
 the shell's process group, where terminal and job control work as for any command. On Linux the
-supervisor adopts orphans and finds all descendants, also daemons; elsewhere it knows only the job.
+supervisor adopts orphans and finds all descendants, also daemons. Elsewhere it misses a process
+whose parent has ended before the first signal.
 
 It is run as a script, and imports only the standard library, so that it starts quickly:
 
@@ -27,6 +28,8 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+assert sys.platform != "win32", "Windows has `_windows_job`"
+
 # A signal to forward or 0, and until when the lock is valid.
 MESSAGE: Final = struct.Struct("=id")
 FORWARDED: Final = (
@@ -49,6 +52,8 @@ _DELIVERY_SECONDS: Final = 0.05
 _ORPHAN_GRACE_SECONDS: Final = 1.0
 # Timeouts do not count a suspend, so the clock is read this often.
 _POLL_SECONDS: Final = 0.1
+_IS_LINUX: Final = sys.platform == "linux"
+_PS: Final = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=")
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
@@ -59,7 +64,7 @@ def adopt_orphans() -> None:
 
 
 def descendants(root: int) -> set[int]:
-    """Return the processes below `root` that have not ended; none without /proc."""
+    """Return the processes below `root` that have not ended."""
     children: dict[int, list[int]] = {}
     ended = set()
     for directory in Path("/proc").glob("[0-9]*"):
@@ -70,6 +75,13 @@ def descendants(root: int) -> set[int]:
             # A process whose main thread has ended looks like a zombie, but has other threads.
             if state == b"Z" and fields[17] == b"1":
                 ended.add(int(directory.name))
+    if not children:
+        # macOS has no /proc. If `ps` fails, too, the job itself must still be ended.
+        with suppress(OSError, subprocess.CalledProcessError):
+            for line in subprocess.check_output(_PS).splitlines():  # noqa: S603
+                child, parent, state = line.split()
+                if not state.startswith(b"Z"):
+                    children.setdefault(int(parent), []).append(int(child))
     found = children.pop(root, [])
     for pid in found:
         found.extend(children.pop(pid, ()))
@@ -87,7 +99,7 @@ def send_signal(pids: set[int], number: int) -> set[int]:
 
 
 def _prctl(option: int, value: int) -> None:
-    if sys.platform == "linux":
+    if _IS_LINUX:
         ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
 
 
@@ -187,7 +199,8 @@ class _Supervisor:
         while left:
             self._poll()
             is_late = self._now() >= min(grace_end, self._kill_at)
-            left = send_signal(self._processes(), signal.SIGKILL if is_late else 0)
+            orphans = set() if _IS_LINUX else left
+            left = send_signal(self._processes() | orphans, signal.SIGKILL if is_late else 0)
 
 
 if __name__ == "__main__":

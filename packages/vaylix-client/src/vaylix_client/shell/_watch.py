@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import stat
 import sys
 import threading
@@ -12,6 +11,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from vaylix_client._base.platform import wait_for_closed_pipe
 from vaylix_client.errors import ClientError
 from vaylix_client.shell._streams import unwritable_output
 from vaylix_protocol import Item as WireItem
@@ -64,10 +64,7 @@ def _when_output_closes(action: Callable[[], None]) -> Iterator[None]:
     ended, end = os.pipe()
 
     def wait() -> None:
-        poller = select.poll()
-        poller.register(output, select.POLLERR)
-        poller.register(ended, select.POLLIN)
-        if ended not in dict(poller.poll()):
+        if wait_for_closed_pipe(output, ended):
             action()
         os.close(ended)
 
@@ -80,6 +77,6 @@ def _when_output_closes(action: Callable[[], None]) -> Iterator[None]:
 
 def _output_pipe() -> int | None:
     with suppress(OSError, ValueError):
-        if hasattr(select, "poll") and stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+        if stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
             return sys.stdout.fileno()
     return None

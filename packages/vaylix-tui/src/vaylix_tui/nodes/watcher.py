@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import ssl
 import time
@@ -24,6 +23,7 @@ from vaylix_client.errors import (
 from vaylix_client.hints import TLS_HINT
 from vaylix_tui.facts.node import INFO, REPLICATION, NodeFacts
 from vaylix_tui.facts.traffic import Traffic
+from vaylix_tui.platform import error_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -233,9 +233,7 @@ def _reason(error: ClientError) -> str:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return f"bad certificate: {cause.verify_message}"
         if isinstance(cause, OSError) and cause.strerror:
-            # Negative numbers are name resolution errors, which have their own texts.
-            number = cause.errno or 0
-            text = os.strerror(number) if number > 0 else cause.strerror
+            text = error_text(cause.errno or 0, cause.strerror)
             return text[:1].lower() + text[1:]
         cause = cause.__cause__
     if isinstance(error, NotSentError | OutcomeUnknownError):
