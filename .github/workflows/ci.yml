@@ -39,6 +39,7 @@ jobs:
         with:
           # The last one is `python3`.
           python-version: |
+            3.15
             3.14
             3.13
             3.12
