@@ -16,9 +16,12 @@ import pytest
 from support.processes import logged
 from support.resp import serve_resp
 from vaylix_audit import AuditLog, HmacSigner
+from vaylix_client import aio
+from vaylix_client._aio.link import Link
 from vaylix_client._base import platform as client_platform
 from vaylix_client.blocking import connect
 from vaylix_client.contexts import config_file
+from vaylix_client.testing import ToyServer
 from vaylix_server.system.platform import is_disconnected
 from vaylix_server.testing import ServerProcess, free_ports
 from vaylix_storage import Store
@@ -175,6 +178,14 @@ def test_lock_finds_the_descendants_of_its_command_without_proc():
             print({job.pid, int(job.stdout.readline())} <= descendants(os.getpid()))
     """
     assert python("macos", code) == "True\n"
+
+
+async def test_values_are_bytes_although_the_loop_of_windows_passes_bytearrays(monkeypatch):
+    receive = Link.data_received
+    monkeypatch.setattr(Link, "data_received", lambda link, data: receive(link, bytearray(data)))
+    async with ToyServer() as server, await aio.connect(server.url) as client:
+        await client.set("a", "1")
+        assert type(await client.get("a")) is bytes
 
 
 def test_a_wait_on_windows_is_split_so_that_ctrl_c_ends_it(monkeypatch):

@@ -273,7 +273,8 @@ class _ToySession(asyncio.Protocol):
                 self._reply(request_id, command)
 
     def data_received(self, data: bytes) -> None:
-        self._handle_events(self._connection.receive_data(data))
+        # The event loop of Windows may pass a bytearray.
+        self._handle_events(self._connection.receive_data(bytes(data)))
         while self._connection.has_more:
             self._handle_events(self._connection.receive_data(b""))
 

@@ -274,7 +274,8 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Resolve the calls whose replies have come."""
-        self._session.receive_data(data)
+        # The event loop of Windows may pass a bytearray.
+        self._session.receive_data(bytes(data))
         if self._watchdog is not None:
             self._watchdog.on_input(is_waiting=self._session.unanswered > 0)
         self._after_input()
