@@ -390,6 +390,22 @@ async def test_history_lists_what_has_changed_a_key_also_across_a_restart(site) 
     assert json.loads(site.tool("export", "--to-time", before).stdout)["expires_at_ms"] > 0
 
 
+async def test_history_is_in_order_if_a_write_precedes_the_time_of_a_base(
+    site, monkeypatch
+) -> None:
+    position = source.NodeSource.position
+
+    def later(node) -> source.Position:
+        return (true := position(node))._replace(time_ms=true.time_ms + 60_000)
+
+    monkeypatch.setattr(source.NodeSource, "position", later)
+    async with site.server() as client:
+        await site.uploaded(0)
+        await client.ask(vtp.Set(b"k", b"1"))
+    absent, written = site.tool("history", "k").stdout.splitlines()
+    assert absent < written
+
+
 async def test_export_takes_a_literal_prefix_and_a_relative_time(site, monkeypatch) -> None:
     async with site.server() as client:
         await site.write(client, b"other", b"ab")

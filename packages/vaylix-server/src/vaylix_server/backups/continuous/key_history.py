@@ -6,6 +6,7 @@ replayed, and the key is compared after each batch.
 
 from __future__ import annotations
 
+import itertools
 from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -105,15 +106,19 @@ class KeyHistory:
         on_read = byte_counter(self._progress, "reading the backup", sum(needed.values()))
         machine, batches = open_route(self._files, needed, on_read)
         table = machine.keyspace.table
+        later = (batch for batch in batches if batch.last_index > base.last_index)
+        first = list(itertools.islice(later, 1))
         if base.last_index > self._index:
+            # A base is named after it was written, and entries may have followed meanwhile.
+            time_ms = min([base.time_ms, *(batch.timestamp_ms for batch in first)])
             is_gapless = self._index < 0 and base.last_index == self._previous_index
             if is_gapless:
-                yield from self._expiry(base.time_ms)
-            entry = table.find(self._key, base.time_ms)
+                yield from self._expiry(time_ms)
+            entry = table.find(self._key, time_ms)
             if not is_gapless or entry != self._entry:
-                yield Change(base.time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
+                yield Change(time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
             self._index, self._entry = base.last_index, entry
-        for batch in batches:
+        for batch in itertools.chain(first, later):
             generation, time_ms = table.generation, batch.timestamp_ms
             apply_batch(machine, batch)
             if batch.last_index <= self._index:
