@@ -121,8 +121,8 @@ def check(files: Files, damaged: Path, whole: Original, *, may_lose: bool) -> No
             assert isinstance(started, CorruptionError | ForeignFormatError)
             assert started.path == damaged
         else:
-            # A start does not need the older snapshot, but a restore to a point in time might.
-            assert damaged.name == "4.snapshot"
+            # A start does not need these, but a restore to a point in time might.
+            assert damaged.name in {"4.snapshot", "1-2.wal", "3-4.wal", "5-6.wal", "7-8.wal"}
             assert started == whole.states[-1]
         return
     assert not isinstance(started, StorageError), started

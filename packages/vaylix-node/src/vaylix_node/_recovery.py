@@ -58,7 +58,7 @@ def recover(
             raise no_member
         snapshot = storage.snapshots.current
         term, commit = (0, 0) if snapshot is None else (snapshot.term, snapshot.index)
-        for batch in log.read(max(log.first_index, log.last_index)):
+        for batch in log.read(max(commit + 1, log.last_index)):
             term = batch.term
         found = Recovery(
             node_id=state.node_id,

@@ -15,6 +15,7 @@ from vaylix_node.internal.raft.transfers import PAUSE_SECONDS_MIN
 from vaylix_node.internal.raft.writes import HELD_MESSAGES_MAX
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnapshot, PreVote
+from vaylix_storage import RetentionPolicy
 from vaylix_storage import commands as log
 
 HUNG = float("inf")
@@ -393,6 +394,39 @@ def test_a_leader_whose_old_entries_are_damaged_sends_a_snapshot_instead() -> No
         assert leader.journal.count("log_damaged: old entries") == 1
         await write(leader, 1)
 
+    simulate(scenario)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("lag", "is_damaged", "needs_snapshot"), [(2, False, False), (20, False, True), (2, True, True)]
+)
+def test_restarted_members_serve_only_recent_and_intact_history(
+    lag, is_damaged, needs_snapshot, monkeypatch
+) -> None:
+    async def scenario(world):
+        world.expects_damage = is_damaged
+        leader, behind, other = await settle(world)
+        await write(leader, 20, size=30_000)
+        behind.crash()
+        await write(leader, lag, size=30_000)
+        last = leader.machine.last_applied
+        await until(lambda: other.machine.last_applied >= last)
+        for node in (leader, other):
+            await node.take_snapshot()
+            assert node.storage.log.first_index == 1
+            path = node.storage.log.segments()[-2].path
+            node.crash()
+            if is_damaged:
+                node.vfs.overwrite(path, flip(400)(node.vfs.content(path)))
+        messages = watch_messages(world)
+        for node in (leader, other, behind):
+            node.start()
+        await until(lambda: behind.machine.last_applied > last)
+        assert any(isinstance(each, InstallSnapshot) for each in messages) == needs_snapshot
+        assert bool(leader.journal.count("log_damaged: old entries")) == is_damaged
+
+    monkeypatch.setattr("support.simulated_cluster.RetentionPolicy", lambda **_: RetentionPolicy())
     simulate(scenario)
 
 

@@ -70,5 +70,5 @@ TERMS: Final = Terms(
     peers="--cluster-peers",
     without_peers="--replication-role follower",
     peer_authority="--tls-peer-ca",
-    repair_log="run `vaylix storage repair` before the next start",
+    repair_log="run `vaylix storage repair` when it is stopped",
 )

@@ -95,8 +95,8 @@ class Snapshotter:
         self._task: asyncio.Task[None] | None = None
         self._is_stopping = False
         self._begun_at = self._loop.time()
-        # What the log had when the last snapshot was done; what it had at the start counts as new.
-        self._log_bytes = 0
+        # What the log had when the last snapshot was done.
+        self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
         # When a log that is long enough may ask again after a failure.
         self._retry_at = 0.0
         # In a cluster: called before the log is shortened.

@@ -77,6 +77,9 @@ class GroupLogPort(Protocol):
     A log may set `allows_concurrent_reads = True` if one thread can `read` while another appends,
     syncs, commits a snapshot or removes older entries. Otherwise the event loop waits for these
     when a member needs old entries.
+
+    A log that retains much history should have `index_before`, as `Log` does. Otherwise a member
+    reads all of the log at its start.
     """
 
     @property

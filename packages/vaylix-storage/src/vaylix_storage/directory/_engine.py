@@ -152,8 +152,8 @@ class Engine:
         """Lock and recover a directory, or make a new one.
 
         Without a provider the wrapping key is kept in `storage.key` inside. What the files say is
-        changed only after the manifest, the current snapshot and the log have been checked. Raises
-        subclasses of StorageError.
+        changed only after the manifest, the current snapshot and the log after it have been
+        checked. Raises subclasses of StorageError.
         """
         vfs = RealVfs() if vfs is None else vfs
         options = EngineOptions() if options is None else options
@@ -181,7 +181,7 @@ class Engine:
         try:
             directory.mark_log_begun()
             engine._prepare()  # noqa: SLF001
-            segments = [segment.path for segment in log.segments()]
+            segments = [segment.path for segment in log.catalog()]
             archiver.begin(path, segments, [entry.meta for entry in manifest.snapshots], now_ms)
         except BaseException:
             engine.abandon()
@@ -318,13 +318,14 @@ class Engine:
             [entry.meta.created_at_ms for entry in snapshots], policy=policy, now_ms=now_ms
         )
         current = self.manifest.current
-        segments = self.log.segments()
+        segments = self.log.catalog()
         before = removable_before(
             segments,
             snapshot_index=0 if current is None else current.meta.index,
             policy=policy,
             now_ms=now_ms,
             needed_from=needed_from,
+            time_of=self.log.time_of,
         )
         gone = [part for part in segments if part.is_sealed and part.last_index < before]
         return RetentionPlan(
@@ -338,7 +339,7 @@ class Engine:
         """Return which segments can be removed to free so many bytes, beyond the policy."""
         if self._options.keeps_history and not self._options.releases_history:
             wanted_bytes = 0
-        sealed_bytes = sum(part.size_bytes for part in self.log.segments() if part.is_sealed)
+        sealed_bytes = sum(part.size_bytes for part in self.log.catalog() if part.is_sealed)
         policy = RetentionPolicy(
             segments_max=None,
             # Segments go until no more than this is left.
@@ -535,6 +536,7 @@ def _open_log(
             base=base,
             keeps_history=options.keeps_history,
             releases_history=options.releases_history,
+            skips_history=True,
         ),
         random_bytes=random_bytes,
         before_change=settle,

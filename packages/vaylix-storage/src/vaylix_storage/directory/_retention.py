@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_storage.log._segment_facts import SegmentStat
 
@@ -63,11 +63,13 @@ def removable_before(
     policy: RetentionPolicy,
     now_ms: int,
     needed_from: int | None = None,
+    time_of: Callable[[int], int] = lambda _: 0,
 ) -> int:
     """Return the index before which segments may be removed; `Log.remove_before` takes it.
 
     `segments` are those of the log, oldest first. `snapshot_index` is where the current snapshot
     ends, 0 without one. `needed_from` is the first entry that a live follower still needs.
+    `time_of` is `Log.time_of`, for segments whose times are unknown.
     """
     sealed = [segment for segment in segments if segment.is_sealed]
     kept_count = len(sealed)
@@ -76,11 +78,12 @@ def removable_before(
     if needed_from is not None and _is_within_follower_limit(segments, needed_from, policy):
         bound = min(bound, needed_from - 1)
     removable = 0
-    for segment in sealed:
+    age_ms = policy.segment_age_ms_max
+    for position, segment in enumerate(sealed):
         if segment.last_index > bound or not (
             _exceeds(kept_count, policy.segments_max)
             or _exceeds(kept_bytes, policy.segment_bytes_max)
-            or _exceeds(now_ms - segment.last_timestamp_ms, policy.segment_age_ms_max)
+            or (age_ms is not None and _ends_before(now_ms - age_ms, segments[position:], time_of))
         ):
             break
         removable = segment.last_index
@@ -100,6 +103,19 @@ def kept_snapshots(created_at_ms: Sequence[int], *, policy: RetentionPolicy, now
             break
         kept += 1
     return kept
+
+
+def _ends_before(
+    time_ms: int, segments: Sequence[SegmentStat], time_of: Callable[[int], int]
+) -> bool:
+    """Return whether the last entry of the first of these segments is older than `time_ms`."""
+    segment = segments[0]
+    if segment.last_timestamp_ms:
+        return segment.last_timestamp_ms < time_ms
+    # The first entry of a segment costs one read, and the last a pass over the file. A later entry
+    # also dates a segment that is damaged.
+    later_ms = next(filter(None, (time_of(later.first_index) for later in segments[1:])), 0)
+    return 0 < later_ms < time_ms or (time_of(segment.last_index) or later_ms) < time_ms
 
 
 def _is_within_follower_limit(

@@ -68,14 +68,25 @@ def parse_segment_name(name: str) -> tuple[int, NameKind] | None:
     return None
 
 
+def is_history(name: str, snapshot_index: int) -> bool:
+    """Return whether a name is that of a sealed segment which a snapshot covers."""
+    match = _SEALED_NAME.fullmatch(name)
+    return match is not None and int(match[2]) <= snapshot_index
+
+
 class SegmentInfo:
-    """A segment: its file, its key, and where its valid part ends."""
+    """A segment: its file, its key, and where its valid part ends.
+
+    After `skip_to` it lacks its times, and also its marks until `set_marks`.
+    """
 
     __slots__ = (
         "_marks",
         "cipher",
         "end",
         "first_timestamp_ms",
+        "has_marks",
+        "has_times",
         "header",
         "last_index",
         "last_timestamp_ms",
@@ -94,6 +105,7 @@ class SegmentInfo:
         self.last_index = header.first_index - 1
         self.first_timestamp_ms = 0
         self.last_timestamp_ms = 0
+        self.has_marks = self.has_times = True
         # Sparse, and never empty.
         self._marks = [self._first_mark]
 
@@ -120,6 +132,17 @@ class SegmentInfo:
         self.last_index = last.first_index + last.count - 1
         self.last_timestamp_ms = last.timestamp_ms
 
+    def skip_to(self, end: FramePosition, last_index: int) -> None:
+        """Note where the segment ends, instead of each of its frames."""
+        self.end = end
+        self.last_index = last_index
+        self.has_marks = self.has_times = False
+
+    def set_marks(self, marks: list[Mark]) -> None:
+        """Set the marks of skipped frames; another thread may read meanwhile."""
+        self._marks = [self._first_mark, *marks]
+        self.has_marks = True
+
     def mark_before(self, index: int) -> Mark:
         """Return a position from which a sequential read reaches the frame that holds `index`."""
         position = bisect_left(self._marks, index, key=_last_index_of) - 1
@@ -134,6 +157,7 @@ class SegmentInfo:
         """Return a copy that is logically truncated at `end`; see `cut`."""
         copy = SegmentInfo(self.path, self.header, self.cipher, self.start)
         copy.first_timestamp_ms = self.first_timestamp_ms
+        copy.has_times = self.has_times
         copy._marks = self._marks.copy()
         copy.cut(end)
         return copy
@@ -205,8 +229,8 @@ class TermRuns:
         return bool(self._starts) and index >= self._starts[0]
 
     def forget_before(self, index: int) -> None:
-        """Forget everything before `index`, which is known."""
-        position = bisect_right(self._starts, index) - 1
+        """Forget everything before `index`."""
+        position = max(bisect_right(self._starts, index) - 1, 0)
         del self._starts[:position], self._terms[:position]
         self._starts[0] = max(self._starts[0], index)
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Self
 
@@ -37,7 +38,7 @@ from vaylix_storage.errors import (
     StorageError,
 )
 from vaylix_storage.format._segment_format import check_vote, encode_body
-from vaylix_storage.format._segment_parts import BodyKind
+from vaylix_storage.format._segment_parts import BodyKind, Predecessor
 from vaylix_storage.log._append_rules import check_append
 from vaylix_storage.log._options import LogOptions, RecoveryReport, SyncPolicy, report_of
 from vaylix_storage.log._recovery import RecoveredLog, recover, terms_after
@@ -138,9 +139,9 @@ class Log:
     ) -> Self:
         """Recover the log in `directory` (usually `<data>/wal`), creating it if it is new.
 
-        Every valid byte is read and checked before anything is changed; between the two
-        `before_change` is called. `archive` is called with each segment that is going to be removed
-        because the disk is full. Then a new segment
+        Every valid byte, except for skipped history, is read and checked before anything is
+        changed; between the two `before_change` is called. `archive` is called with each segment
+        that is going to be removed because the disk is full. Then a new segment
         is started, which also gets a copy of what was not known to be on the disk; when this
         returns, all entries are. With an installed base that the log does not reach or contradicts,
         all entries are forgotten, as by `reset`.
@@ -156,7 +157,14 @@ class Log:
             if options.must_exist and not vfs.exists(directory):
                 raise _missing(directory)
             vfs.make_directory(directory)
-            recovered = recover(directory, vfs, keyring, options.timeline, options.base)
+            recovered = recover(
+                directory,
+                vfs,
+                keyring,
+                options.timeline,
+                options.base,
+                skips_history=options.skips_history,
+            )
             if options.must_exist and recovered.next_number == 1:
                 raise _missing(directory)
             files = SegmentFiles(
@@ -189,7 +197,11 @@ class Log:
         """Start the segment that this process will append to."""
         sealed = [info for info in recovered.segments if info.has_entries]
         # The last one is needed to start the next.
-        history, predecessor = sealed[:-1], sealed[-1] if sealed else None
+        history = sealed[:-1]
+        predecessor: SegmentInfo | Predecessor | None = sealed[-1] if sealed else None
+        if not sealed and recovered.unreachable and recovered.segments:
+            # A segment without a predecessor would supersede the unreachable files.
+            predecessor = recovered.segments[0].header.predecessor
 
         def start() -> tuple[SegmentInfo, SegmentWriter]:
             first_index, carried = _unsynced(files, recovered)
@@ -257,14 +269,43 @@ class Log:
         return self._chain.has_room(_FAST_PATH_BYTES, self._options)
 
     def segments(self) -> tuple[SegmentStat, ...]:
-        """Return the statistics of each segment without reading it; the last is active."""
+        """Return the statistics of each segment; the last is active.
+
+        The first call reads the times of skipped history from its files, as `time_of` does.
+        """
+        for info in self._chain.sealed:
+            if not info.has_times:
+                info.first_timestamp_ms = self.time_of(info.first_index)
+                info.last_timestamp_ms = self.time_of(info.last_index)
+                info.has_times = True
         return self._chain.stats()
+
+    def catalog(self) -> tuple[SegmentStat, ...]:
+        """Return `segments` without reading a file: the times of skipped history may be 0."""
+        return self._chain.stats()
+
+    def time_of(self, index: int) -> int:
+        """Read the time of an entry, in ms; 0 if it is damaged or not in the log."""
+        with suppress(CorruptionError, FileSystemError):
+            for batch in self._chain.read(index, index):
+                return batch.timestamp_ms
+        return 0
+
+    def index_before(self, index: int, size_bytes: int) -> int:
+        """Return an entry that lies `size_bytes` before `index`, or a few MiB more at most.
+
+        That is the first entry if the log is shorter. Raises FileSystemError.
+        """
+        return self._chain.index_before(index, size_bytes)
 
     def term_of(self, index: int) -> int:
         """Return the term of an entry, or of the one before the first if that is known.
 
-        It is known where a snapshot ends or what is before was removed. LogOrderError otherwise.
+        It is known where a snapshot ends or what is before was removed, unless that was skipped
+        history. LogOrderError otherwise. Skipped history is read for it, with the errors of `read`.
         """
+        if self.first_index <= index <= self.last_index and not self._terms.knows(index):
+            return next(self._chain.read(index, index)).term
         if not self.first_index - 1 <= index <= self.last_index or not self._terms.knows(index):
             raise LogOrderError(f"entry {index} is not in the log")
         return self._terms.term_of(index)

@@ -35,7 +35,8 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     not a fresh start. `base` is the current snapshot: the log has to continue it, and need not
     reach further back. `keeps_history` forbids to remove segments on a full disk: followers may
     need them. With `releases_history` that holds only for an open log, and only for what
-    `Log.release_history` has not named.
+    `Log.release_history` has not named. With `skips_history`, `Log.open` neither checks nor needs
+    the segments that the base covers.
     """
 
     timeline: bytes
@@ -45,6 +46,7 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     base: LogBase | None = None
     keeps_history: bool = False
     releases_history: bool = False
+    skips_history: bool = False
 
 
 class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,7 +55,9 @@ class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
     `left_out_bytes` at `left_out_offset` of `left_out_path` were never wholly written (TORN_TAIL).
     `recopied_frames` were whole but not known to be synced, and
     have been written again. `was_reset` says that an installed snapshot has replaced all entries.
-    `key_id` is the storage key that new segments use.
+    `key_id` is the storage key that new segments use. `batch_count` excludes skipped history.
+    `unreachable` are files of history that a damaged header or a missing file separates from the
+    log. They stay where they are.
     """
 
     outcome: RecoveryOutcome
@@ -66,6 +70,7 @@ class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
     left_out_bytes: int = 0
     left_out_path: Path | None = None
     left_out_offset: int | None = None
+    unreachable: tuple[Path, ...] = ()
 
 
 def report_of(recovered: RecoveredLog, key_id: bytes) -> RecoveryReport:
@@ -78,6 +83,7 @@ def report_of(recovered: RecoveredLog, key_id: bytes) -> RecoveryReport:
         recopied_frames=0,
         key_id=key_id,
         was_reset=recovered.is_reset,
+        unreachable=recovered.unreachable,
     )
     newest, end = recovered.newest, recovered.whole_end
     if recovered.outcome is not RecoveryOutcome.TORN_TAIL or newest is None or end is None:

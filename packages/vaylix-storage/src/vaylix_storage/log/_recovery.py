@@ -21,6 +21,10 @@ and agree with it about the term there; if not, something is lost. Only an *inst
 came from elsewhere, may be ahead of the log or at odds with it: then the log was about to be reset,
 and only its hard state is kept.
 
+Sealed segments that the base covers are *history*. A start skips them: the header of each successor
+gives the size and the last entry. A damaged header or a missing file ends the chain there, and the
+history before it is *unreachable*. It is not superseded, so a start does not remove it.
+
 Frames after the last point that is known to be synced were read from the page cache, which proves
 nothing: after a failed fsync it shows what the disk never got. They are valid, but they are
 `unsynced`: the caller must write them to a new segment, and sync that, before it relies on them.
@@ -30,6 +34,8 @@ has been synced, so until there are any, all of it is unsynced.
 
 from __future__ import annotations
 
+import errno
+from contextlib import closing
 from enum import Enum
 from itertools import pairwise
 from pathlib import Path
@@ -52,10 +58,17 @@ from vaylix_storage.format._segment_format import (
     parse_header,
 )
 from vaylix_storage.format._segment_parts import Body, BodyKind, FormatError, VersionError
-from vaylix_storage.log._catalog import NameKind, SegmentInfo, TermRuns, parse_segment_name
+from vaylix_storage.log._catalog import (
+    NameKind,
+    SegmentInfo,
+    TermRuns,
+    is_history,
+    parse_segment_name,
+)
 from vaylix_storage.log._kept_batches import KEPT_BYTES_MAX, KeptBatches
 from vaylix_storage.log._segment import Frame, FramePosition, FrameReader
 from vaylix_storage.log._segment_facts import Mark
+from vaylix_storage.log._sparse_index import build_index
 from vaylix_storage.log._tail import find_evidence, is_blank, is_torn, written_end
 
 if TYPE_CHECKING:
@@ -108,6 +121,7 @@ class RecoveredLog(msgspec.Struct):
     # The batches after the base, up to the memory bound, for the replay.
     kept: KeptBatches
     is_reset: bool = False
+    unreachable: tuple[Path, ...] = ()
 
     @property
     def newest(self) -> SegmentInfo | None:
@@ -163,18 +177,30 @@ class _Replay:
 
 
 def recover(
-    directory: Path, vfs: Vfs, keyring: Keyring, timeline: bytes, base: LogBase | None = None
+    directory: Path,
+    vfs: Vfs,
+    keyring: Keyring,
+    timeline: bytes,
+    base: LogBase | None = None,
+    *,
+    skips_history: bool = False,
 ) -> RecoveredLog:
-    """Read and check every valid byte. Raises CorruptionError, KeyringError, OSError."""
-    infos = [
-        read_segment_header(directory / name, first_index, vfs, keyring, timeline)
-        for name in vfs.list_directory(directory)
-        if (first_index := _first_index_of(name)) is not None
-    ]
-    segments = _link(_without_twins(infos, vfs), base)
-    members = {info.path for info in segments}
-    replay = _begin(segments, base)
-    first_index = replay.next_index
+    """Read and check every valid byte, or with `skips_history` those that a start needs.
+
+    Raises CorruptionError, KeyringError, OSError.
+    """
+    history_end = base.index if skips_history and base is not None else 0
+    infos, unreachable = _read_headers(directory, vfs, keyring, timeline, history_end)
+    segments = _link(_without_twins(infos, vfs), base, history_end)
+    if segments and segments[0].header.predecessor is not None:
+        unreachable += [
+            info.path for info in infos if info.header.number < segments[0].header.number
+        ]
+    members = {*unreachable, *(info.path for info in segments)}
+    needed = _skip_history(segments, base, vfs) if history_end and base is not None else segments
+    replay = _begin(needed, base)
+    first_read = replay.next_index
+    first_index = segments[0].first_index if segments else first_read
     recovered = RecoveredLog(
         segments=segments,
         superseded=[info.path for info in infos if info.path not in members],
@@ -188,8 +214,9 @@ def recover(
         next_index=first_index,
         next_number=segments[-1].header.number + 1 if segments else 1,
         kept=replay.kept,
+        unreachable=tuple(unreachable),
     )
-    for info, successor in pairwise(segments):
+    for info, successor in pairwise(needed):
         _check_first_index(info, replay)
         _follow_sealed(info, successor, vfs, replay)
     if segments:
@@ -200,15 +227,52 @@ def recover(
     recovered.entry_count = replay.next_index - first_index
     recovered.next_index = replay.next_index
     if base is not None:
-        _compare(recovered, first_index, base, directory)
+        _compare(recovered, first_read, base, directory)
     return recovered
+
+
+def _read_headers(
+    directory: Path, vfs: Vfs, keyring: Keyring, timeline: bytes, history_end: int
+) -> tuple[list[SegmentInfo], list[Path]]:
+    """Return the segments, and the files of history whose headers are damaged."""
+    infos, damaged = [], []
+    for name in vfs.list_directory(directory):
+        if (parsed := parse_segment_name(name)) is None:
+            continue
+        try:
+            infos.append(read_segment_header(directory / name, parsed[0], vfs, keyring, timeline))
+        except (CorruptionError, OSError) as error:
+            is_damage = isinstance(error, CorruptionError) or error.errno == errno.EIO
+            if not (is_damage and history_end and is_history(name, history_end)):
+                raise
+            damaged.append(directory / name)
+    return infos, damaged
+
+
+def _skip_history(segments: list[SegmentInfo], base: LogBase, vfs: Vfs) -> list[SegmentInfo]:
+    """Return the segments that have to be read, each from its present `end` on."""
+    # Only the term of its last entry shows whether an installed base continues this log.
+    needed_from = base.index if base.installed else base.index + 1
+    for position, (info, successor) in enumerate(pairwise(segments)):
+        if info.first_index >= needed_from:
+            return segments[position:]
+        valid = successor.header.predecessor
+        assert valid is not None
+        info.skip_to(FramePosition(valid.counted_bytes, 0, valid.tag), successor.first_index - 1)
+        if info.last_index >= needed_from:
+            # Writes continue during a snapshot, so it usually ends inside a segment.
+            with closing(vfs.open(info.path)) as file:
+                build_index(info, file)
+            info.cut(info.mark_before(base.index))
+            return segments[position:]
+    return segments[-1:]
 
 
 def _begin(segments: list[SegmentInfo], base: LogBase | None) -> _Replay:
     """Check that nothing is missing between the base and the oldest segment."""
     base_index, base_term = (0, 0) if base is None else (base.index, base.term)
     if segments:
-        first_index = segments[0].first_index
+        first_index = segments[0].last_index + 1
     else:
         first_index = base_index + 1 if base is not None and base.installed else 1
     if first_index > base_index + 1:
@@ -249,11 +313,6 @@ def _compare(recovered: RecoveredLog, first_index: int, base: LogBase, directory
     recovered.next_index = base.index + 1
     recovered.kept = KeptBatches(base.index, 0)
     recovered.is_reset = True
-
-
-def _first_index_of(name: str) -> int | None:
-    parsed = parse_segment_name(name)
-    return None if parsed is None else parsed[0]
 
 
 def _corrupt(path: Path, offset: int, reason: str) -> CorruptionError:
@@ -314,7 +373,7 @@ def _name_order(info: SegmentInfo) -> int:
     return _NAME_ORDER.index(parsed_name[1])
 
 
-def _link(infos: list[SegmentInfo], base: LogBase | None) -> list[SegmentInfo]:
+def _link(infos: list[SegmentInfo], base: LogBase | None, history_end: int) -> list[SegmentInfo]:
     """Return the chain that ends in the newest segment, oldest first."""
     if not infos:
         return []
@@ -324,7 +383,7 @@ def _link(infos: list[SegmentInfo], base: LogBase | None) -> list[SegmentInfo]:
         previous = by_number.get(predecessor.number)
         if predecessor.number >= chain[-1].header.number:
             previous = None
-        elif previous is None and _may_be_the_oldest(chain[-1], by_number, base):
+        elif previous is None and _may_be_the_oldest(chain[-1], by_number, base, history_end):
             break
         if previous is None:
             reason = f"segment number {predecessor.number}, which comes before, is missing"
@@ -335,15 +394,15 @@ def _link(infos: list[SegmentInfo], base: LogBase | None) -> list[SegmentInfo]:
 
 
 def _may_be_the_oldest(
-    info: SegmentInfo, by_number: dict[int, SegmentInfo], base: LogBase | None
+    info: SegmentInfo, by_number: dict[int, SegmentInfo], base: LogBase | None, history_end: int
 ) -> bool:
     """Return whether what came before a segment can have been removed because the base holds it."""
     is_within_base = base is not None and 1 < info.first_index <= base.index + 1
-    return is_within_base and min(by_number) == info.header.number
+    return is_within_base and (history_end > 0 or min(by_number) == info.header.number)
 
 
 def _check_first_index(info: SegmentInfo, replay: _Replay) -> None:
-    if info.first_index != replay.next_index:
+    if info.last_index + 1 != replay.next_index:
         reason = f"entry {info.first_index} follows entry {replay.next_index - 1}"
         raise _corrupt(info.path, 24, reason)
 
@@ -354,7 +413,7 @@ def _follow_sealed(info: SegmentInfo, successor: SegmentInfo, vfs: Vfs, replay: 
     assert predecessor is not None
     file = vfs.open(info.path)
     try:
-        reader = FrameReader(file, info.cipher, info.start, predecessor.counted_bytes)
+        reader = FrameReader(file, info.cipher, info.end, predecessor.counted_bytes)
         while (frame := reader.next_frame()) is not None:
             replay.follow(info, frame)
     finally:

@@ -166,8 +166,22 @@ class SegmentChain:
         ]
         return _read(self.files, infos, first_index, last_index)
 
+    def index_before(self, index: int, size_bytes: int) -> int:
+        """Return the last marked entry at least so many bytes before `index`, or the first."""
+        for info in reversed([*self.sealed, self.active]):
+            if info.first_index <= index:
+                self.files.load_marks(info)
+                end = info.end if info.last_index <= index else info.mark_before(index).position
+                if end.offset > size_bytes:
+                    return min(
+                        info.mark_before_offset(end.offset - size_bytes).last_index + 1, index
+                    )
+                size_bytes -= end.offset
+        return self.first_index
+
     def _find_cut(self, info: SegmentInfo, index: int) -> tuple[Mark, list[Batch]]:
         """Return the new end of a segment, and the batches of the next frame that stay."""
+        self.files.load_marks(info)
         before = info.mark_before(index)
         for start, end, batches in self.files.read_frames(info, before.position, info.end):
             if not batches:
@@ -189,6 +203,8 @@ def _read(
     files: SegmentFiles, infos: list[SegmentInfo], first_index: int, last_index: int
 ) -> Iterator[Batch]:
     for info in infos:
+        if first_index > info.first_index:
+            files.load_marks(info)
         start = info.mark_before(first_index).position
         for _, _, batches in files.read_frames(info, start, info.end):
             for batch in batches:

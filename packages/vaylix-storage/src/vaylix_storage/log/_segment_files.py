@@ -13,7 +13,7 @@ sealed name has lost one.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import CorruptionError, FileSystemError
@@ -27,6 +27,7 @@ from vaylix_storage.log._catalog import (
     sealed_name,
 )
 from vaylix_storage.log._segment import FramePosition, FrameReader, SegmentWriter
+from vaylix_storage.log._sparse_index import build_index
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -68,7 +69,7 @@ class SegmentFiles:
 
     def start(
         self,
-        predecessor: SegmentInfo | None,
+        predecessor: SegmentInfo | Predecessor | None,
         first_index: int,
         hard_state: HardState,
         carried: Iterable[Sequence[Batch]],
@@ -84,7 +85,7 @@ class SegmentFiles:
             self._timeline,
             self._keyring.active_key_id,
             self._random_bytes(_SALT_BYTES),
-            None if predecessor is None else _as_predecessor(predecessor),
+            _as_predecessor(predecessor) if isinstance(predecessor, SegmentInfo) else predecessor,
         )
         cipher = SegmentCipher(self._keyring.key(header.key_id), header.salt)
         path = self._directory / active_name(first_index)
@@ -165,6 +166,15 @@ class SegmentFiles:
                 raise
         return self._vfs.open(sealed)
 
+    def load_marks(self, info: SegmentInfo) -> None:
+        """Build the sparse index of a segment that lacks it. Raises FileSystemError."""
+        if not info.has_marks:
+            try:
+                with closing(self._open(info)) as file:
+                    build_index(info, file)
+            except OSError as error:
+                raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
+
     def read_frames(
         self, info: SegmentInfo, start: FramePosition, end: FramePosition
     ) -> Iterator[tuple[FramePosition, FramePosition, tuple[Batch, ...]]]:
@@ -181,7 +191,11 @@ class SegmentFiles:
                 except FormatError as error:
                     raise _corrupt(info.path, frame.position.offset, str(error)) from error
                 yield frame.position, frame.end, batches
-            if reader.position != end:
+            # The number of frames is unknown if recovery has skipped them.
+            if (reader.position.offset, reader.position.previous_tag) != (
+                end.offset,
+                end.previous_tag,
+            ):
                 reason = reader.damage or "the segment has changed since it was opened"
                 raise _corrupt(info.path, reader.position.offset, reason)
         except OSError as error:

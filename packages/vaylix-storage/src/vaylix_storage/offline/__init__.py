@@ -38,6 +38,7 @@ from vaylix_storage.offline.pitr.history import History, Interval, PastSegment, 
 from vaylix_storage.offline.progress import Progress, RateLimited, no_progress
 from vaylix_storage.offline.repair import (
     DroppedSnapshot,
+    LostHistory,
     LostTail,
     RepairPlan,
     RepairResult,
@@ -60,6 +61,7 @@ __all__ = [
     "KeyStatus",
     "KeyUse",
     "LeftOut",
+    "LostHistory",
     "LostTail",
     "PastSegment",
     "PastSnapshot",

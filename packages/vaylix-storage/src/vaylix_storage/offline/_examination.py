@@ -188,8 +188,8 @@ class Examination:
         """Return what is known of snapshots and segments."""
         return StorageReport(snapshots=tuple(self._snapshots), segments=tuple(self._segments))
 
-    def run(self) -> None:
-        """Check everything."""
+    def load_metadata(self) -> None:
+        """Check only identity, keyring and manifest."""
         self.identity = self._attempt(
             self._path / IDENTITY_NAME, lambda: load_identity(self._path, self._vfs)
         )
@@ -210,9 +210,14 @@ class Examination:
                     timeline=self._timeline,
                 ),
             )
+
+    def run(self) -> None:
+        """Check everything."""
+        self.load_metadata()
+        if self.keyring is not None:
             for entry in () if self.manifest is None else self.manifest.snapshots:
-                self._check_snapshot(entry, keyring)
-            self._check_log(keyring)
+                self._check_snapshot(entry, self.keyring)
+            self._check_log(self.keyring)
         elif has_data(self._path, self._vfs):
             self.notes.append("snapshots and log could not be read without the keyring")
         self._note_strays()

@@ -1,18 +1,20 @@
 """Making a corrupt directory usable again, after showing what will be lost.
 
-Two things can be discarded: the tail of the newest segment from the first damaged byte on, and
-snapshots that are damaged while older ones, or none, and the log lead to the same state. Everything
-else is refused with its remedy: a hole in the middle of the log, a lost keyring or manifest.
+Three things can be discarded: the tail of the newest segment from the first damaged byte on,
+snapshots that are damaged while older ones, or none, and the log lead to the same state, and
+damaged segments that an intact snapshot covers, with all older ones. Everything else is refused
+with its remedy: a hole in the log after the snapshot, a lost keyring or manifest.
 
 A plan is tried before it is made: the directory as it would be afterwards is examined, and only
 what would then be clean or torn is offered. The steps, each on the disk before the next:
 
-1. every file that will be changed or removed is copied to `<path>.repair-<time>`;
+1. every file that steps 2 to 6 change or remove is copied to `<path>.repair-<time>`;
 2. what stays of the newest segment is written under a staging name;
 3. a segment with the name of a clean stop gets that of an active one, since its end is cut;
 4. the staged file takes its place;
 5. the manifest is replaced;
-6. snapshots that it does not name any more are removed.
+6. snapshots that it does not name any more are removed;
+7. history is moved to the copies, the oldest segment first.
 
 A crash before 4 leaves a directory as corrupt as it was, after it one that is repaired a little
 more with each step; in each case the same work can be done again.
@@ -20,6 +22,8 @@ more with each step; in each case the same work can be done again.
 
 from __future__ import annotations
 
+import errno
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -27,9 +31,11 @@ import msgspec
 
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import create_file_durably, replace_file_durably
+from vaylix_storage.directory._archive import sealed_segments
 from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._staging import copy_file, sibling
-from vaylix_storage.errors import CorruptionError, FileSystemError
+from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError
+from vaylix_storage.format._segment_format import HEADER_BYTES
 from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, parse_segment_name
 from vaylix_storage.offline._examination import Examination, Problem
 from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
@@ -48,6 +54,9 @@ __all__ = ["DroppedSnapshot", "LostTail", "RepairPlan", "RepairResult", "repair_
 
 _COPY_BYTES: Final = 1024 * 1024
 _PLAN_NAME: Final = "repair.txt"
+_REPLACE_REMEDY: Final = (
+    "restore the directory from a backup, or let this node fetch the data from its peers"
+)
 
 
 class LostTail(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,6 +101,28 @@ class DroppedSnapshot(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
+    """Segments that a snapshot covers, up to the last damaged one, to be set aside.
+
+    No data are lost. The log no longer restores the moments from entry `first_index` until the
+    snapshot of entry `restorable_index`, whose time is `restorable_ms`.
+    """
+
+    paths: tuple[Path, ...]
+    first_index: int
+    restorable_index: int
+    restorable_ms: int
+
+    def __str__(self) -> str:
+        time = datetime.fromtimestamp(self.restorable_ms / 1000, UTC)
+        return (
+            f"{self.paths[-1]}: set this segment and {len(self.paths) - 1} older ones aside; no "
+            f"data are lost, but point-in-time recovery to entries {self.first_index} to "
+            f"{self.restorable_index - 1} is; the recovery window then begins with entry "
+            f"{self.restorable_index}, at {time.isoformat(timespec='milliseconds')}"
+        )
+
+
 class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The problems, the entries and snapshots that a repair discards, and its result."""
 
@@ -101,10 +132,11 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: tuple[DroppedSnapshot, ...]
     copies: Path
     result: Verification
+    history: LostHistory | None = None
 
     def lines(self) -> list[str]:
         """Return the plan for people."""
-        steps = [str(self.tail)] if self.tail is not None else []
+        steps = [str(loss) for loss in (self.tail, self.history) if loss is not None]
         steps += [str(snapshot) for snapshot in self.snapshots]
         return [*steps, f"{self.copies}: gets a copy of every file as it is now"]
 
@@ -129,9 +161,11 @@ def repair_directory(
     confirm: Callable[[RepairPlan], bool],
     now_ms: int,
     progress: Progress = no_progress,
+    drops_history: bool = False,
 ) -> RepairResult:
     """Repair a corrupt directory if that is possible, and if `confirm` accepts the loss.
 
+    Damaged history is set aside only with `drops_history`: `confirm` must know `plan.history`.
     Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
     raises; then nothing was changed. After a crash the same call does the rest.
     """
@@ -140,7 +174,7 @@ def repair_directory(
         lock = lock_directory(path / "LOCK", vfs)
         try:
             repair = _Repair(path, vfs, provider, progress)
-            plan = repair.plan(sibling(path, f".repair-{now_ms}", vfs))
+            plan = repair.plan(sibling(path, f".repair-{now_ms}", vfs), drops_history=drops_history)
             if plan is None or not confirm(plan):
                 return RepairResult(plan=plan, is_done=False, verification=repair.found)
             repair.carry_out(plan)
@@ -167,12 +201,12 @@ class _Repair:
         self._manifest_content: bytes | None = None
         self.found = examine(path, ReadOnlyVfs(vfs), provider, progress)
 
-    def plan(self, copies: Path) -> RepairPlan | None:
+    def plan(self, copies: Path, *, drops_history: bool) -> RepairPlan | None:
         """Return what to do, None for nothing; raise if nothing helps."""
         if self.found.state is not State.CORRUPT:
             return None
         examination = Examination(self._path, ReadOnlyVfs(self._vfs), self._provider)
-        examination.run()
+        examination.load_metadata()
         snapshots = self._bad_snapshots()
         if examination.keyring is None or examination.manifest is None:
             raise self._refusal(self.found.problems[0])
@@ -184,7 +218,8 @@ class _Repair:
             manifest = Manifest(examination.manifest.timeline, tuple(kept))
             self._manifest_content = encode_manifest(manifest, examination.keyring)
         tail = self._find_tail(examination)
-        result = self._result_of(tail, snapshots)
+        history = self._find_history() if drops_history else None
+        result = self._result_of(tail, snapshots, history)
         if result.state is State.CORRUPT:
             # Files that the repair removes are no damage of their own.
             causes = [problem for problem in self.found.problems if problem in result.problems]
@@ -196,6 +231,7 @@ class _Repair:
             snapshots=snapshots,
             copies=copies,
             result=result,
+            history=history,
         )
 
     def _bad_snapshots(self) -> tuple[DroppedSnapshot, ...]:
@@ -203,6 +239,29 @@ class _Repair:
             DroppedSnapshot(path=Path(facts.path), index=facts.index)
             for facts in self.found.report.snapshots
             if not facts.is_whole
+        )
+
+    def _find_history(self) -> LostHistory | None:
+        """Return the sealed segments up to the last damage, if an intact snapshot covers them."""
+        report = self.found.report
+        if not report.segments:
+            return None
+        files = sealed_segments(self._path / WAL_NAME, self._vfs)
+        # The report begins after a damaged header or a missing file.
+        end = report.segments[0].first_index - 1
+        damaged = {each.path for each in self.found.problems if (each.offset or 0) >= HEADER_BYTES}
+        end = max([end, *(last for _, last, path in files if path in damaged)])
+        paths = tuple(path for _, last, path in files if last <= end)
+        base = next(
+            (each for each in report.snapshots if each.is_whole and each.index >= end), None
+        )
+        if not paths or base is None:
+            return None
+        return LostHistory(
+            paths=paths,
+            first_index=files[0][0],
+            restorable_index=base.index,
+            restorable_ms=base.timestamp_ms,
         )
 
     def _find_tail(self, examination: Examination) -> LostTail | None:
@@ -244,10 +303,14 @@ class _Repair:
         )
 
     def _result_of(
-        self, tail: LostTail | None, snapshots: tuple[DroppedSnapshot, ...]
+        self,
+        tail: LostTail | None,
+        snapshots: tuple[DroppedSnapshot, ...],
+        history: LostHistory | None,
     ) -> Verification:
         """Examine the directory as it would be."""
         removed = {snapshot.path for snapshot in snapshots}
+        removed.update(() if history is None else history.paths)
         cut = {}
         if tail is not None:
             removed.add(tail.path)
@@ -263,7 +326,7 @@ class _Repair:
             f"this cannot be repaired without losing the data after it: {problem.reason}",
             path=problem.path,
             offset=problem.offset,
-            remedy=problem.remedy,
+            remedy=_REPLACE_REMEDY if problem.remedy == RESTORE_REMEDY else problem.remedy,
         )
 
     # Carrying it out
@@ -280,6 +343,23 @@ class _Repair:
                 self._vfs.unlink(snapshot.path)
         if plan.snapshots:
             self._vfs.sync_directory(self._path / SNAPSHOTS_NAME)
+        for path in () if plan.history is None else plan.history.paths:
+            self._move(path, plan.copies / WAL_NAME)
+
+    def _move(self, path: Path, directory: Path) -> None:
+        """Move a file durably. A rename needs neither free space nor readable sectors."""
+        vfs = self._vfs
+        vfs.make_directory(directory)
+        try:
+            vfs.rename(path, directory / path.name)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            copy_file(path, directory / path.name, vfs)
+        vfs.sync_directory(directory)
+        if vfs.exists(path):
+            vfs.unlink(path)
+        vfs.sync_directory(path.parent)
 
     def _copy(self, plan: RepairPlan) -> None:
         """Keep every file that will be changed or removed, and the plan."""

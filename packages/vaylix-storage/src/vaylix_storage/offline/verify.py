@@ -2,7 +2,8 @@
 
 The verdict on the log is that of `recover`, which a start uses, too: what this calls clean or torn
 opens, and what this calls corrupt does not, or holds something that a later need would miss, such
-as an older snapshot. When `recover` refuses, every segment is read independently to find the rest.
+as history or an older snapshot. When `recover` refuses, every segment is read independently to find
+the rest.
 
 The directory is locked against writers meanwhile, without creating anything. With `live` it is not:
 then another process may use it. So what is examined is the directory as it was at one moment

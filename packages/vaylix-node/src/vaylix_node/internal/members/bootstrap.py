@@ -94,7 +94,7 @@ def log_members(log: GroupLogPort, snapshot: SnapshotMeta | None, members: Confi
     Only for a log that no other node continues.
     """
     time_ms, term = (0, 0) if snapshot is None else (snapshot.timestamp_ms, snapshot.term)
-    if log.last_index >= log.first_index:
+    if log.last_index > (0 if snapshot is None else snapshot.index):
         (last,) = log.read(log.last_index)
         time_ms, term = last.timestamp_ms, last.term
     hard_state = log.hard_state

@@ -214,9 +214,9 @@ class Driver:
             allows_leases=False,
         )
         applied, restored_entry = self._start
-        base = SnapshotMeta(configuration=identity.configuration, semantics_version=0)
-        if self._log.first_index > 1:
-            base = self._log.find_base(restored_entry, identity.configuration)
+        base, damage = self._log.find_base(restored_entry, identity.configuration)
+        if damage is not None:
+            self._log_damage = Failure.of(applied, damage)
         restored = Restored(hard_state=self._log.hard_state, snapshot=base, applied=applied)
         self._state.node_id = identity.node_id
         self._state.node = RaftNode(

@@ -7,14 +7,16 @@ package becomes the value of the other, and the log still verifies every checksu
 
 from __future__ import annotations
 
+from collections import deque
 from threading import Lock
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 from msgspec.structs import astuple
 
 import vaylix_replication
 import vaylix_storage
+from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -24,6 +26,9 @@ if TYPE_CHECKING:
 
 
 _T = TypeVar("_T")
+# The core reads all of its log at a start, so it gets little history: enough for a follower that
+# was a few batches behind when the cluster stopped. One that lacks more gets a snapshot.
+_HISTORY_BYTES: Final = 256 * 1024
 
 
 class HistoryInTheWayError(Exception):
@@ -94,26 +99,46 @@ class ReplicationLog:
 
     def find_base(
         self, restored_entry: bytes, configuration: vaylix_replication.Configuration
-    ) -> vaylix_replication.SnapshotMeta:
-        """Return the entry after which the log begins for the core: the oldest that is left.
+    ) -> tuple[vaylix_replication.SnapshotMeta, StorageError | None]:
+        """Return the entry after which the log begins for the core, and any damage of history.
 
-        `restored_entry` describes the one that the restored state ends with. That is the one, where
-        nothing before it is left.
+        `restored_entry` describes the one that the restored state ends with. The core also gets the
+        newest history before it, unless that is damaged.
         """
+        origin = vaylix_replication.SnapshotMeta(configuration=configuration, semantics_version=0)
+        if not restored_entry:
+            return origin, None
         known = msgspec.msgpack.decode(restored_entry, type=vaylix_replication.SnapshotMeta)
         if not known.configuration.members:
             known = msgspec.structs.replace(known, configuration=configuration)
         if self.first_index > known.index:
-            return known
-        oldest = self.read(self.first_index, 0)[0]
+            return (known if known.index else origin), None
+        try:
+            oldest = self._check_recent_history(known.index)
+        except StorageError as error:
+            return known, error
+        if oldest.first_index == 1:
+            return origin, None
         # Changes of the membership between the two are still in the log, and are read from there.
-        return msgspec.structs.replace(
+        base = msgspec.structs.replace(
             known,
             index=oldest.last_index,
             term=oldest.term,
             checksum=oldest.checksum,
             time_ms=oldest.timestamp_ms,
         )
+        return base, None
+
+    def _check_recent_history(self, last_index: int) -> vaylix_storage.Batch:
+        """Read the history that the core is to get, and return its first batch."""
+        index_before = getattr(self._log, "index_before", lambda *_: self.first_index)
+        with self._lock:
+            batches = self._log.read(
+                index_before(last_index, _HISTORY_BYTES), last_index=last_index
+            )
+            oldest = next(batches)
+            deque(batches, maxlen=0)
+        return oldest
 
     def write(self, *writes: Write) -> None:
         """Per write, durably and in order: install, truncate, append, store the hard state.
