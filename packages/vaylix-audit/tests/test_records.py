@@ -299,3 +299,15 @@ def test_a_verification_without_records_validates_every_line_alike():
                 assert report == verify_chain(chunks, on_record=lambda *_: None), changed
                 verdicts.add(report.record_count)
     assert verdicts == {0, 1}
+
+
+@pytest.mark.parametrize(
+    ("details", "is_valid"),
+    [('"a":"2","b":"1"', True), ('"b":"1","a":"2"', False), ('"a":"1","a":"2"', False)],
+)
+def test_a_hash_covers_the_details_in_order_and_not_as_written(details, is_valid) -> None:
+    record, line = chain_event(MAINTENANCE, 1, GENESIS_HASH)
+    text = line.decode().strip().replace('"enabled":"true"', details)
+    hashed = text.replace(f'"event_hash":"{record.event_hash}",', "")
+    text = text.replace(record.event_hash, hashlib.sha256(hashed.encode()).hexdigest())
+    assert (verify_chain([text.encode()]).problem is None) == is_valid

@@ -8,6 +8,7 @@ through the hash chain it covers all records before it.
 from __future__ import annotations
 
 import hmac
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -26,6 +27,13 @@ SIGNATURE_BYTES_MAX: Final = 1024
 _LINE_BYTES_MAX: Final = 4096
 _PREFIX: Final = b"vaylix audit checkpoint\n"
 _VERSION: Final = 1
+# A line without escapes. A server writes one each second, and its start reads them all.
+_USUAL_LINE: Final = re.compile(
+    (
+        rb'\{"checkpoint_version":1,"sequence":NUMBER,"event_hash":"(\w+)","log_bytes":NUMBER,'
+        rb'"timestamp_ms":NUMBER,"signature_algorithm":"([\w-]+)","signature":"([0-9a-f]*)"\}'
+    ).replace(b"NUMBER", b"(0|[1-9][0-9]{0,18})")
+)
 
 
 class Signer(Protocol):
@@ -137,7 +145,7 @@ def scan_checkpoints(chunks: Iterable[bytes], signer: Signer, path: Path) -> Che
                     newest, newest_offset, end, lacks_newline=False, is_torn=True, base=base
                 )
             raise _error(number, "is damaged", path)
-        if not _is_signed(checkpoint, signer):
+        if not _is_signed(checkpoint, line.content, signer):
             raise _error(number, "has a wrong signature", path)
         if newest is not None and _is_behind(checkpoint.head, newest.head):
             raise _error(number, "is older than the one before it", path)
@@ -163,14 +171,18 @@ def _message(checkpoint: Checkpoint) -> bytes:
     return _PREFIX + encode_json(_signed_fields(checkpoint)).encode()
 
 
-def _is_signed(checkpoint: Checkpoint, signer: Signer) -> bool:
+def _is_signed(checkpoint: Checkpoint, line: bytes, signer: Signer) -> bool:
+    message = _PREFIX + line.rpartition(b',"signature":')[0] + b"}"
     return checkpoint.algorithm == signer.algorithm and signer.verify(
-        _message(checkpoint), checkpoint.signature
+        message, checkpoint.signature
     )
 
 
 def _decode(line: bytes) -> Checkpoint | None:
     """Return the checkpoint of a line, or None if the line is not exactly one."""
+    if (found := _USUAL_LINE.fullmatch(line)) and len(found[6]) % 2 == 0:
+        head = ChainHead(int(found[1]), found[2].decode(), int(found[3]))
+        return Checkpoint(head, int(found[4]), found[5].decode(), bytes.fromhex(found[6].decode()))
     try:
         value = parse_json(line.decode())
     except (UnicodeDecodeError, JsonError):

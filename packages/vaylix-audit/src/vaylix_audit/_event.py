@@ -61,8 +61,8 @@ _FIELDS: Final = (
     "event_type",
     "details",
 )
-# A line as it is written here, without details, escapes and the largest numbers. Its groups are the
-# sequence, the previous hash, the field of its own hash, and that hash.
+# A line as it is written here, without escapes and the largest numbers. Its groups are the
+# sequence, the previous hash, the field of its own hash, that hash, and the details.
 _USUAL_LINE: Final = re.compile(
     (
         r'\{"audit_version":1,"sequence":(NUMBER),"previous_hash":"(\w{64})",'
@@ -70,7 +70,7 @@ _USUAL_LINE: Final = re.compile(
         r'"connection_id":NUMBER,"peer":(?:TEXT|null),"username":(?:TEXT|null),'
         r'"request_id":"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}","opcode":TEXT,'
         r'"status":"(?:ok|error|not_found)","error_code":(?:TEXT|null),"latency_ms":NUMBER,'
-        r'"event_type":TEXT,"details":\{\}\}'
+        r'"event_type":TEXT,"details":\{(TEXT:TEXT(?:,TEXT:TEXT)*+)?\}\}'
     )
     .replace("NUMBER", "(?:0|[1-9][0-9]{0,18})")
     .replace("TEXT", r'"[ !#-\[\]-~]*+"')
@@ -174,11 +174,16 @@ def decode_record(line: bytes) -> AuditRecord:
 def usual_hash(line: bytes, sequence: int, previous_hash: str) -> str | None:
     """Return the hash of a line that has the usual notation and is valid at this position.
 
-    None proves nothing. This is several times quicker than decoding, and fits nearly every command.
+    None proves nothing. This is several times quicker than decoding, and fits nearly every record.
     """
     found = _USUAL_LINE.fullmatch(line)
     if found is None or int(found[1]) != sequence or found[2].decode() != previous_hash:
         return None
+    if found[5]:
+        # The hash covers the details in the order of their names, each name once.
+        names = found[5].split(b'"')[1::4]
+        if names != sorted(set(names)):
+            return None
     start, end = found.span(3)
     event_hash = hashlib.sha256(line[:start] + line[end:]).hexdigest()
     return event_hash if event_hash == found[4].decode() else None
