@@ -129,7 +129,7 @@ class Archiver:
             return
         with self._lock:
             # A file that is gone must not block the archiving of the others.
-            if path in files_in(path.parent, self._vfs):
+            if _exists(path, self._vfs):
                 self._prepare(self._directory, creates=True)
                 archive(path, self._directory, vfs=self._vfs, timeline=self._timeline)
 
@@ -160,6 +160,13 @@ class Archiver:
         vfs.rename(current, target)
         self.set_aside = target
         vfs.sync_directory(current.parent)
+
+
+def _exists(path: Path, vfs: Vfs) -> bool:
+    try:
+        return vfs.exists(path)
+    except OSError as error:
+        raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def _segments_lead_to(start: _Start, current: Path, earlier: dict[Path, int], vfs: Vfs) -> bool:
