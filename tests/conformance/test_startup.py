@@ -83,6 +83,8 @@ def test_a_corrupt_log_is_refused_with_file_and_offset(start, refused):
     content = bytearray(segment.read_bytes())
     content[2000] ^= 1
     segment.write_bytes(content)
+    # Without its snapshot, a start needs this segment.
+    (data / "manifest.bin").unlink()
     before = tree(data)
     errors = refused(data)
     assert segment.name in errors
