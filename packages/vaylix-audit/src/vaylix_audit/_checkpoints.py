@@ -173,9 +173,7 @@ def _message(checkpoint: Checkpoint) -> bytes:
 
 def _is_signed(checkpoint: Checkpoint, line: bytes, signer: Signer) -> bool:
     message = _PREFIX + line.rpartition(b',"signature":')[0] + b"}"
-    return checkpoint.algorithm == signer.algorithm and signer.verify(
-        message, checkpoint.signature
-    )
+    return checkpoint.algorithm == signer.algorithm and signer.verify(message, checkpoint.signature)
 
 
 def _decode(line: bytes) -> Checkpoint | None:
