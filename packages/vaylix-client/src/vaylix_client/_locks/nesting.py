@@ -41,7 +41,9 @@ class Block:
 @lru_cache(maxsize=64)
 def _is_with_statement(code: CodeType, offset: int) -> bool:
     """Return whether a `with` makes the call at this offset, and no explicit `__enter__()`."""
-    *_, third, second, last = (each for each in dis.get_instructions(code) if each.offset <= offset)
+    executed = (each for each in dis.get_instructions(code) if each.offset <= offset)
+    # Python 3.15 has a PUSH_NULL after GET_AWAITABLE.
+    *_, third, second, last = (each for each in executed if each.opname != "PUSH_NULL")
     return (
         last.opname == "BEFORE_WITH"
         # From Python 3.14 on.
