@@ -59,6 +59,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the continuous backup is {{ $value | humanizeDuration }} behind on all nodes; HEALTH gives the reason"
+      # Retention moves the oldest time, too, but never into the window.
+      - alert: VaylixBackupHistoryLost
+        expr: max by (job) (vaylix_backup_oldest_restorable_timestamp_seconds) > min by (job) (min_over_time(vaylix_backup_oldest_restorable_timestamp_seconds[6h])) + 600 > time() - 0.9 * min by (job) (vaylix_backup_window_seconds)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the continuous backup has lost the times before {{ $value | humanizeTimestamp }}; put its files back from the bucket's versions or a copy"
       # Remove this rule if your backups are copies, dumps that a client fetches, or those of a data engine.
       - alert: VaylixNoBackup
         expr: count by (job) (vaylix_server_ready) unless on (job) (vaylix_backup_lag_seconds or vaylix_persistence_backup_age_seconds)

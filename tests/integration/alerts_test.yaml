@@ -64,6 +64,25 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{alertname="VaylixBackupBehind", job="all"}', value: 1 }]
 
+  - name: a backup alerts when its oldest time moves into the window
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="young", instance="x"}', values: 0x30 }
+      - { series: 'vaylix_backup_window_seconds{job="young", instance="x"}', values: 604800x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="pruned", instance="x"}', values: -691200x19 -604800x10 }
+      - { series: 'vaylix_backup_window_seconds{job="pruned", instance="x"}', values: 604800x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="emptied", instance="x"}', values: -691200x19 1200x10 }
+      - { series: 'vaylix_backup_window_seconds{job="emptied", instance="x"}', values: 604800x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="restarted", instance="x"}', values: 0x4 stale _x14 1200x10 }
+      - { series: 'vaylix_backup_window_seconds{job="restarted", instance="x"}', values: 604800x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 19m, exp_samples: [] }
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="VaylixBackupHistoryLost", job="emptied"}', value: 1 }
+          - { labels: '{alertname="VaylixBackupHistoryLost", job="restarted"}', value: 1 }
+
   - name: a cluster without any backup alerts once
     interval: 1m
     input_series:

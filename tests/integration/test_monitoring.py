@@ -74,8 +74,13 @@ def scraped(tmp_path_factory):
             for command in (vtp.Set(b"k", b"v"), vtp.Save(), vtp.BackupTo("a.json")):
                 assert client.ask(command) == vtp.Ok()
         (url,) = re.findall(r"http://127\S+", "\n".join(two.nodes[leader].lines))
-        with urllib.request.urlopen(url, timeout=30) as answer:
-            text = answer.read().decode()
+
+        def after_first_upload():
+            with urllib.request.urlopen(url, timeout=30) as answer:
+                text = answer.read().decode()
+            return "vaylix_backup_oldest" in text and text
+
+        text = eventually(after_first_upload)
     labels: dict[str, set[str]] = {"up": set()}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:

@@ -35,8 +35,10 @@ def test_a_killed_server_is_restored_from_the_bucket(url, open_store, tmp_path):
     ):
         eventually(pieces)
         assert client.ask(vtp.Set(b"later", b"1")) == vtp.Ok()
-        before = pieces()
-        eventually(lambda: len(pieces() - before) >= 2)
+        # The first may have been under way.
+        for _ in range(2):
+            before = pieces()
+            eventually(lambda before=before: pieces() - before)
         server.kill()
     assert max(file.size_bytes for file in store.list("")) > 10 * 2**20, "no multipart upload"
     for command in (["list"], ["verify"], ["restore", f"--target-dir={tmp_path}/restored"]):

@@ -35,17 +35,12 @@ NODES = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 
 def wait_for_upload(store: Path) -> None:
     """Wait until a node has uploaded what is acknowledged now."""
-    before = set(store.rglob("*.log"))
+    before, later = set(store.rglob("*.log")), set()
 
     def has_two_more() -> bool:
-        # The first may have been under way.
-        return (
-            max(
-                Counter(path.parent for path in set(store.rglob("*.log")) - before).values(),
-                default=0,
-            )
-            >= 2
-        )
+        # The first may have been under way, and the second may replace it.
+        later.update(set(store.rglob("*.log")) - before)
+        return max(Counter(path.parent for path in later).values(), default=0) >= 2
 
     until(has_two_more)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import random
 import selectors
 from contextlib import suppress
@@ -15,6 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from vaylix_server.backups.continuous.catalog import Database, databases_in
+from vaylix_server.backups.continuous.choice import candidates
+from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import BackupKey
 from vaylix_server.backups.continuous.restore import read_heads, rebuild
@@ -23,6 +26,7 @@ from vaylix_server.backups.continuous.writer import BackupWriter
 from vaylix_server.interfaces import StoredFile
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version
+from vaylix_server.state.restore_report import RestoreReport
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_storage import Batch, BatchKind, Keyring, Keyspace
 from vaylix_storage import commands as c
@@ -37,6 +41,7 @@ KEY = BackupKey(bytes(32))
 KEY.parse = lru_cache(4096)(KEY.parse)
 KEYS = (b"a", b"b", b"c")
 INTERVAL, WINDOW, STALE = 15, 200, 6
+LOST = "backup_history_lost"
 START_MS, DAY_MS = 1_800_000_000_000, 86_400_000
 
 
@@ -67,6 +72,10 @@ class Store:
         # The history of the calling node, and that of each file.
         self.caller, self.histories = None, {}
         self.failure_rate = self.damage_rate = self.offset_ms = 0
+        self.capacity = math.inf
+
+    def used(self) -> int:
+        return sum(len(content) for content, _ in self.files.values())
 
     def _may_fail(self) -> None:
         if self.failure_rate and self._world.rng.random() < self.failure_rate:
@@ -75,6 +84,8 @@ class Store:
     def put(self, name, chunks) -> None:
         self._may_fail()
         content = b"".join(chunks)
+        if self.used() + len(content) > self.capacity:
+            raise OSError(errno.ENOSPC, "the store is full")
         assert self.ever.get(name, content) == content or name in self.damaged, "a name is reused"
         self.damaged.discard(name)
         if name.endswith(".base") and self._world.rng.random() < self.damage_rate:
@@ -100,6 +111,24 @@ class Store:
         self._may_fail()
         self.files.pop(name, None)
         self._may_fail()
+
+
+class Overloaded:
+    """Breaks off the first download of each file. Threads read it, so it draws no random number."""
+
+    def __init__(self, store: Store) -> None:
+        self._store, self._tried = store, set()
+
+    def get(self, name):
+        content, _ = self._store.files[name]
+        if name not in self._tried:
+            self._tried.add(name)
+            yield content[: len(content) // 2]
+            raise OSError("503 Slow Down")
+        yield content
+
+    def list(self, prefix):
+        return self._store.list(prefix)
 
 
 def state_of(machine: StateMachine) -> dict:
@@ -147,8 +176,11 @@ class History:
 class Node:
     """One process, with as much of a storage and a write path as a `NodeSource` uses."""
 
-    def __init__(self, world, directory_id: str) -> None:
+    def __init__(self, world, directory_id: str, restored: RestoreReport | None = None) -> None:
         self._world, self._history = world, world.history
+        is_member = world.is_cluster and restored is None
+        if restored is not None:
+            self._history = History(world, world.history.batches[: restored.sequence])
         self.node_id, self.first_index, self.size_bytes = directory_id, 1, 0
         self.machine, self.cut_off_at, self.current = StateMachine(Keyspace()), None, None
         self.log = self.group_log = self.snapshots = self.group_snapshots = self
@@ -159,18 +191,21 @@ class Node:
             machine=self.machine,
             write_path=self,
             snapshotter=self,
-            cluster_id=lambda: "cluster" if world.is_cluster else None,
+            cluster_id=lambda: "cluster" if is_member else None,
             is_current=self.is_current,
-            stale_ms=1000 * STALE if world.is_cluster else 0,
+            stale_ms=1000 * STALE if is_member else 0,
         )
         self.problems = {}
-        problems = SimpleNamespace(report=self.problems.__setitem__, resolve=self.problems.pop)
+        problems = SimpleNamespace(
+            report=self.problems.__setitem__, resolve=lambda name: self.problems.pop(name, None)
+        )
         self.writer = BackupWriter(
             source,
             world.files,
             problems,
             interval_seconds=INTERVAL,
             window_seconds=WINDOW,
+            restored=restored,
             run=self._run,
         )
         self.is_alive = True
@@ -276,14 +311,95 @@ class World:
             self.check_retention()
             if step % 8 == 7:
                 self.check_restores()
-        self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
-        for node in self.nodes:
-            node.cut_off_at = None
+        self._end_faults()
         self._write(c.RestoreCommit(bytes(16), 1))
         await self._live(5 * WINDOW)
         self.check_retention()
         self.check_restores()
         self.check_calm()
+        # Each of these has an outcome that other faults would hide.
+        incidents = [self._idle, self._fill_store, self._empty_store, self._look_at_copy]
+        for incident in self.rng.sample(incidents, len(incidents)):
+            await incident()
+            self.check_retention()
+            self.check_restores()
+
+    def _end_faults(self) -> None:
+        self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
+        self.store.capacity = math.inf
+        for node in self.nodes:
+            node.cut_off_at = None
+
+    async def _idle(self) -> None:
+        before = set(self.store.ever)
+        await asyncio.sleep(WINDOW)
+        uploaded = {name for name in self.store.ever.keys() - before if name.endswith(".log")}
+        assert len(uploaded & self.store.files.keys()) < len(uploaded) / 2, "empty pieces pile up"
+        recent_ms = self.history.now_ms() - 1000 * (INTERVAL + STALE)
+        spans = self.database(self.store.files).spans()
+        assert any(a <= recent_ms <= b for a, b in spans), "a recent time is out of reach"
+
+    async def _fill_store(self) -> None:
+        """Refuse every file, also the first base after a start. Old files must go nonetheless."""
+        store, restarts = self.store, self.rng.random() < 0.5
+        await self._live(WINDOW)
+        store.capacity = 0
+        for node in list(self.nodes) if restarts else ():
+            await self._restart(node)
+        for _ in range(4):
+            await self._live(WINDOW / 2)
+            self.check_retention()
+        if -1 not in self._signs:
+            for chain in self.database(store.files).chains.values():
+                assert len([*chain.routes()]) <= (2 if self.is_cluster else 1), "no room is made"
+        self._end_faults()
+        await self._live(6 * INTERVAL)
+
+    async def _empty_store(self) -> None:
+        """Delete all files, and put them back after the nodes have begun new chains."""
+        store = self.store
+        deleted, store.files = store.files, {}
+        await self._live(10 * INTERVAL)
+        assert all(LOST in node.problems for node in self.nodes), "a loss is not reported"
+        # As after a move to another store: numbers and uptime begin again.
+        if -1 not in self._signs and self.rng.random() < 0.5:
+            for node in self.nodes:
+                await node.end(0)
+            await asyncio.sleep(1)
+            deleted, store.files = deleted | store.files, {}
+            self.nodes = [Node(self, node.node_id) for node in self.nodes]
+            await self._live(INTERVAL)
+        for name, (content, _) in deleted.items():
+            store.files[name] = content, self.wall_ms() + store.offset_ms
+        await self._live(WINDOW / 3)
+        self.check_retention()
+        self.check_restores()
+        await self._live(3 * WINDOW)
+        if -1 not in self._signs:
+            left = self.database(deleted.keys() & store.files.keys())
+            assert not left.chains, "files that were put back are kept for ever"
+
+    async def _look_at_copy(self) -> None:
+        """Run a restored copy with the URL of its original, then stop or kill it."""
+
+        def offered() -> list[str]:
+            found = databases_in(self.files.list(), KEY)
+            return candidates({name: read_heads(self.files, each) for name, each in found.items()})
+
+        original = self.database(self.store.files)
+        sequence = len(self.history.batches)
+        report = RestoreReport(
+            backup_version=original.version, chain="", sequence=sequence, time=""
+        )
+        copy = Node(self, "copy", report)
+        await self._live(2 * INTERVAL)
+        beside = offered()
+        await copy.end(self.rng.choice((0, 3)))
+        await self._live(3 * INTERVAL)
+        assert original.name in set(beside) & set(offered()), "a copy replaces its original"
+        if -1 not in self._signs:
+            assert len(beside) == 2, "a restore guesses between two living databases"
+            assert offered() == [original.name], "a copy that has ended is in the way"
 
     async def _live(self, seconds: float) -> None:
         end, is_idle = self.loop.time() + seconds, self.rng.random() < 0.2
@@ -303,7 +419,7 @@ class World:
     async def _disturb(self) -> None:
         rng, store = self.rng, self.store
         node = rng.choice(self.nodes)
-        match rng.randrange(12):
+        match rng.randrange(13):
             case 0 | 1:
                 await self._restart(node)
             case 2 if self.is_cluster:
@@ -327,7 +443,9 @@ class World:
                 self._write(c.RestoreCommit(bytes(16), 1))
             case 9:
                 self._write(c.AdvanceRevisions(DAY_MS))
-            case 10 if store.files:
+            case 10:
+                store.capacity = store.used() + rng.choice((0, 1000, math.inf, math.inf))
+            case 11 if store.files:
                 name = rng.choice(sorted(store.files))
                 for foreign in (f"{name}.copy", name.replace("/0000", "/00000"), "notes"):
                     if foreign != name:
@@ -363,6 +481,7 @@ class World:
         """Require all that the store would offer within the window without any retention."""
         store = self.store
         assert not self.crashes, self.crashes
+        assert not any(LOST in node.problems for node in self.nodes), "a loss is reported wrongly"
         assert self.foreign <= store.files.keys(), "a foreign file was removed"
         ever, left = store.ever.keys() - store.damaged, store.files.keys() - store.damaged
         assert self._can_restore(left) or not self._can_restore(ever), "the only backup was removed"
@@ -380,11 +499,12 @@ class World:
         """Restore on a machine whose clock is right; None where a damaged base may prevent it."""
         store = self.store
         rate, store.failure_rate = store.failure_rate, 0
+        files = RetryingFiles(Overloaded(store) if rate else store, KEY, lambda _note: None)
         try:
             with suppress(StorageError if store.damaged & store.files.keys() else ()):
                 return rebuild(
-                    self.files,
-                    read_heads(self.files, self.database(store.files)),
+                    files,
+                    read_heads(files, self.database(store.files)),
                     time_ms=time_ms,
                     chain=None,
                     wall_ms=self.real_ms,

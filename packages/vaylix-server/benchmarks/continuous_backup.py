@@ -17,7 +17,7 @@ from _load import KEYS, Target, put_load, workplace
 
 from vaylix_protocol import BackupTo, CountReply, DbSize, Incr, Integer, Ok, RestoreFrom
 from vaylix_server.settings import Settings
-from vaylix_server.testing import ServerProcess, SocketClient
+from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -95,6 +95,21 @@ def loss(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[str]
         yield f"writes lost at the worst moment, with an interval of {interval} s | {lost:.1f} s"
 
 
+def idle(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[str]:
+    setup = Setup(home, binary)
+    with ClusterProcesses(home, *setup.flags, "--backup-interval-seconds=1") as cluster:
+        cluster.wait_for_leader()
+        time.sleep(5)
+        before, deadline = setup.files(".log"), time.monotonic() + options.idle_seconds
+        seen = set(before)
+        while time.monotonic() < deadline:
+            time.sleep(0.1)
+            seen |= setup.files(".log")
+        kept, uploads = len(setup.files(".log")) - len(before), len(seen - before)
+    size = statistics.median(path.stat().st_size for path in setup.files(".log"))
+    yield f"files that an idle cluster keeps | {kept} of {uploads} uploads, of {size:.0f} bytes"
+
+
 def rate(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[str]:
     rates: dict[bool, list[float]] = {True: [], False: []}
     for _ in range(options.rounds):
@@ -167,12 +182,13 @@ def patient_client(server: ServerProcess) -> SocketClient:
 
 
 def main() -> None:
-    figures = {each.__name__: each for each in (loss, rate, memory, restore)}
+    figures = {each.__name__: each for each in (loss, idle, rate, memory, restore)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=figures, action="append")
     parser.add_argument("--interval", type=int, default=Settings().backup_interval_seconds)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10)
+    parser.add_argument("--idle-seconds", type=float, default=44)
     parser.add_argument("--memory-keys", type=int, default=5_000_000)
     parser.add_argument("--restore-keys", type=int, default=1_000_000)
     options = parser.parse_args()

@@ -7,20 +7,30 @@ import os
 import pytest
 
 from support.simulated_backup import World
-from vaylix_server.backups.continuous import catalog, restore, retention, source, writer
+from vaylix_server.backups.continuous import (
+    catalog,
+    fetching,
+    history,
+    restore,
+    retention,
+    source,
+    writer,
+)
 from vaylix_storage.snapshot._snapshot import SnapshotWriter
 
 STEPS = 48
 
 
-def simulate(seed: int, monkeypatch) -> None:
+def simulate(seed: int, monkeypatch, steps: int = STEPS) -> None:
     world = World(seed)
     monkeypatch.setattr(source, "wall_ms", world.wall_ms)
     monkeypatch.setattr(writer, "PIECE_BYTES", 500)
     monkeypatch.setattr(writer, "BASE_AFTER_BYTES", 3000)
     monkeypatch.setattr(writer, "_POLL_SECONDS", 10)
     monkeypatch.setattr(writer, "token_hex", lambda size: world.rng.randbytes(size).hex())
-    world.run(STEPS)
+    monkeypatch.setattr(fetching, "_PAUSE_SECONDS_MIN", 0)
+    monkeypatch.setattr(fetching, "_PAUSE_SECONDS_MAX", 0)
+    world.run(steps)
 
 
 @pytest.mark.medium
@@ -52,12 +62,12 @@ def _ignoring_the_time(files, needed, _time_ms, progress, replay=restore._replay
 
 # What is replaced, by what, the first seed to try, and the rule that it breaks.
 BUGS = {
-    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 0, "was removed"),
+    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 20, "was removed"),
     "wall clock": (writer.BackupWriter, "_uptime_ms", _uptime_by_the_wall_clock, 1, "was removed"),
     "no retention": (retention, "_remove_before", lambda *_: None, 1, "too much is kept"),
     "stale member": (source.NodeSource, "position", _never_stale, 0, "differs"),
     "whole pieces": (restore, "_replay", _ignoring_the_time, 1, "differs"),
-    "all chains": (catalog.Database, "serving", lambda database, _: database, 1, "differs"),
+    "all chains": (catalog.Database, "serving", lambda database, _: database, 11, "differs"),
     "no advance": (restore, "revision_advance", lambda *_, **__: None, 1, "token repeats"),
     "fixed salt": (SnapshotWriter, "create", _fixed_salt, 1, "share a key"),
 }
@@ -70,3 +80,17 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
     with pytest.raises(AssertionError, match=rule):  # noqa: PT012 - the first seed that shows it
         for each in range(seed, seed + 40, 4):
             simulate(each, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "replacement", "rule"),
+    [
+        (history.StoredHistory, "stalled_ms", lambda *_: 0, "no room|kept for ever"),
+        (history.StoredHistory, "note_broken_chain", lambda *_: None, "not reported"),
+        (writer, "REPLACEMENTS_MAX", 0, "pile up"),
+    ],
+)
+def test_an_incident_finds_a_planted_bug(owner, name, replacement, rule, monkeypatch) -> None:
+    monkeypatch.setattr(owner, name, replacement)
+    with pytest.raises(AssertionError, match=rule):
+        simulate(1, monkeypatch, steps=0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import math
 import random
 import shutil
 import threading
@@ -456,6 +457,22 @@ async def test_a_copy_beside_its_original_needs_a_chain_to_be_named(site) -> Non
     assert await site.restored_value("--chain", chain) == b"original"
 
 
+@pytest.mark.medium
+async def test_a_copy_beside_an_idle_original_is_a_fork_too(site, monkeypatch) -> None:
+    monkeypatch.setattr(writer, "REPLACEMENTS_MAX", 10**6)
+    async with site.server():
+        pass
+    shutil.copytree(site.path / "a", site.path / "copy")
+    async with site.server() as original:
+        now_ms = site.running.server.services.write_path.read_time_ms
+        await site.write(original, b"original")
+        await site.uploaded(now_ms())
+        async with site.server("copy") as copy:
+            await site.write(copy, b"copy")
+        await site.uploaded(now_ms())
+    assert "--chain" in site.restore().stderr
+
+
 async def test_a_full_or_hanging_store_delays_no_write_and_is_caught_up(site) -> None:
     release = threading.Event()
 
@@ -482,6 +499,55 @@ async def test_a_store_that_has_lost_its_files_gets_a_new_chain(site) -> None:
         site.store.rename(site.path / "unmounted")
         await until(lambda: asyncio.to_thread(lambda: any(site.store.rglob("*.base"))))
     assert await site.restored_value() == b"1"
+
+
+@pytest.mark.parametrize("pattern", ["*", "*.base"])
+async def test_lost_history_is_reported_and_moves_the_oldest_time(site, pattern) -> None:
+    async with site.server() as client:
+        time_ms = await site.write(client, b"1")
+        await site.write(client, b"2")
+        oldest_seconds = site.running.server.services.diagnostics.backup_oldest_seconds
+        (base,) = site.store.rglob("*.base")
+        assert 0 <= 1000 * oldest_seconds() - int(base.name.split("-")[2]) < 1000
+        for path in list(base.parent.glob(pattern)):
+            path.unlink(missing_ok=True)
+        await wait_for_reason(client, "backup_history_lost")
+        for value in (b"3", b"4"):
+            await site.write(client, value)
+        assert (await health(client))["reason"].startswith("backup_history_lost")
+        assert 1000 * oldest_seconds() > time_ms
+
+
+@pytest.mark.medium
+async def test_a_start_on_a_full_store_makes_room_and_keeps_the_only_backup(site) -> None:
+    def full() -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    for value in (b"old", b"new"):
+        async with site.server() as client:
+            await site.write(client, value)
+    site.fault, old = full, min(site.store.glob("server-*/*"))
+    async with site.server(backup_window_seconds=1) as client:
+        await until(lambda: asyncio.to_thread(lambda: not old.exists()))
+        assert await site.restored_value() == b"new"
+        site.fault = lambda: None
+        await wait_for_reason(client, "none")
+
+
+async def test_an_idle_node_keeps_one_piece_in_eleven_and_downloads_none(site, monkeypatch) -> None:
+    uploads, downloads = [], []
+    site.fault = lambda: uploads.append(None)
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryStore, "get", lambda _store, name: downloads.append(name))
+        async with site.server():
+            await until(lambda: asyncio.to_thread(lambda: len(uploads) > 25))
+            time_ms = site.running.server.services.write_path.read_time_ms()
+            await site.uploaded(time_ms)
+    # The base and its first piece stay.
+    assert len(list(site.store.rglob("*.log"))) == 1 + math.ceil((len(uploads) - 2) / 11)
+    assert downloads == []
+    assert site.restore("--to-time", time_text(time_ms)).exit_code == 0
+    assert site.tool("verify").exit_code == 0
 
 
 async def test_a_stop_does_not_wait_for_a_hanging_upload(site) -> None:

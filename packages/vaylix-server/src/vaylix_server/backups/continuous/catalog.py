@@ -281,14 +281,18 @@ def _sorted(chains: Mapping[str, Chain]) -> dict[str, Chain]:
     return {name: chains[name] for name in order if chains[name].piece_count}
 
 
-def is_fork(earlier: FileName, later: str, origin: Origin) -> bool:
+def is_fork(earlier: FileName, later: str, origin: Origin, previous_uptime_ms: int = 0) -> bool:
     """Return whether two chains of one data directory cannot be one history.
 
     `earlier` is the last piece of one, `later` the name of the other, which has this origin.
+    `previous_uptime_ms` is from the head of that piece.
     """
     if earlier.chain not in origin.seen and chain_number(earlier.chain) != chain_number(later):
         return False
     unseen = earlier.serial - origin.seen.get(earlier.chain, 0)
+    if (seen_ms := origin.seen_uptime_ms) is not None:
+        # Pieces that replace each other share a serial.
+        unseen = max(unseen, (earlier.uptime_ms > seen_ms) + (previous_uptime_ms > seen_ms))
     went_back = earlier.last_index > origin.first_index
     # One upload of a killed process can arrive after the next start.
     return unseen > 1 or (went_back and (unseen > 0 or is_cluster(earlier.database)))

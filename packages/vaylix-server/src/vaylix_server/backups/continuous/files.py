@@ -71,6 +71,8 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     restored_index: int = -1
     restored_time: str | None = None
     node_name: str | None = None
+    # No file that the node had seen then has a higher uptime.
+    seen_uptime_ms: int | None = None
 
     def after(self, restore: RestoreReport | None) -> Origin:
         """Return the same for a directory that a restore may have made."""
@@ -92,6 +94,8 @@ class PieceHead(msgspec.Struct, frozen=True):
     source_revision: int | None
     # A node that uploads nothing for longer has ended or is cut off; 0 if the node is stopping.
     next_within_ms: int = 600_000
+    # That of the piece that was uploaded before, which this one may have replaced.
+    previous_uptime_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -245,7 +245,7 @@ def refuse_fork(database: Database, chosen: str, time_ms: int | None) -> None:
     heads = database.heads
     if chosen not in heads:
         return
-    own = heads[chosen].origin
+    own, own_previous_ms = heads[chosen].origin, heads[chosen].previous_uptime_ms
     for name, head in heads.items():
         if name == chosen or head.origin.node_id != own.node_id:
             continue
@@ -254,8 +254,9 @@ def refuse_fork(database: Database, chosen: str, time_ms: int | None) -> None:
         other = database.chains[name]
         # On a single server, a later chain that was begun by then would be the chosen one.
         competes = is_cluster(database.name) and (time_ms is None or other.begun_ms <= time_ms)
-        if is_fork(other.last_piece, chosen, own) or (
-            competes and is_fork(database.chains[chosen].last_piece, name, head.origin)
+        if is_fork(other.last_piece, chosen, own, head.previous_uptime_ms) or (
+            competes
+            and is_fork(database.chains[chosen].last_piece, name, head.origin, own_previous_ms)
         ):
             raise RestorePointError(
                 f"the chains {name} and {chosen} come from copies of one data directory, and may "

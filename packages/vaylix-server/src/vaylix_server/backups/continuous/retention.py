@@ -8,10 +8,16 @@ all nodes are down, which only keeps files for longer.
 1. A file is *recent* while its uptime is within the window.
 2. A chain with a recent file has an *anchor*: its last file before the window, or else its first.
    The *horizon* is the earliest log time of all anchors, so it lies before the window.
-3. A chain that has no recent file and ends before the horizon is removed. Any other loses what
-   precedes its last base before the horizon, once that base has been read back.
+3. A chain that has no recent file and ends before both the horizon and the node's newest base is
+   removed. Any other loses what precedes its last base before the horizon, once that base has been
+   read back.
 4. Nothing is removed unless the node's own chain is whole and its newest base has been read back,
    nor before the store's own timestamps agree that the file is older than the window.
+5. A full store takes no file, so neither uptime nor its timestamps advance. The time for which a
+   node has seen no new file is added to both. A node that cannot begin a chain applies rule 4 to
+   the chain with the newest state.
+6. Files that were copied into the store can have any uptime. So a chain has no recent file once a
+   node has seen it unchanged for a window.
 
 Listings are streamed, since a week can have millions of pieces.
 """
@@ -22,7 +28,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from vaylix_server.backups.continuous.files import DamagedFileError
-from vaylix_server.backups.continuous.names import database_of
+from vaylix_server.backups.continuous.names import chain_number, database_of, is_cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -62,18 +68,18 @@ class ChainSummary:
         """Whether it has a file within the window."""
         return self.last != self.last_old
 
-    def last_base_until(self, time_ms: int) -> FileName | None:
-        """Return the last base up to a time, of those that the pieces have caught up with."""
+    def usable_bases(self) -> list[FileName]:
+        """Return the bases that the pieces have caught up with, in order."""
         piece = self.last_piece
-        usable = (
+        return sorted(
             base
             for base in self.bases
-            if piece is not None
-            and base.serial <= piece.serial
-            and base.last_index <= piece.last_index
-            and base.time_ms <= time_ms
+            if piece and base.serial <= piece.serial and base.last_index <= piece.last_index
         )
-        return max(usable, default=None)
+
+    def last_base_until(self, time_ms: int) -> FileName | None:
+        """Return the last usable base up to a time."""
+        return max((base for base in self.usable_bases() if base.time_ms <= time_ms), default=None)
 
 
 @dataclass(slots=True)
@@ -82,6 +88,25 @@ class Survey:
 
     chains: dict[str, ChainSummary] = field(default_factory=dict)
     has_other_key: bool = False
+
+    def oldest_ms(self) -> int | None:
+        """Return the time of the oldest usable base."""
+        bases = (base for chain in self.chains.values() for base in chain.usable_bases())
+        return min((base.time_ms for base in bases), default=None)
+
+    def reaches(self, time_ms: int) -> bool:
+        """Return whether a time lies between a usable base and the end of its chain."""
+        chains = self.chains.values()
+        return any(each.last_base_until(time_ms) and time_ms <= each.time_ms_max for each in chains)
+
+    def newest(self) -> tuple[FileName, FileName] | None:
+        """Return the last usable base and the last piece of the chain with the newest state."""
+        ends = [
+            (bases[-1], chain.last_piece)
+            for chain in self.chains.values()
+            if chain.last_piece and (bases := chain.usable_bases())
+        ]
+        return max(ends, key=lambda end: _by_state(end[1]), default=None)
 
 
 def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
@@ -99,22 +124,31 @@ def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
 
 
 def prune(
-    files: BackupFiles, found: Survey, base: FileName, last_piece: FileName, window_ms: int
+    files: BackupFiles,
+    found: Survey,
+    base: FileName,
+    last_piece: FileName,
+    window_ms: int,
+    stalled_ms: int = 0,
 ) -> None:
-    """Remove what is not needed. `base` and `last_piece` are the newest of the node's own chain.
+    """Remove what is not needed. `base` and `last_piece` are the newest of the chain of rule 4.
 
+    `stalled_ms` is the time of rule 5. Removed bases are also dropped from `found`.
     Raises `DamagedFileError`, having removed nothing, if that chain could not be restored.
     """
     own = found.chains.get(base.chain)
-    if own is None or base not in own.bases or not _has_pieces(files, base, last_piece):
+    if own is not None and base in own.bases:
+        # In a full store, the pieces may never catch up with the newest base.
+        base = max(own.usable_bases(), default=base)
+    if own is None or base not in own.usable_bases() or not _has_pieces(files, base, last_piece):
         raise DamagedFileError(base, files.key.path(base), "files of its chain are missing")
     recent = [chain for chain in found.chains.values() if chain.is_recent or chain is own]
     horizon_ms = _horizon_ms(recent)
-    stored_until_ms = own.modified_ms - window_ms
+    stored_until_ms = own.modified_ms + stalled_ms - window_ms
     # By chain: the first base that stays, None if nothing does.
     cuts: dict[str, FileName | None] = {}
     for name, chain in found.chains.items():
-        if chain is not own and not chain.is_recent and chain.time_ms_max < horizon_ms:
+        if not chain.is_recent and chain.time_ms_max < min(horizon_ms, base.time_ms):
             if chain.modified_ms <= stored_until_ms:
                 cuts[name] = None
         elif (kept := chain.last_base_until(horizon_ms)) is not None:
@@ -134,8 +168,9 @@ def _horizon_ms(recent: Iterable[ChainSummary]) -> int:
 
 
 def _has_pieces(files: BackupFiles, base: FileName, last_piece: FileName) -> bool:
-    wanted = range(base.serial, last_piece.serial + 1)
-    return sum(piece.serial in wanted for piece in _pieces(files, base)) == len(wanted)
+    """Leaves out the last piece, which the node may replace during the listing."""
+    wanted = set(range(base.serial, last_piece.serial))
+    return not wanted.difference(piece.serial for piece in _pieces(files, base))
 
 
 def _is_intact(files: BackupFiles, base: FileName, chain: ChainSummary) -> bool:
@@ -152,6 +187,7 @@ def _remove_before(files: BackupFiles, chain: ChainSummary, serial: int) -> None
     for base in sorted(chain.bases):
         if base.serial < serial:
             files.delete(base)
+            del chain.bases[base]
     for piece in _pieces(files, chain.first):
         if piece.serial < serial:
             files.delete(piece)
@@ -161,6 +197,12 @@ def _pieces(files: BackupFiles, member: FileName) -> Iterable[FileName]:
     listed = files.list(f"{member.database}/{member.chain}/")
     parsed = (files.key.parse(stored.name) for stored in listed)
     return (file for file in parsed if file is not None and not file.is_base)
+
+
+def _by_state(piece: FileName) -> tuple[int, int]:
+    """Order chains as a restore does: a single server can go back, by a start from a copy."""
+    rank = piece.last_index if is_cluster(piece.database) else chain_number(piece.chain)
+    return rank, piece.time_ms
 
 
 def _by_uptime(file: FileName) -> tuple[int, FileName]:
