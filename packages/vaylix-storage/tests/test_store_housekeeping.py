@@ -126,6 +126,15 @@ def test_history_stays_until_a_program_asks_for_compaction(tmp_path):
 
 
 @pytest.mark.medium
+def test_runs_without_a_close_leave_a_small_directory(tmp_path):
+    for number in range(1, 11):
+        store = open_store(tmp_path, auto_compact=True)
+        assert store.incr(b"runs") == number
+        store._core.engine.abandon()
+        assert disk_bytes(tmp_path) < 16 * MIB
+
+
+@pytest.mark.medium
 def test_short_runs_leave_few_segments(tmp_path):
     for number in range(1, 25):
         with open_store(tmp_path, auto_compact=True) as store:

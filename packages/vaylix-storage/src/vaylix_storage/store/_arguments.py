@@ -61,7 +61,7 @@ def engine_options(
     check_type("auto_compact", auto_compact, bool)
     if auto_compact:
         if retention is not None:
-            raise ValueError("auto_compact keeps no history; pass either it or a retention")
+            raise ValueError("auto_compact keeps no history; a retention needs auto_compact=False")
         retention = RetentionPolicy(segments_max=0, snapshots_max=1)
     retention = RetentionPolicy() if retention is None else retention
     check_type("retention", retention, RetentionPolicy)

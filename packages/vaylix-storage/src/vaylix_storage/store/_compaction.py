@@ -7,12 +7,14 @@ writers wait for it after their write, which bounds the log.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import StorageBusyError, StorageError
 
 if TYPE_CHECKING:
+    from vaylix_storage._vfs import Vfs
+    from vaylix_storage.log._log import Log
     from vaylix_storage.store._copies import Copies
     from vaylix_storage.store._core import Core
     from vaylix_storage.store._lock import CallLock
@@ -30,10 +32,14 @@ _SEGMENT_BYTES: Final = 32 * 1024
 class Compaction:
     """Takes the snapshots of a store whose retention keeps no history."""
 
-    def __init__(self, core: Core, lock: CallLock, copies: Copies) -> None:
+    def __init__(self, core: Core, lock: CallLock, copies: Copies, vfs: Vfs) -> None:
         self._core = core
         self._lock = lock
         self._copies = copies
+        self._vfs = vfs
+        # The log and its number of segments, when `_tail_bytes` was measured.
+        self._measured: tuple[Log, int] | None = None
+        self._tail_bytes = 0
         # Raised after a failure, so that not every write makes another attempt.
         self._excess_bytes_max = _SLACK_BYTES
 
@@ -58,11 +64,22 @@ class Compaction:
             return 0
         core.free_expired()
         table, log = core.keyspace.table, core.engine.log
-        used = log.size_bytes + log.segment_count * _SEGMENT_BYTES
+        if self._measured != (log, log.segment_count):
+            self._tail_bytes = self._measure_tails(log)
+            self._measured = (log, log.segment_count)
+        used = log.size_bytes + self._tail_bytes + log.segment_count * _SEGMENT_BYTES
         for snapshot in core.engine.manifest.snapshots:
             used += snapshot.size_bytes
         live = table.content_bytes
         return used - live - max(live, table.entry_count * _ENTRY_BYTES)
+
+    def _measure_tails(self, log: Log) -> int:
+        """Return the preallocated space that segments keep after a crash or an interrupt."""
+        tail_bytes = 0
+        for segment in log.segments()[:-1]:
+            with suppress(OSError), closing(self._vfs.open(segment.path)) as file:
+                tail_bytes += file.size() - segment.size_bytes
+        return tail_bytes
 
     def _compact(self, excess_bytes_max: int) -> None:
         excess = self._lock.run(self._excess_bytes)

@@ -135,7 +135,7 @@ class Store:
             keyspace, entry_ms = load(engine)
             store = cls(engine, keyspace, vfs, now_ms, entry_ms)
             if auto_compact:
-                store._compaction = Compaction(store._core, store._lock, store._copies)
+                store._compaction = Compaction(store._core, store._lock, store._copies, vfs)
             if engine.log.last_index == 0:
                 store._core.append_marker(store._core.write_time())
         except BaseException:
