@@ -16,8 +16,8 @@ import vaylix_server
 from support.balancer import Balancer
 from support.local_cluster import LocalCluster
 from vaylix_client import blocking
-from vaylix_client.errors import NotLeaderError
-from vaylix_client.testing import ToyServer
+from vaylix_client.errors import NotLeaderError, OutcomeUnknownError
+from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import refusals
 
 SHELL = Path(sys.executable).with_name("vaylix-client")
@@ -92,6 +92,36 @@ async def test_the_phrase_decides_whether_a_client_repeats_and_dials_again(messa
             await client.set("k", "v")
         await client.ping()
         assert (server.connection_count > 1) == (message in REPEATED_ELSEWHERE + LEFT)
+
+
+async def test_refused_calls_leave_no_connections_behind():
+    async with ToyServer() as server, await vaylix_client.connect(server.url) as client:
+        server.replies[vtp.Get] = refusals.LEFT_CLUSTER
+        for _ in range(20):
+            with pytest.raises(NotLeaderError):
+                await client.get("k")
+        assert len(server.sessions) <= 2
+
+
+@pytest.mark.parametrize("closes", [False, True])
+async def test_a_call_behind_a_refused_one_lasts_until_its_reply_or_a_close(monkeypatch, closes):
+    monkeypatch.setattr("vaylix_client.aio._LEAVE_SECONDS", 0)
+    async with ToyServer() as server, await vaylix_client.connect(server.url) as client:
+        server.replies[vtp.Get] = refusals.LEFT_CLUSTER
+        server.faults[vtp.Incr] = Fault.HOLD
+        refused, slow = map(asyncio.ensure_future, (client.get("k"), client.incr("n")))
+        with pytest.raises(NotLeaderError):
+            await refused
+        with pytest.raises(NotLeaderError):
+            await client.get("k")
+        if closes:
+            await client.close()
+            with pytest.raises(OutcomeUnknownError):
+                await slow
+        else:
+            server.release()
+            assert await slow == 1
+        await server.departure()
 
 
 @pytest.mark.medium

@@ -9,7 +9,7 @@ from copy import copy
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
-from weakref import WeakMethod
+from weakref import WeakMethod, WeakSet
 
 from vaylix_client._aio.dial import dial_leader
 from vaylix_client._aio.driver import run_blocking_steps
@@ -255,6 +255,7 @@ class Client(ClientState[Link], AsyncCommands):
     def __init__(self, settings: Settings, route: Route | None = None) -> None:
         super().__init__(settings, route)
         self._dialling: _PendingDial | None = None
+        self._detached: WeakSet[Link] = WeakSet()
         self._is_inherited = False
         self._watch_connections = self._new_watch_connections()
         self._lock_keeper = LockKeeper(self._route, self._login)
@@ -289,6 +290,9 @@ class Client(ClientState[Link], AsyncCommands):
                     await self._watch_connections.close()
 
     async def _close_link(self) -> None:
+        for link in self._detached:
+            if link.is_of_this_loop:
+                link.abort(LEFT)
         # One that has ended is not waited for: a cancellation in that turn of the loop would leave
         # its connection open.
         if self._dialling is not None and not self._dialling.task.done():
@@ -373,14 +377,25 @@ class Client(ClientState[Link], AsyncCommands):
         Other calls may still get their answers from the old one.
         """
         is_again = self._route.redirects(error, waited_seconds)
-        if link is not None and (is_again or self._route.is_cut_off(error)):
+        if link is not None and is_again:
             self._retire(link)
+        elif link is not None and self._route.is_cut_off(error) and self._detach(link):
+            # The address may lead to the same node. A fixed delay would then keep a connection
+            # open for each refused call, and would end a long call such as SAVE.
+            asyncio.get_running_loop().call_soon(link.abort_when_idle, LEFT)
         return is_again
 
     def _retire(self, link: Link) -> None:
-        if self._link is link and link.is_usable:
-            self._link = None
+        if self._detach(link):
             asyncio.get_running_loop().call_later(_LEAVE_SECONDS, link.abort, LEFT)
+
+    def _detach(self, link: Link) -> bool:
+        """Give a connection no further calls; return whether it was the one in use."""
+        if self._link is not link or not link.is_usable:
+            return False
+        self._link = None
+        self._detached.add(link)
+        return True
 
     async def _replace(self, link: Link, deadline: float) -> Link:
         self._retire(link)

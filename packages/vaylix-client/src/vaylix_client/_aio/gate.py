@@ -45,6 +45,11 @@ class Gate:
         self._queue: OrderedDict[_Waiter, None] = OrderedDict()
         self._refusal: Callable[[], ClientError] | None = None
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no call is inside and no transaction owns the gate, so that none waits."""
+        return not self._inside and not self._owned
+
     def try_enter(self) -> bool:
         """Enter if that is possible without waiting. The fast path of every call."""
         if self._queue or self._owned or self._inside >= self._inside_max or self._refusal:

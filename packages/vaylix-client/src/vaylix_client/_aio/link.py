@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 # to notice between two writes that the transport's buffer has filled up.
 _WRITE_BYTES_MAX: Final = 1 << 20
 _CLOSE_SECONDS: Final = 1.0
+_IDLE_CHECK_SECONDS: Final = 0.1
 # How long a write waits for the late reply to another connection. Not Final: tests raise it.
 OTHER_REPLY_SECONDS = 0.25
 
@@ -260,6 +261,15 @@ class Link(asyncio.Protocol):
         self._end(cause)
         if self._transport is not None:
             self._transport.abort()
+
+    def abort_when_idle(self, cause: Cause) -> None:
+        """Give the connection up once its calls have ended."""
+        if self._session.lost is not None:
+            return
+        if self._gate.is_idle and not self._session.unanswered:
+            self.abort(cause)
+        else:
+            self._loop.call_later(_IDLE_CHECK_SECONDS, self.abort_when_idle, cause)
 
     # Callbacks of the transport
 
