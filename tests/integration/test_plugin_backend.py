@@ -108,6 +108,23 @@ async def test_a_member_catches_up_by_snapshot_and_restarts_from_it(tmp_path):
             await late.start()
 
 
+async def test_a_former_member_starts_as_it_did_before_the_marker(tmp_path):
+    async with LocalCluster(tmp_path, 3, [sqlite], storage_backend="sqlite") as cluster:
+        unmarked, emptied, member = await cluster.roles()
+        assert await unmarked.ask(SET) == vtp.Ok()
+    (unmarked.settings.data_dir / "storage-backend").unlink()
+    (emptied.settings.data_dir / "vaylix.db").unlink()
+    await emptied.start()
+    await emptied.stop()
+    for node in (unmarked, unmarked, emptied, member):
+        node.settings = replace(node.settings, node_id=None, cluster_peers="")
+        await node.start()
+        try:
+            assert (await node.ask(SET) == vtp.Ok()) == (node is not member)
+        finally:
+            await node.stop()
+
+
 async def test_a_dump_moves_the_keys_between_backends(tmp_path):
     await ask(tmp_path / "0", "wal", SET)
     for number, (old, new) in enumerate((("wal", "sqlite"), ("sqlite", "wal"))):
