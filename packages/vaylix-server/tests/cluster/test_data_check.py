@@ -1,6 +1,7 @@
 """A value changes in the memory of one node of a cluster."""
 
 import asyncio
+import os
 import re
 import shutil
 from contextlib import closing
@@ -17,7 +18,7 @@ from vaylix_server.cli import tools
 from vaylix_server.cluster.monitors import data_check, view
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
-from vaylix_server.state.digest import Digest
+from vaylix_server.state.digest import Digest, StateHasher
 from vaylix_server.testing import free_ports, serve_in_memory
 from vaylix_storage.keyspace._entry import make_entry
 
@@ -107,6 +108,40 @@ async def test_a_leader_that_differs_hands_over_and_serves_nothing_until_it_is_r
         assert await leader.ask(join) == vtp.Ok()
         await write_and_agree(leader, *await cluster.roles())
         assert f'data_agreement_age_seconds{{node="{bad.name}"}}' in await get(port, b"/metrics")
+
+
+async def test_a_node_that_has_diverged_sends_no_snapshot(tmp_path):
+    async with LocalCluster(tmp_path, data_check_interval_seconds=1) as cluster:
+        leader, bad, _ = await cluster.roles()
+        await write_and_agree(leader, bad)
+        assert await bad.ask(vtp.Save()) == vtp.Ok()
+        transfers = bad.server.services.cluster._driver.transfers
+        assert transfers.read(snapshot := transfers.latest(), 0, 1)
+        corrupt(bad)
+        await bad.wait_for_line("this node stops serving")
+        assert (transfers.latest(), transfers.read(snapshot, 1, 1)) == (None, None)
+
+
+async def test_an_automatic_snapshot_waits_for_a_round(tmp_path, monkeypatch):
+    step, is_slow = StateHasher.step, True
+    monkeypatch.setattr(StateHasher, "step", lambda hasher: None if is_slow else step(hasher))
+    settings = {"data_check_interval_seconds": 1, "snapshot_wal_bytes": 50_000}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, *_ = await cluster.roles()
+        services = leader.server.services
+        check = services.cluster.status.data_check
+        # An idle round would end with the next period.
+        while check._rounds._hasher is None or check._rounds._is_idle_round:
+            await leader.ask(vtp.Set(b"k", b"1"))
+            await asyncio.sleep(0.1)
+        index = check._rounds._hasher.index
+        assert await leader.ask(vtp.Set(b"k", os.urandom(100_000))) == vtp.Ok()
+        services.snapshotter.poll()
+        assert not services.snapshotter.is_busy
+        is_slow = False
+        await until_true(lambda: check.digests)
+        assert check.digests[-1].index == index
+        await until_true(lambda: services.metrics.snapshots)
 
 
 async def test_a_read_replica_is_compared_too(tmp_path, monkeypatch):

@@ -118,6 +118,10 @@ async def test_a_round_begins_with_each_period_and_yields_to_snapshots_and_resto
     apply(6000)
     snapshots.current = SimpleNamespace(index=8)
     assert await hashed() == [2, 6]
+    lock.is_snapshot_due = True
     apply(7000)
-    machine.keyspace.apply([RestoreBegin(bytes(16))], 7000, want_results=False)
+    assert await hashed() == [2, 6]
+    lock.is_snapshot_due = False
+    apply(8000)
+    machine.keyspace.apply([RestoreBegin(bytes(16))], 8000, want_results=False)
     assert await hashed() == [2, 6]

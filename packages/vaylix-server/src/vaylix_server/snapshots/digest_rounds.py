@@ -2,7 +2,8 @@
 
 A round begins after the first batch whose time lies in a new period. So all nodes choose the same
 entry without a message. An idle node hashes its last entry again, since memory can change anyway.
-A round is skipped or cancelled for a snapshot, a dump or a restore.
+No round begins during a snapshot, a dump or a restore. These also cancel a round, except for an
+automatic snapshot, which waits.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ class DigestRounds:
         self._begin(is_idle=False)
 
     def _begin(self, *, is_idle: bool) -> None:
-        if self._hasher is None and not self._lock.is_held and self._is_wanted():
+        if self._lock.is_free and self._is_wanted():
             # This runs while a batch is applied, where an error would stop the node.
             with suppress(MemoryError, StorageBusyError):
                 self._hasher = StateHasher(self._machine)
@@ -73,13 +74,19 @@ class DigestRounds:
             return
         # The iterator would keep all replaced keys in memory.
         is_restoring = self._machine.keyspace.is_being_restored
-        if not (is_restoring or self._lock.is_replaced(hasher.index)) and self._is_wanted():
-            with suppress(MemoryError):
-                if (digest := hasher.step()) is None:
-                    self._loop.call_soon(self._step, hasher)
-                    return
-                self._on_digest(digest)
-        self._end()
+        is_replaced, has_more = self._lock.is_replaced(hasher.index), False
+        try:
+            if not (is_restoring or is_replaced) and self._is_wanted():
+                with suppress(MemoryError):
+                    if (digest := hasher.step()) is None:
+                        self._loop.call_soon(self._step, hasher)
+                        has_more = True
+                    else:
+                        self._on_digest(digest)
+        finally:
+            # Also after an error, since snapshots wait for the end.
+            if not has_more:
+                self._end()
 
     def _end(self) -> None:
         if self._hasher is not None:

@@ -32,11 +32,13 @@ class IterationLock:
         self._pause = GcPause()
         # Ends an iteration that runs without the lock, and yields to any other.
         self.cancel_background: Callable[[], None] | None = None
+        # A due snapshot waits for the end of that iteration, so no further one may begin.
+        self.is_snapshot_due = False
 
     @property
-    def is_held(self) -> bool:
-        """Whether an iteration has the lock."""
-        return self._lock.locked()
+    def is_free(self) -> bool:
+        """Whether an iteration may begin without the lock."""
+        return not (self._lock.locked() or self.is_snapshot_due or self.cancel_background)
 
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[None]:

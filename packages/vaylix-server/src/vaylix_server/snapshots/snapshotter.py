@@ -137,7 +137,10 @@ class Snapshotter:
         """Begin a snapshot that is due, and poll the disk; to be called regularly."""
         self._disk.poll(self._loop.time())
         self._watch_restore()
-        if self._task is None and not self._waiting and self._is_due():
+        lock = self._iteration_lock
+        lock.is_snapshot_due = self._task is None and not self._waiting and self._is_due()
+        # Under steady load, snapshots would otherwise cancel every digest.
+        if lock.is_snapshot_due and (lock.cancel_background is None or self._disk.missing_bytes):
             self.request()
         self._begin()
 

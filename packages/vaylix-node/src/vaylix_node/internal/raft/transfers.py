@@ -67,6 +67,7 @@ class Transfers:
         self.find_shortage = find_shortage
         # What is being sent, by the id of the snapshot. An open one outlives its removal.
         self._sent: dict[bytes, tuple[SnapshotMeta, SnapshotTransfer]] = {}
+        self._is_withheld = False
         # One that could not be read, which is not tried again.
         self._unreadable = b""
         self._damage: Failure | None = None
@@ -98,7 +99,7 @@ class Transfers:
         """Return the newest snapshot that a node of this cluster has taken, None without one."""
         index, transfer = self.current_index, None
         try:
-            transfer = self._port.open_transfer()
+            transfer = None if self._is_withheld else self._port.open_transfer()
             if transfer is None:
                 return None
             snapshot_id = transfer.transfer_id
@@ -139,6 +140,11 @@ class Transfers:
             if meta.index not in wanted:
                 transfer.close()
                 del self._sent[meta.snapshot_id]
+
+    def withhold(self) -> None:
+        """Send no snapshot from now on, since the state of this node may be wrong."""
+        self._is_withheld = True
+        self.end(())
 
     def close(self) -> None:
         """Close all files, once the log thread has ended."""

@@ -5,7 +5,7 @@
    also after a restart: the cause may persist even if the keys that differ are overwritten.
 3. A diverged node reports no digest. So the check never takes a majority out of service.
 4. A diverged node still votes and campaigns, since its log is intact and may be the only complete
-   one. Whenever it leads, it hands over.
+   one. Whenever it leads, it hands over. It sends no snapshot, which would spread its data.
 5. Nodes that differ without a confirmed digest only report that.
 """
 
@@ -99,7 +99,6 @@ class DataCheck:
         # The last of them that was confirmed since the start.
         self.agreed: Digest | None = None
         self._agreed_at = driver.status.now()
-        self._is_reported = False
         self._undecided_since: float | None = None
         self._saving: asyncio.Future[None] | None = None
         self._agreed_index = 0
@@ -154,7 +153,7 @@ class DataCheck:
     def _compare(self, voters: Collection[str]) -> None:
         """Judge by the newest digest that is decided."""
         for own in self.digests:
-            if own is self.agreed:
+            if own is self.agreed or own.index < self._agreed_index:
                 return
             values = {self._store.node_id: own.value} | {
                 name: each.value
@@ -193,8 +192,7 @@ class DataCheck:
         if self._undecided_since is None:
             self._undecided_since = now
             self._events.warn(_difference(own, differing))
-        elif now - self._undecided_since >= UNDECIDED_SECONDS and not self._is_reported:
-            self._is_reported = True
+        elif now - self._undecided_since >= UNDECIDED_SECONDS:
             self._events.report(
                 _PROBLEM,
                 f"{_difference(own, differing)}, and no majority shows which are right; bring "
@@ -202,7 +200,7 @@ class DataCheck:
             )
 
     def _resolve(self) -> None:
-        self._undecided_since, self._is_reported = None, False
+        self._undecided_since = None
         self._events.resolve(_PROBLEM)
 
     def _diverge(self, own: Digest, differing: list[str]) -> None:
@@ -221,6 +219,7 @@ class DataCheck:
         return DataRecord(state.cluster_id, self._agreed_index, self._machine.last_applied)
 
     def _stop_serving(self, found: DataRecord) -> None:
+        self._driver.transfers.withhold()
         self._serving.stop(
             _PROBLEM,
             f"the data of this node differ from those of a majority, since an entry between "
