@@ -1,5 +1,6 @@
 """An only voter does not wait for an election timeout, unless another node may know better."""
 
+import asyncio
 import shutil
 from dataclasses import replace
 
@@ -7,6 +8,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, LocalNode, until
+from vaylix_node.internal.network.resolver import Resolver
 from vaylix_server.testing import free_ports
 
 pytestmark = pytest.mark.medium
@@ -50,9 +52,21 @@ async def test_it_leads_beside_a_read_replica_and_a_copy_of_it_does_not(tmp_path
         assert "n1 leads" not in copy.output.getvalue()
 
 
-async def test_a_disk_from_before_the_cluster_grew_is_repaired_and_does_not_lead(tmp_path):
-    async with LocalCluster(tmp_path, count=1) as cluster:
-        (first,) = await cluster.roles()
+@pytest.mark.parametrize(("host", "dial_seconds"), [("127.0.0.1", 0), ("remote.test", 1)])
+async def test_a_disk_from_before_the_cluster_grew_is_repaired_and_does_not_lead(
+    tmp_path, monkeypatch, host, dial_seconds
+):
+    async def resolve(_resolver, _host):
+        await is_reachable.wait()
+        return ("127.0.0.1",)
+
+    (is_reachable := asyncio.Event()).set()
+    monkeypatch.setattr(Resolver, "resolve", resolve)
+    cluster = LocalCluster(tmp_path, count=1)
+    (first,) = cluster.nodes
+    first.settings = replace(first.settings, cluster_peers=f"n1@{host}:{first.settings.port}")
+    async with cluster:
+        await cluster.roles()
         data = first.settings.data_dir
         await first.stop()
         shutil.copytree(data, tmp_path / "earlier")
@@ -71,7 +85,10 @@ async def test_a_disk_from_before_the_cluster_grew_is_repaired_and_does_not_lead
         await cluster.roles()
         shutil.rmtree(data)
         (tmp_path / "earlier").rename(data)
+        # As if a SYN were lost, which TCP sends again after a second.
+        is_reachable.clear()
         await restart_without_timeouts(first)
+        asyncio.get_running_loop().call_later(dial_seconds, is_reachable.set)
         await first.wait_for(ready="true")
         assert await first.ask(vtp.Get(b"k")) == vtp.Value(b"n3")
         assert "n1 leads" not in first.output.getvalue()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.links import BACKOFF_SECONDS_MAX
 from vaylix_node.internal.network.wire import TransferLeader
+from vaylix_node.internal.system.addresses import host_of, is_loopback
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 # How often the preferred first leader asks for votes while the links of a new cluster come up.
 FIRST_CAMPAIGN_SECONDS: Final = 0.05
 # How long an only voter listens after a restart. Its disk may have been rolled back to before the
-# cluster grew, and the later members dial it within this time.
+# cluster grew, and the later members dial it within this time. That holds on loopback only: on a
+# network, a lost SYN alone adds a second.
 _ONLY_VOTER_LISTEN_MS: Final = 1000 * BACKOFF_SECONDS_MAX + 100
 _HANDOVER_CHECK_SECONDS: Final = 0.01
 
@@ -55,6 +57,7 @@ class Leadership:
         self._events = events
         self._election_seconds = options.election_max_ms / 1000
         self._is_configured_to_lead = options.leads_first
+        self._is_on_loopback = is_loopback(host_of(options.addresses.get(node_id, "")))
         # From the bootstrap until it has led once, if it is configured to lead.
         self._wants_first_lead = False
 
@@ -103,7 +106,12 @@ class Leadership:
         """Skip the election timeout, unless another node may have a newer log or a notice."""
         peers, status = self._peers, self._driver.status
         is_listening = status.tick_count * status.tick_ms < _ONLY_VOTER_LISTEN_MS
-        if is_listening or peers.is_closed or peers.unauthenticated_count:
+        if (
+            not self._is_on_loopback
+            or is_listening
+            or peers.is_closed
+            or peers.unauthenticated_count
+        ):
             return
         contacts = map(peers.contact, peers.addresses)
         if all(each and each.hello and each.hello.log_end <= status.log_end for each in contacts):
