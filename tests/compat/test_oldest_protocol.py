@@ -17,6 +17,7 @@ pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
 PROTOCOL, CLIENT = "packages/vaylix-protocol", "packages/vaylix-client"
+BUILD_HOOK = "packages/vaylix-server/hatch_build.py"
 # The versions of vaylix-protocol before that of the checkout, oldest first.
 RELEASES = {
     "0.10.0": "79324c418507699d39e764601490e34818e3e889",
@@ -32,7 +33,7 @@ import vaylix_client, vaylix_protocol
 for package in (vaylix_client, vaylix_protocol):
     assert package.__file__.startswith(sys.argv[2]), package.__file__
 for module in pkgutil.walk_packages(vaylix_client.__path__, "vaylix_client."):
-    if not module.name.endswith("__main__"):
+    if not module.name.endswith(("__main__", "_windows_job")):
         importlib.import_module(module.name)
 
 async def main():
@@ -76,6 +77,8 @@ def install(protocol_version: str, work: Path) -> Path:
         export(commit, work, PROTOCOL)
     else:
         shutil.copytree(ROOT / PROTOCOL, work / PROTOCOL, ignore=unneeded)
+    (work / BUILD_HOOK).parent.mkdir()
+    shutil.copy(ROOT / BUILD_HOOK, work / BUILD_HOOK)
     if not shutil.which("uv"):
         pytest.skip("uv is not installed")
     target = work / "installed"
