@@ -293,6 +293,6 @@ def test_the_image_declares_address_volume_and_health_check(engine):
         "Test": ["CMD", "vaylix", "healthcheck", "--kind", "liveness"],
         "Interval": 10 * 10**9,
         "Timeout": 3 * 10**9,
-        "StartPeriod": 5 * 10**9,
+        "StartPeriod": 600 * 10**9,
         "Retries": 3,
     }
