@@ -8,9 +8,15 @@ from pathlib import Path
 import pytest
 
 from support.crashes import stops
-from vaylix_storage import RetentionPolicy, SnapshotMeta, Store
+from vaylix_storage import Batch, BatchKind, RetentionPolicy, SnapshotMeta, Store
 from vaylix_storage.errors import CorruptionError
-from vaylix_storage.offline import State, repair_directory, verify_directory
+from vaylix_storage.offline import (
+    State,
+    copy_directory,
+    repair_directory,
+    rotate_keys,
+    verify_directory,
+)
 from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import MemoryVfs, Survival
 
@@ -196,3 +202,41 @@ def test_a_store_opens_with_only_the_headers_of_its_history(tmp_path):
     path.write_bytes(path.read_bytes()[:256])
     with Store.open(tmp_path) as store:
         assert store.get(b"key") == b"value"
+
+
+@pytest.mark.parametrize("terms", [(1, 1, 1, 4), (1, 1, 3, 4), (1, 2, 3, 4)])
+def test_the_term_before_the_log_is_known_after_skipped_history_is_removed(terms):
+    sample = Sample()
+    engine = sample.open(segment_bytes_max=0)
+    fields = {"count": 1, "kind": BatchKind.KEYSPACE, "timestamp_ms": NOW_MS, "payload": b"x"}
+    for index, term in enumerate(terms, 1):
+        engine.log.append([Batch.create(first_index=index, term=term, **fields)])
+        if index == 2:
+            engine.log.rotate()
+    engine.commit_snapshot(engine.create_snapshot(SnapshotMeta(4, 4, NOW_MS, NOW_MS)).finish())
+    engine.close()
+    log = sample.open().log
+    for index in (2, 4):
+        assert log.remove_before(index + 1)
+        assert log.term_of(index) == terms[index - 1]
+
+
+def test_a_rotation_keeps_the_key_that_only_unreachable_history_needs():
+    sample = filled()
+    sample.vfs.rename(sample.wal / "5-6.wal", Path("/away"))
+    for _ in range(3):
+        rotate_keys(sample.path, vfs=sample.vfs, provider=sample.provider(), now_ms=NOW_MS)
+        engine = sample.open()
+        sample.append(engine)
+        sample.snapshot(engine)
+        engine.apply_retention(RetentionPolicy(segments_max=0), NOW_MS)
+        engine.close()
+    assert sample.open().log.recovery.unreachable == (sample.wal / "1-4.wal",)
+
+
+@pytest.mark.parametrize("how", [20, 400, "missing"])
+def test_the_refusal_of_a_copy_names_the_repair(how):
+    sample = filled()
+    damage(sample, "5-6.wal", how)
+    with pytest.raises(CorruptionError, match="vaylix storage repair"):
+        copy_directory(sample.path, Path("/copy"), vfs=sample.vfs, provider_for=sample.provider)

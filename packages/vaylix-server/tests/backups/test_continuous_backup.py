@@ -125,6 +125,18 @@ async def wait_for_reason(client, text: str) -> None:
 
 
 @pytest.mark.medium
+async def test_the_backup_needs_no_history_of_the_log_after_a_start(site) -> None:
+    async with site.server() as client:
+        await site.write(client, bytes(6000))
+        assert await client.ask(vtp.Save()) == vtp.Ok()
+    segment = max(site.path.glob("a/data/wal/[0-9]*.wal"), key=lambda path: path.stat().st_size)
+    segment.write_bytes(segment.read_bytes()[:300])
+    async with site.server() as client:
+        await site.write(client, b"later", b"other")
+    assert await site.restored_value() == bytes(6000)
+
+
+@pytest.mark.medium
 async def test_a_restore_brings_back_keys_expiry_users_and_grants(site) -> None:
     async with site.server(disable_auth=False) as client:
         setup = [

@@ -132,6 +132,11 @@ class SegmentInfo:
         self.last_index = last.first_index + last.count - 1
         self.last_timestamp_ms = last.timestamp_ms
 
+    @property
+    def is_skipped(self) -> bool:
+        """Whether recovery has not counted its frames; see `skip_to`."""
+        return self.end.number == 0
+
     def skip_to(self, end: FramePosition, last_index: int) -> None:
         """Note where the segment ends, instead of each of its frames."""
         self.end = end

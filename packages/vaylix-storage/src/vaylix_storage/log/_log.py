@@ -301,14 +301,17 @@ class Log:
     def term_of(self, index: int) -> int:
         """Return the term of an entry, or of the one before the first if that is known.
 
-        It is known where a snapshot ends or what is before was removed, unless that was skipped
+        It is known where a snapshot ends or what is before was removed, unless that was damaged
         history. LogOrderError otherwise. Skipped history is read for it, with the errors of `read`.
         """
-        if self.first_index <= index <= self.last_index and not self._terms.knows(index):
-            return next(self._chain.read(index, index)).term
-        if not self.first_index - 1 <= index <= self.last_index or not self._terms.knows(index):
-            raise LogOrderError(f"entry {index} is not in the log")
-        return self._terms.term_of(index)
+        if self.first_index - 1 <= index <= self.last_index:
+            if self._terms.knows(index):
+                return self._terms.term_of(index)
+            if index >= self.first_index:
+                return next(self._chain.read(index, index)).term
+            if (removed := self._chain.files.removed_term) and removed[0] == index:
+                return removed[1]
+        raise LogOrderError(f"entry {index} is not in the log")
 
     # Writing
 

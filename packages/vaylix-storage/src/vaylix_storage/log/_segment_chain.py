@@ -144,6 +144,8 @@ class SegmentChain:
         removed = []
         while self.sealed and self.sealed[0].last_index < index:
             info = self.sealed.pop(0)
+            if not self.sealed or self.sealed[0].last_index >= index:
+                self.files.keep_last_term(info, self.sealed)
             self.files.remove(info)
             removed.append(info.path)
         return removed

@@ -48,7 +48,15 @@ class SegmentNotStartedError(OSError):
 class SegmentFiles:
     """Makes, names and reads the segments of one directory. All methods raise OSError."""
 
-    __slots__ = ("_directory", "_keyring", "_next_number", "_random_bytes", "_timeline", "_vfs")
+    __slots__ = (
+        "_directory",
+        "_keyring",
+        "_next_number",
+        "_random_bytes",
+        "_timeline",
+        "_vfs",
+        "removed_term",
+    )
 
     def __init__(
         self,
@@ -64,6 +72,8 @@ class SegmentFiles:
         self._vfs = vfs
         self._keyring = keyring
         self._timeline = timeline
+        # Index and term of the last entry that was removed without recovery having read it.
+        self.removed_term: tuple[int, int] | None = None
         self._random_bytes = random_bytes
         self._next_number = next_number
 
@@ -174,6 +184,23 @@ class SegmentFiles:
                     build_index(info, file)
             except OSError as error:
                 raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
+
+    def keep_last_term(self, info: SegmentInfo, later: Sequence[SegmentInfo]) -> None:
+        """Set `removed_term` before a skipped segment is removed, unless it is damaged."""
+        if info.is_skipped:
+            with suppress(CorruptionError, FileSystemError):
+                term = self._read_term(info, info.first_index)
+                # Terms never fall, so two equal ones save the pass over the file.
+                if not later or term != self._read_term(later[0], later[0].first_index):
+                    self.load_marks(info)
+                    term = self._read_term(info, info.last_index)
+                self.removed_term = (info.last_index, term)
+
+    def _read_term(self, info: SegmentInfo, index: int) -> int:
+        frames = self.read_frames(info, info.mark_before(index).position, info.end)
+        return next(
+            batch.term for _, _, batches in frames for batch in batches if batch.last_index >= index
+        )
 
     def read_frames(
         self, info: SegmentInfo, start: FramePosition, end: FramePosition

@@ -50,6 +50,7 @@ class SpaceReclaimer:
             # What the archive lacks stays. The next retention meets the same error and reports it.
             return False
         oldest = sealed.pop(0)
+        self._files.keep_last_term(oldest, sealed)
         self._files.remove(oldest)
         self.freed_bytes += oldest.end.offset
         return True

@@ -272,5 +272,5 @@ def _damaged(verification: Verification, target: Path, source: Path) -> Corrupti
         f"it is damaged, so its copy would be: {problem.reason}",
         path=path,
         offset=problem.offset,
-        remedy="verify the directory itself; a repair can recover what is intact",
+        remedy="verify the directory itself; `vaylix storage repair` can recover what is intact",
     )

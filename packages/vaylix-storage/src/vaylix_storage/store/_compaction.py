@@ -76,7 +76,7 @@ class Compaction:
     def _measure_tails(self, log: Log) -> int:
         """Return the preallocated space that segments keep after a crash or an interrupt."""
         tail_bytes = 0
-        for segment in log.segments()[:-1]:
+        for segment in log.catalog()[:-1]:
             with suppress(OSError), closing(self._vfs.open(segment.path)) as file:
                 tail_bytes += file.size() - segment.size_bytes
         return tail_bytes
