@@ -232,21 +232,37 @@ def test_each_upload_and_each_part_has_a_checksum(open_store, url, proxy):
     assert count(proxy, "PUT") == count(proxy, "PUT", "with checksum") == 3
 
 
-@pytest.mark.parametrize("status", [400, 501])
-def test_uploads_adapt_to_a_store_that_refuses_or_demands_checksums(open_store, url, proxy, status):
-    store, refusal = open_store(url), (status, b"<Code>InvalidRequest</Code>")
+@pytest.mark.parametrize(
+    "refusal", [(400, b""), (501, b""), (403, b"<Code>SignatureDoesNotMatch</Code>")]
+)
+def test_uploads_adapt_to_a_store_that_refuses_or_demands_checksums(
+    open_store, url, proxy, refusal
+):
+    store = open_store(url)
     for fault in (
         lambda request: "with checksum" in request and refusal,
         lambda request: "PUT" in request and "with checksum" not in request and refusal,
     ):
         proxy.fault = fault
         store.put("file", [b"x"])
-        with pytest.raises(OSError, match="InvalidRequest"):
-            store.put("file", mebibytes(6))
+        store.put("file", mebibytes(16))
+        assert b"".join(store.get("file")) == b"".join(mebibytes(16))
         proxy.requests.clear()
         for size in (1, 6):
             store.put("file", mebibytes(size))
         assert not any(map(fault, proxy.requests))
+
+
+def test_an_upload_is_not_repeated_without_all_of_its_content(open_store, url, proxy):
+    def failing():
+        yield from mebibytes(6)
+        raise PermanentStoreError
+
+    proxy.fault = lambda request: "partNumber=3" in request and (400, b"")
+    for source in (failing(), mebibytes(16)):
+        with pytest.raises(PermanentStoreError):
+            open_store(url).put("file", source)
+    assert not open_store(url).has_file("file")
 
 
 def test_a_private_ca_is_trusted_through_its_variable(

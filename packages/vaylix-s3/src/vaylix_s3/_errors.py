@@ -14,18 +14,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class BadRequestError(PermanentStoreError):
-    """The store does not accept a request in this form."""
-
-
 # The first match counts. For most failures, the library has the status only in its text.
 _KINDS: Final = (
     (r": (RequestTimeout|IncompleteBody|BadDigest)\b", OSError),
     (r": Connection refused\b", ConnectionRefusedError),
     (r"status code: 40[13] |: (ExpiredToken|InvalidToken)\b", PermissionError),
-    (r"status code: (400|501) ", BadRequestError),
     (
-        r"status code: (301|405) |: (NoSuchBucket|InvalidCert)|Received redirect",
+        r"status code: (301|400|405|501) |: (NoSuchBucket|InvalidCert)|Received redirect",
         PermanentStoreError,
     ),
 )
@@ -43,6 +38,12 @@ def as_os_errors() -> Iterator[None]:
         if ": InvalidCertificate" in text:
             text += "; for a private CA, AWS_CA_BUNDLE must name a readable PEM file"
         raise kind(f"S3: {text}") from None
+
+
+def may_concern_checksum(error: OSError) -> bool:
+    """Return whether a store may refuse an upload because it has a checksum, or has none."""
+    # A store that leaves unknown headers out of the signature calculates another one.
+    return isinstance(error, PermanentStoreError) or ": SignatureDoesNotMatch" in str(error)
 
 
 def describe(error: Exception) -> str:

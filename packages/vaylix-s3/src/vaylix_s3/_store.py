@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from vaylix_s3._errors import BadRequestError, as_os_errors, describe
+from vaylix_s3._errors import as_os_errors, describe, may_concern_checksum
 from vaylix_server.interfaces import StoredFile
 
 if TYPE_CHECKING:
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 # The smallest part, and the most parts, that S3 allows in a multipart upload.
 PART_BYTES: Final = 5 * 1024 * 1024
 PARTS_MAX: Final = 10_000
+# Kept for a second attempt: the first part, and what is read before the store has refused it.
+_REPEATABLE_BYTES: Final = 2 * PART_BYTES
 _RETRIES: Final = 4
 # No attempt begins later. Each may take 30 s, the timeout of the library.
 _RETRY_TIMEOUT: Final = timedelta(seconds=45)
@@ -62,18 +64,49 @@ class BucketStore:
             if size > PART_BYTES:
                 # Emptied as it is read, so that these chunks do not stay in memory.
                 taken = (head.pop(0) for _ in range(len(head)))
-                self._put_parts(name, chain(taken, rest))
+                self._put_large(name, chain(taken, rest))
                 return
         preferred, other = self._single
         try:
             with as_os_errors():
                 preferred.put(name, iter(head), use_multipart=False)
-        except BadRequestError:
+        except OSError as error:
+            if not may_concern_checksum(error):
+                raise
             with as_os_errors():
                 other.put(name, iter(head), use_multipart=False)
             self._single = other, preferred
 
-    def _put_parts(self, name: str, chunks: Iterator[bytes]) -> None:
+    def _put_large(self, name: str, chunks: Iterator[bytes]) -> None:
+        """Upload in parts, and once more with the other client after an early refusal."""
+        kept: list[bytes] = []
+
+        def keeping() -> Iterator[bytes]:
+            size = 0
+            try:
+                for chunk in chunks:
+                    kept.append(chunk)
+                    if size > _REPEATABLE_BYTES:
+                        kept.clear()
+                    size += len(chunk)
+                    yield chunk
+            except OSError:
+                # The source has failed, so a second attempt would store a truncated file.
+                kept.clear()
+                raise
+
+        preferred, other = self._multipart
+        try:
+            self._put_parts(preferred, name, keeping())
+        except OSError as error:
+            if not may_concern_checksum(error):
+                raise
+            self._multipart = other, preferred
+            if not kept:
+                raise
+            self._put_parts(other, name, chain(kept, chunks))
+
+    def _put_parts(self, client: S3Store, name: str, chunks: Iterator[bytes]) -> None:
         """Run a multipart upload in another thread, and feed it from this one.
 
         The library would read `chunks` inside its runtime, where any use of a store panics.
@@ -81,13 +114,12 @@ class BucketStore:
         # A boolean is the last item: whether the file is complete.
         queue: Queue[bytes | bool] = Queue(1)
         failures: list[BaseException] = []
-        preferred, other = self._multipart
 
         def upload() -> None:
             received = _receive(queue)
             try:
                 with as_os_errors():
-                    preferred.put(name, received, chunk_size=PART_BYTES, max_concurrency=1)
+                    client.put(name, received, chunk_size=PART_BYTES, max_concurrency=1)
             except BaseException as error:  # noqa: BLE001 - raised in the calling thread
                 failures.append(error)
                 with suppress(InterruptedError):
@@ -111,9 +143,6 @@ class BucketStore:
             queue.put(is_complete)
             thread.join()
         if failures:
-            if isinstance(failures[0], BadRequestError):
-                # The chunks are consumed, so only the caller can repeat the upload.
-                self._multipart = other, preferred
             raise failures[0]
 
     def get(self, name: str) -> Iterator[bytes]:
