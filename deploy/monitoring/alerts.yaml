@@ -59,9 +59,10 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the continuous backup is {{ $value | humanizeDuration }} behind on all nodes; HEALTH gives the reason"
-      # Retention moves the oldest time, too, but never into the window.
+      # Retention moves the oldest time, too, but not into the window. Each node is compared with itself,
+      # since it may have its own store. The second term covers nodes that return with other labels.
       - alert: VaylixBackupHistoryLost
-        expr: max by (job) (vaylix_backup_oldest_restorable_timestamp_seconds) > min by (job) (min_over_time(vaylix_backup_oldest_restorable_timestamp_seconds[6h])) + 600 > time() - 0.9 * min by (job) (vaylix_backup_window_seconds)
+        expr: max by (job) (vaylix_backup_oldest_restorable_timestamp_seconds > min_over_time(vaylix_backup_oldest_restorable_timestamp_seconds[6h]) + 600 or min by (job) (vaylix_backup_oldest_restorable_timestamp_seconds) > min by (job) (min_over_time(vaylix_backup_oldest_restorable_timestamp_seconds[6h])) + 600) > time() - 0.9 * min by (job) (min_over_time(vaylix_backup_window_seconds[6h]))
         for: 1m
         labels: { severity: critical }
         annotations:

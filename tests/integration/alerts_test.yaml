@@ -73,7 +73,14 @@ tests:
       - { series: 'vaylix_backup_window_seconds{job="pruned", instance="x"}', values: 604800x30 }
       - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="emptied", instance="x"}', values: -691200x19 1200x10 }
       - { series: 'vaylix_backup_window_seconds{job="emptied", instance="x"}', values: 604800x30 }
-      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="restarted", instance="x"}', values: 0x4 stale _x14 1200x10 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="longer-window", instance="x"}', values: -172800x9 -86400x20 }
+      - { series: 'vaylix_backup_window_seconds{job="longer-window", instance="x"}', values: 86400x19 604800x10 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="own-stores", instance="x"}', values: -691200x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="own-stores", instance="y"}', values: _x19 1200x10 }
+      - { series: 'vaylix_backup_window_seconds{job="own-stores", instance="x"}', values: 604800x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="emptied", instance="cut-off"}', values: -691200x30 }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="restarted", instance="x"}', values: 0x4 stale }
+      - { series: 'vaylix_backup_oldest_restorable_timestamp_seconds{job="restarted", instance="y"}', values: _x20 1200x10 }
       - { series: 'vaylix_backup_window_seconds{job="restarted", instance="x"}', values: 604800x30 }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 19m, exp_samples: [] }
