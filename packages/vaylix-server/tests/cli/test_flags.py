@@ -123,6 +123,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "auth_failure_limit": ("1", 1),
     "auth_lockout_seconds": ("1", 1),
     "state_machine_version_max": ("2", 2),
+    "data_check_interval_seconds": ("1", 1),
     "slow_command_threshold_ms": ("0", 0),
     "http_bind": ("h:1", "h:1"),
     "log_format": ("json", "json"),
@@ -148,6 +149,7 @@ COMPANIONS = {
 MEMBER = ["--node-id=n1", "--replication-password=p"]
 # Everywhere else 0 would stop everything, or mean nothing.
 ZERO_HAS_A_MEANING = {
+    "data_check_interval_seconds",
     "port",
     "slow_command_threshold_ms",
     "snapshot_retain_seconds",
