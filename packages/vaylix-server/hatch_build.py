@@ -1,4 +1,4 @@
-"""The build hook of all packages with compiled code; the others link to this file.
+"""The build hook of all packages with compiled code; the others load this file.
 
 A wheel gets the native modules (each `.pyx` below `src`) and the modules that `pyproject.toml`
 lists for mypyc. An editable installation gets the native modules only, beside their sources. What
@@ -91,7 +91,7 @@ class CompiledModules(BuildHookInterface):
         shutil.rmtree(self._work)
 
     def _complete_sdist(self, included: dict[str, str]) -> None:
-        # The file instead of the link to it.
+        # This file instead of the one that loads it.
         included.pop(str(Path(self.root, HOOK.name)), None)
         included[str(HOOK)] = HOOK.name
         for job in self._mypyc_jobs():
