@@ -46,6 +46,10 @@ CASES = {
     "an empty replacement": (210, 900, {"wrote": 900}, "px", "px"),
     "a stray server before the window": (110, 120, {"wrote": 120}, "p", "p"),
     "an unrelated server runs": (110, 199, {}, "px", "px"),
+    "an older unrelated server goes on": (10, 230, {"wrote": 230}, "px", "px"),
+    "an older unrelated server has long gone on": (10, 400, {"wrote": 400}, "x", "x"),
+    "a copy in long use was lost": (105, 190, COPY | {"wrote": 190}, "px", "p"),
+    "a copy was only read for long": (105, 190, COPY, "p", "p"),
     "it has become a cluster": (210, 220, {"wrote": 215, "directory": "p"}, "x", "x"),
 }
 
@@ -57,6 +61,13 @@ def test_a_database_is_taken_only_if_it_supersedes_the_other(case) -> None:
     databases = {each.name: each for each in both.values()}
     assert candidates(databases) == [both[letter].name for letter in restored]
     assert likeliest(databases) == [both[letter].name for letter in verified]
+
+
+def test_a_staging_copy_with_writes_does_not_supersede_production_that_was_just_lost() -> None:
+    production = database("p", 100, 300, wrote=300)
+    staging = database("x", 120, 330, wrote=330, source=production)
+    databases = {each.name: each for each in (production, staging)}
+    assert candidates(databases) == likeliest(databases) == list(databases)
 
 
 def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() -> None:

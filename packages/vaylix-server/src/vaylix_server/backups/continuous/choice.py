@@ -7,7 +7,9 @@ clocks of both the nodes and the store. It then *supersedes* the other:
 2. if it was restored or grown from earlier data, and has taken writes since the other ended;
 3. if it was restored from all entries of the other.
 
-So neither an empty replacement nor a forgotten copy supersedes a database that was lost.
+If the other was in use beside it for over an hour, it must also outlive the other by that long.
+So the loss of production does not make an empty replacement, a forgotten copy or a staging server
+the default.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
 
 # The resolution of the timestamps of S3.
 _STORE_TICK_MS: Final = 1000
+# A look at a copy, or the move of applications to it, takes at most this long.
+_BRIEF_OVERLAP_MS: Final = 3_600_000
 
 
 class Lifetime:
@@ -52,10 +56,10 @@ class Lifetime:
             _written_ms(chains[name], head.origin.first_index) for name, head in heads.items()
         )
 
-    def outlives(self, other: Lifetime) -> bool:
-        """Return whether it has uploaded after the other had ended."""
+    def outlives(self, other: Lifetime, by_ms: int = 0) -> bool:
+        """Return whether it has uploaded more than `by_ms` after the other had ended."""
         by_store_ms = self.database.modified_ms - other.database.modified_ms + _STORE_TICK_MS
-        return min(self.uploaded_ms, other.uploaded_ms + by_store_ms) > other.due_ms
+        return min(self.uploaded_ms, other.uploaded_ms + by_store_ms) > other.due_ms + by_ms
 
     def supersedes(self, other: Lifetime) -> bool:
         """Return whether a restore prefers it to the other."""
@@ -65,7 +69,10 @@ class Lifetime:
             # The copy has nothing of its own, so the next upload of the original is not awaited.
             return self.due_ms > other.due_ms
         is_derived = bool(self.source or self.directories & other.directories)
-        return self.outlives(other) and (
+        # An unrelated database has data of its own, even if it takes no writes.
+        used_ms = other.written_ms if is_original or is_copy else other.uploaded_ms
+        overlap_ms = used_ms - max(self.begun_ms, other.begun_ms)
+        return self.outlives(other, overlap_ms if overlap_ms > _BRIEF_OVERLAP_MS else 0) and (
             is_original
             or (not is_copy and self.begun_ms < other.begun_ms)
             or (is_derived and self.written_ms > other.uploaded_ms)
