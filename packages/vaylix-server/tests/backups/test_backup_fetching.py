@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import threading
 from types import SimpleNamespace
 
@@ -93,3 +95,32 @@ def test_the_files_that_are_read_ahead_are_bounded(size, ahead) -> None:
         outcome.result()
         assert len(begun) <= number + ahead
     assert len(begun) == 300
+
+
+HANGING_READ = """
+import signal, threading
+from vaylix_server.backups.continuous.fetching import concurrently
+from vaylix_server.cli import command, entry
+
+def read(*_):
+    begun.set()
+    while not threading._SHUTTING_DOWN:
+        never.wait(0.01)
+    while not never.wait(0.05):
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+def tool():
+    for _ in concurrently(read, [(0, 1)]):
+        begun.wait()
+        signal.raise_signal(signal.SIGINT)
+
+begun, never, command.main = threading.Event(), threading.Event(), tool
+signal.signal(signal.SIGINT, signal.default_int_handler)
+entry.main()
+"""
+
+
+@pytest.mark.medium
+def test_a_second_interrupt_does_not_wait_for_a_read_that_hangs() -> None:
+    done = subprocess.run([sys.executable, "-c", HANGING_READ], timeout=60, check=False)
+    assert done.returncode == 130

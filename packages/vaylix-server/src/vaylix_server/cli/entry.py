@@ -3,7 +3,7 @@
 The imports take most of a second. Until they finish, SIGINT and SIGTERM exit immediately, since
 nothing is open yet. SIGHUP and SIGUSR1 are blocked, because the server and the tools treat them
 differently. Afterwards a tool cleans up on SIGINT, and the server installs its own handlers. Once
-all output is flushed, signals are ignored.
+all output is flushed, signals are ignored, except after a SIGINT: the exit may wait for threads.
 """
 
 from __future__ import annotations
@@ -53,8 +53,9 @@ def main() -> None:
         sys.exit(EXIT_INTERRUPTED)
     finally:
         _flush_standard_streams()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, signal.SIG_IGN)
+        if signal.getsignal(signal.SIGINT) is not _exit_immediately:
+            for number in (signal.SIGINT, signal.SIGTERM):
+                signal.signal(number, signal.SIG_IGN)
 
 
 def _terminate(number: int, frame: FrameType | None) -> None:
