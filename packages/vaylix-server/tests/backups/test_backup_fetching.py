@@ -124,3 +124,21 @@ entry.main()
 def test_a_second_interrupt_does_not_wait_for_a_read_that_hangs() -> None:
     done = subprocess.run([sys.executable, "-c", HANGING_READ], timeout=60, check=False)
     assert done.returncode == 130
+
+
+def test_a_listing_reads_one_page_ahead(store) -> None:
+    page, listed, is_ahead = fetching.AHEAD_NAMES, [], threading.Event()
+
+    def names():
+        for number in range(3 * page + 1):
+            listed.append(number)
+            if len(listed) == 2 * page:
+                is_ahead.set()
+            yield number
+
+    store.scripts = [names()]
+    listing = store.files.list()
+    assert next(listing) == 0
+    assert is_ahead.wait(60)
+    assert len(listed) == 2 * page
+    assert list(listing) == list(range(1, 3 * page + 1))

@@ -7,6 +7,7 @@ import threading
 import time
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_server.backups.continuous.files import BackupFiles, StoreError
@@ -23,6 +24,8 @@ THREADS: Final = 32
 # More files than threads, so that one slow request does not stall the others.
 AHEAD_FILES: Final = 256
 AHEAD_BYTES: Final = 64 * 1024 * 1024
+# A page of a listing in S3.
+AHEAD_NAMES: Final = 1000
 RETRY_SECONDS: Final = 300.0
 # A store that has refused every connection is more often a wrong endpoint than an outage.
 REFUSED_SECONDS: Final = 15.0
@@ -68,7 +71,24 @@ class RetryingFiles(BackupFiles):
         self._closed.set()
 
     def list(self, prefix: str = "") -> Iterator[StoredFile]:
-        """Yield all files of a folder. A listing has no order, so a retry yields some again."""
+        """Yield all files of a folder. A listing has no order, so a retry yields some again.
+
+        A thread requests the next page while the caller checks the names of this one.
+        """
+        listing, pool = self._list(prefix), ThreadPoolExecutor(1, "vaylix-list")
+
+        def next_page() -> tuple[StoredFile, ...]:
+            return tuple(islice(listing, AHEAD_NAMES))
+
+        try:
+            ahead = pool.submit(next_page)
+            while page := ahead.result():
+                ahead = pool.submit(next_page)
+                yield from page
+        finally:
+            pool.shutdown(wait=False)
+
+    def _list(self, prefix: str) -> Iterator[StoredFile]:
         failed_at, furthest = None, 0
         while True:
             try:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _KEY_FILE_BYTES_MAX: Final = 1024
 _NAME: Final = re.compile(
     r"(?P<database>(?:cluster|server)-[0-9a-f]{16}-[0-9a-f]{16})/(?P<chain>[0-9]+-[0-9a-f]{16})/"
-    r"([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)-[0-9a-f]{16}\.(?P<kind>base|log)"
+    r"([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)-(?P<mac>[0-9a-f]{16})\.(?P<kind>base|log)"
 )
 
 
@@ -48,7 +48,9 @@ class BackupKey:
 
     def __init__(self, key: bytes) -> None:
         key_id = hmac.digest(key, b"vaylix backup key id", "sha256")[:16]
-        self._name_key = hmac.digest(key, b"vaylix backup names", "sha256")
+        name_key = hmac.digest(key, b"vaylix backup names", "sha256")
+        # Copied for each name of a listing: `hmac.digest` is slower, and releases the GIL.
+        self._name_mac = hmac.new(name_key, digestmod="sha256")
         self.keyring = Keyring(key_id, {key_id: hmac.digest(key, b"vaylix backup files", "sha256")})
         self._id = key_id[:8].hex()
 
@@ -67,7 +69,9 @@ class BackupKey:
 
     def sign(self, text: str) -> bytes:
         """Return the MAC of any name."""
-        return hmac.digest(self._name_key, text.encode(), "sha256")[:16]
+        mac = self._name_mac.copy()
+        mac.update(text.encode())
+        return mac.digest()[:16]
 
     def path(self, file: FileName) -> str:
         """Return the name in the store."""
@@ -78,10 +82,11 @@ class BackupKey:
         found = _NAME.fullmatch(path)
         if found is None:
             return None
-        database, chain, serial, index, time_ms, uptime_ms, kind = found.groups()
+        database, chain, serial, index, time_ms, uptime_ms, mac, kind = found.groups()
+        if self.sign(f"{path[: found.start('mac') - 1]}.{kind}")[:8].hex() != mac:
+            return None
         numbers = int(serial), int(index), int(time_ms), int(uptime_ms)
-        file = FileName(database, chain, *numbers, kind == "base")
-        return file if self.path(file) == path else None
+        return FileName(database, chain, *numbers, kind == "base")
 
 
 def read_key(path: Path) -> BackupKey:
