@@ -159,6 +159,45 @@ async def test_few_deletes_are_remembered_and_those_of_other_keys_cause_no_busy_
             assert (await watcher.receive()).index > index
 
 
+async def delete_generations(server):
+    for prefix in "xyz":
+        await server.fill(prefix, 40)
+        await server.client.ask(f"DELETE kv/{prefix}?recurse")
+        await server.client.ask("GET kv/other")
+
+
+def watching(seen, paths=PATHS):
+    return [f"{path}&index={index}&wait=1ms" for path, index in zip(paths, seen, strict=True)]
+
+
+async def test_only_its_own_removals_raise_the_index_of_a_watched_name(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.waits.removals.GENERATION_BYTES", 10_000)
+    async with serve_http(tmp_path) as server:
+        client = server.client
+        await client.put("kv/p/b")
+        seen = await indexes(client, watching(await indexes(client)))
+        for _ in range(2):
+            await delete_generations(server)
+            assert await indexes(client, watching(seen)) == await indexes(client) == seen
+            await client.put("kv/p/a/k")
+            seen = await indexes(client)
+            await client.ask("DELETE kv/p/a/k")
+            await delete_generations(server)
+            seen = await risen(client, seen, watching(seen))
+
+
+async def test_the_least_recently_watched_prefix_is_forgotten_at_the_bound(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.waits.removals.GENERATION_BYTES", 10_000)
+    monkeypatch.setattr("vaylix_server.waits.removals.WATCHED_BYTES", 500)
+    async with serve_http(tmp_path) as server:
+        await server.client.put("kv/other")
+        a, b, c = (f"kv/{name}/?recurse" for name in "abc")
+        _, displaced, *kept = await indexes(server.client, [a, b, a, c])
+        await delete_generations(server)
+        assert await indexes(server.client, [a, c]) == kept
+        await risen(server.client, [displaced], [b])
+
+
 @pytest.mark.parametrize("index", [1, 2**60], ids=["last-release", "future"])
 async def test_a_client_that_keeps_returning_with_a_foreign_index_is_slowed(tmp_path, index):
     async with serve_http(tmp_path) as server:

@@ -39,6 +39,9 @@ async def blocking_query(
     reread_count, is_first = 0, True
     while True:
         reading = await read()
+        if known or any(selector.is_prefix for selector in reading.selectors):
+            # Plain reads of keys are too many: they would displace the watched ones.
+            store.context.status.watch_removals(reading.selectors)
         index, left_ms = reading.index, int((deadline - monotonic()) * 1000)
         if index.is_current(known):
             if left_ms <= 0 or not store.may_wait:

@@ -26,7 +26,7 @@ from vaylix_protocol import (
 from vaylix_server.settings.limits import check_default_limits
 
 if TYPE_CHECKING:
-    from vaylix_protocol import Command, ErrorReply, Reply
+    from vaylix_protocol import Command, ErrorReply, Reply, Selector
     from vaylix_server.settings import Settings
 
 __all__ = [
@@ -452,7 +452,10 @@ class ServerStatus:
         return None
 
     def remember_removals(self) -> None:
-        """Keep the latest deletes and expiries from now on, in at most 4 MiB; see `Removals`."""
+        """Keep the latest deletes and expiries from now on, in bounded memory; see `Removals`."""
+
+    def watch_removals(self, selectors: Sequence[Selector]) -> None:
+        """Keep the `Removals` of these keys and prefixes when those of other keys are forgotten."""
 
     def removals_of(self, key: bytes, now_ms: int) -> Removals:  # noqa: ARG002
         """Return the removals of a key that a read at `now_ms` has just found absent."""

@@ -13,6 +13,7 @@ from vaylix_storage.operations import OPERATIONS
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from vaylix_protocol import Selector
     from vaylix_server.commands.services import Services
     from vaylix_server.wire_protocols import Client, Removals
 
@@ -74,6 +75,10 @@ class LiveStatus(ServerStatus):
     def remember_removals(self) -> None:
         """See `ServerStatus`."""
         self._services.removals.start()
+
+    def watch_removals(self, selectors: Sequence[Selector]) -> None:
+        """See `ServerStatus`."""
+        self._services.removals.watch(selectors)
 
     def removals_of(self, key: bytes, now_ms: int) -> Removals:
         """See `ServerStatus`."""

@@ -1,29 +1,64 @@
 """The latest deletes and expiries, from which plugins make indexes that rise with each change.
 
 - They are neither logged nor in snapshots. What a node does not know lies below its horizon.
-- The table fills the newer of two generations. When that is half full, the older one is forgotten.
+- The table fills the newer of two generations. When that has a MiB, the older one is forgotten.
   So the start of the newer one, the checkpoint, stays at or above the horizon for a whole
   generation, however fast other keys are deleted.
+- A watched key or prefix keeps its last removal beyond that, and so its horizon and checkpoint.
 - All is forgotten when the table has run out of room, is cleared, or is replaced.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import OrderedDict
+from dataclasses import dataclass
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.wire_protocols import Removals
 from vaylix_storage.internal import revision_before
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
+    from vaylix_protocol import Selector
     from vaylix_storage import Keyspace
 
 
-# Not Final: tests lower it.
-GENERATION_BYTES = 2 * 1024 * 1024
+# Not Final: tests lower these. Only a burst between two polls fills a generation this far.
+GENERATION_BYTES = 16 * 1024 * 1024
+# For the watched keys, and again for the watched prefixes.
+WATCHED_BYTES = 8 * 1024 * 1024
+_WATCHED_OVERHEAD_BYTES: Final = 200
+_ROTATION_BYTES: Final = 1024 * 1024
+
+
+@dataclass(slots=True)
+class _Known:
+    """The fields of `Removals` for a name, without the two current generations."""
+
+    horizon: int
+    checkpoint: int
+    latest: int = 0
+
+
+class _Watched:
+    """The most recently watched names."""
+
+    def __init__(self) -> None:
+        self.names: OrderedDict[bytes, _Known] = OrderedDict()
+        self._size_bytes = 0
+
+    def add(self, name: bytes, known: _Known) -> None:
+        if name in self.names:
+            self.names.move_to_end(name)
+            return
+        self.names[name] = known
+        self._size_bytes += _WATCHED_OVERHEAD_BYTES + len(name)
+        while self._size_bytes > WATCHED_BYTES:
+            self._size_bytes -= _WATCHED_OVERHEAD_BYTES + len(self.names.popitem(last=False)[0])
 
 
 class _Generation:
@@ -55,6 +90,7 @@ class RemovalLog:
         self._table = keyspace.table
         self._sweep_time_ms = sweep_time_ms
         self._older = self._newer = _Generation(0)
+        self._keys, self._prefixes = _Watched(), _Watched()
         # None until the start.
         self._table_generation: int | None = None
 
@@ -65,8 +101,19 @@ class RemovalLog:
             self._table_generation = table.generation
             self._begin_generation()
             self._older = _Generation(self._newer.start)
-        elif table.removed_room_bytes < GENERATION_BYTES // 2:
+            self._keys, self._prefixes = _Watched(), _Watched()
+        elif table.removed_room_bytes < max(
+            GENERATION_BYTES // 2, GENERATION_BYTES - _ROTATION_BYTES
+        ):
+            self._keep_watched(self._older)
             self._begin_generation()
+
+    def watch(self, selectors: Iterable[Selector]) -> None:
+        """Start, and keep the removals of these keys and prefixes when others are forgotten."""
+        self.start()
+        for selector in selectors:
+            watched = self._prefixes if selector.is_prefix else self._keys
+            watched.add(selector.name, self._unwatched())
 
     def poll(self) -> None:
         """Make room for further removals; called at least ten times a second."""
@@ -76,8 +123,9 @@ class RemovalLog:
     def of_key(self, key: bytes, now_ms: int) -> Removals:
         """Return the removals of a key that was absent at `now_ms`."""
         self.start()
-        latest = self._newer.revisions.get(key) or self._older.revisions.get(key, 0)
-        horizon, checkpoint = self._older.start, self._newer.start
+        known = self._keys.names.get(key) or self._unwatched()
+        latest = self._newer.revisions.get(key) or self._older.revisions.get(key, known.latest)
+        horizon, checkpoint = known.horizon, known.checkpoint
         revision, expires_at_ms = self._table.stamp(key, 0) or (0, 0)
         if 0 < expires_at_ms <= now_ms:
             latest = max(latest, self._revision_before(expires_at_ms))
@@ -91,10 +139,26 @@ class RemovalLog:
         """Return the removals below a prefix, given the last expiry of its dead keys, or 0."""
         self.start()
         older, newer = self._older, self._newer
+        known = self._prefixes.names.get(prefix) or self._unwatched()
         expiry = self._revision_before(last_expiry_ms) if last_expiry_ms else 0
-        latest = max(expiry, older.latest_below(prefix), newer.latest_below(prefix))
+        latest = max(expiry, known.latest, older.latest_below(prefix), newer.latest_below(prefix))
         clock = self._revision_before(now_ms)
-        return Removals(latest, older.start, newer.start, self._table.revision, clock)
+        return Removals(latest, known.horizon, known.checkpoint, self._table.revision, clock)
+
+    def _unwatched(self) -> _Known:
+        return _Known(self._older.start, self._newer.start)
+
+    def _keep_watched(self, forgotten: _Generation) -> None:
+        keys, prefixes, revisions = self._keys.names, self._prefixes.names, forgotten.revisions
+        for key in keys.keys() & revisions.keys():
+            keys[key].latest = revisions[key]
+        if prefixes:
+            # The first bytes rule out most prefixes, and usually save the sort.
+            head_of = itemgetter(slice(min(map(len, prefixes))))
+            heads = set(map(head_of, revisions))
+            for prefix, known in prefixes.items():
+                if head_of(prefix) in heads:
+                    known.latest = max(known.latest, forgotten.latest_below(prefix))
 
     def _begin_generation(self) -> None:
         table, start = self._table, self._table.revision
