@@ -6,6 +6,7 @@ import errno
 import os
 import re
 from contextlib import suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
@@ -80,10 +81,11 @@ class DirectoryStore:
             for entry in _scan(self._root / prefix):
                 name = prefix + entry.name
                 if entry.is_file():
-                    with suppress(FileNotFoundError):
+                    try:
                         stat = entry.stat()
-                        modified_ms = stat.st_mtime_ns // 1_000_000
-                        yield StoredFile(name, stat.st_size, modified_ms)
+                    except FileNotFoundError:
+                        continue
+                    yield StoredFile(name, stat.st_size, stat.st_mtime_ns // 1_000_000)
                 elif entry.is_dir(follow_symlinks=False) and name not in (_STAGING, "lost+found"):
                     yield from self.list(f"{name}/")
 
@@ -121,7 +123,7 @@ def _scan(folder: Path) -> Iterator[os.DirEntry[str]]:
     finds the last name. All files before it exist when the second scan begins.
     """
     with os.scandir(folder) as entries:
-        last = max(entries, key=lambda entry: entry.name, default=None)
+        last = max(entries, key=attrgetter("name"), default=None)
     if last is not None:
         yield last
         with os.scandir(folder) as entries:

@@ -8,7 +8,7 @@ from collections import defaultdict
 from copy import copy
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from itertools import groupby, pairwise
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.names import FileName, chain_number, database_of, is_cluster
@@ -64,7 +64,9 @@ class Chain:
 
     def sort(self) -> None:
         """Order the pieces. Of several with one serial, the newest stays."""
-        self._records = [max(same) for _, same in groupby(sorted(self._records), _serial)]
+        self._records.sort()
+        pairs = pairwise([*self._records, b""])
+        self._records = [record for record, following in pairs if record[:8] != following[:8]]
 
     def without(self, file: FileName) -> Chain:
         """Return the same without a file."""

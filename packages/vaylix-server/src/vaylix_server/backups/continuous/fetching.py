@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 _T = TypeVar("_T")
-THREADS: Final = 32
+THREADS: Final = 64
 # More files than threads, so that one slow request does not stall the others.
 AHEAD_FILES: Final = 256
 AHEAD_BYTES: Final = 64 * 1024 * 1024

@@ -11,6 +11,9 @@ import hmac
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hmac import HMAC
+
 from vaylix_storage import Keyring
 from vaylix_storage.errors import KeyringError
 from vaylix_storage.internal import as_utf8
@@ -49,8 +52,8 @@ class BackupKey:
     def __init__(self, key: bytes) -> None:
         key_id = hmac.digest(key, b"vaylix backup key id", "sha256")[:16]
         name_key = hmac.digest(key, b"vaylix backup names", "sha256")
-        # Copied for each name of a listing: `hmac.digest` is slower, and releases the GIL.
-        self._name_mac = hmac.new(name_key, digestmod="sha256")
+        # Copied for each name of a listing. The standard library takes three times as long.
+        self._name_mac = HMAC(name_key, SHA256())
         self.keyring = Keyring(key_id, {key_id: hmac.digest(key, b"vaylix backup files", "sha256")})
         self._id = key_id[:8].hex()
 
@@ -71,7 +74,7 @@ class BackupKey:
         """Return the MAC of any name."""
         mac = self._name_mac.copy()
         mac.update(text.encode())
-        return mac.digest()[:16]
+        return mac.finalize()[:16]
 
     def path(self, file: FileName) -> str:
         """Return the name in the store."""
@@ -85,8 +88,9 @@ class BackupKey:
         database, chain, serial, index, time_ms, uptime_ms, mac, kind = found.groups()
         if self.sign(f"{path[: found.start('mac') - 1]}.{kind}")[:8].hex() != mac:
             return None
-        numbers = int(serial), int(index), int(time_ms), int(uptime_ms)
-        return FileName(database, chain, *numbers, kind == "base")
+        return FileName(
+            database, chain, int(serial), int(index), int(time_ms), int(uptime_ms), kind == "base"
+        )
 
 
 def read_key(path: Path) -> BackupKey:
