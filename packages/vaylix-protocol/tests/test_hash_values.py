@@ -1,8 +1,11 @@
 """The stored format of a hash."""
 
+import random
+
+import msgspec
 import pytest
 
-from vaylix_protocol.hashes import decode_hash, encode_hash
+from vaylix_protocol.hashes import Hash, decode_hash, encode_hash
 
 STORED = b"\x82\xc4\x01b\xc4\x02\xff\x00\xc4\x00\xc4\x00"
 
@@ -25,3 +28,39 @@ def test_a_malformed_value_is_refused(value):
 def test_a_hash_without_fields_has_no_value():
     with pytest.raises(ValueError, match="at least one field"):
         encode_hash({})
+
+
+def paged(starts, *pages):
+    return msgspec.msgpack.encode([starts, [msgspec.msgpack.encode(page) for page in pages]])
+
+
+def test_a_field_lies_in_the_page_of_its_checksum():
+    a, b, start_of_a = {b"a": b"1"}, {b"b": b"2"}, 0xE8B7BE43
+    value = paged([0, start_of_a], b, a)
+    assert decode_hash(value) == a | b
+    assert Hash(value).get([b"a", b"c", b"b"]) == [b"1", None, b"2"]
+    for malformed in (
+        paged([0, start_of_a + 1], b, a),
+        paged([1, start_of_a], b, a),
+        paged([0, start_of_a], b, {}),
+        paged([0], b, a),
+        paged([]),
+        b"\x82" + b"\xc4\x00" * 4,
+    ):
+        with pytest.raises(ValueError, match="not a hash"):
+            decode_hash(malformed)
+
+
+def test_a_hash_equals_a_dict_while_its_pages_split_and_vanish():
+    chance, stored, model = random.Random(0), Hash(), {}
+    # The last two have the same CRC-32.
+    names = [*(b"%d" % number for number in range(600)), b"plumless", b"buckeroo"]
+    for value in [b"v", b"", None] * 10 + [None] * 30 + [b"w"] * 5:
+        changes = dict.fromkeys(chance.sample(names, chance.choice([1, 40, 400])), value)
+        before, model = model, {k: v for k, v in (model | changes).items() if v is not None}
+        stored, gained = stored.updated(changes)
+        assert (stored.count(), gained) == (len(model), len(model) - len(before))
+        assert stored.get(names) == [model.get(name) for name in names]
+        assert (decode_hash(stored.value) if stored.size else {}) == model
+        assert len(stored.value) <= stored.size
+        assert max(map(len, stored.pages())) <= 128

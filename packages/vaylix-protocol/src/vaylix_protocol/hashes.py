@@ -1,36 +1,157 @@
-"""The value of a key that holds a Redis hash.
+"""The value of a key that holds a Redis hash. Only the kind of an entry says that it is one.
 
-It is a stored format: a MessagePack map from `bin` to `bin`, with at least one field, in the order
-in which the fields were created. Only the kind of an entry says that its value is a hash.
+It is a stored format, in MessagePack. A *page* is a map from `bin` to `bin` with at least one
+field. A small hash is one page, in the order in which its fields were created.
+
+A larger hash is `[[start ...], [page as bin ...]]`. The starts ascend from 0, and a field lies in
+the last page whose start is at most the CRC-32 of its name. So a command decodes only the pages of
+its fields, and a start is a cursor that stays valid while the hash changes.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from bisect import bisect
+from itertools import groupby, pairwise
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 import msgspec
 
-__all__ = ["KIND", "decode_hash", "encode_hash"]
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+__all__ = ["KIND", "Hash", "decode_hash", "encode_hash"]
 
 KIND: Final = 1
 """The kind of an entry whose value is a hash. That of a string is 0."""
 
-_DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, bytes])
+# A page with more fields is split.
+_PAGE_FIELDS_MAX: Final = 128
+# What a page adds to a value beside its bytes, at most.
+_PAGE_HEADER_BYTES: Final = 16
+_PAGED: Final = b"\x92"
+_EMPTY_PAGE: Final = b"\x80"
+# The bytes of the length of a map, by its first byte; a shorter map has it in that byte.
+_LENGTH_BYTES: Final = {0xDE: 2, 0xDF: 4}
+_ENCODE: Final = msgspec.msgpack.encode
+_DECODE_PAGE: Final = msgspec.msgpack.Decoder(dict[bytes, bytes]).decode
+_DECODE_PAGED: Final = msgspec.msgpack.Decoder(tuple[list[int], list[bytes]]).decode
 
 
 def encode_hash(fields: dict[bytes, bytes]) -> bytes:
     """Return the value for these fields; raises ValueError if there are none."""
     if not fields:
         raise ValueError("a hash needs at least one field")
-    return msgspec.msgpack.encode(fields)
+    return Hash().updated(fields)[0].value
 
 
 def decode_hash(value: bytes) -> dict[bytes, bytes]:
     """Return the fields of a value; raises ValueError if it is malformed."""
+    fields: dict[bytes, bytes] = {}
     try:
-        fields = _DECODER.decode(value)
+        starts, encoded = _DECODE_PAGED(value) if value.startswith(_PAGED) else ([0], [value])
+        pages = [_DECODE_PAGE(page) for page in encoded]
     except msgspec.DecodeError as error:
         raise ValueError(f"the value is not a hash: {error}") from None
-    if not fields:
-        raise ValueError("the value is not a hash: it has no fields")
+    if starts[:1] != [0] or len(starts) != len(pages):
+        raise ValueError("the value is not a hash: its pages do not match their starts")
+    for (start, end), page in zip(pairwise([*starts, 2**32]), pages, strict=True):
+        if not page or not start <= min(map(crc32, page)) <= max(map(crc32, page)) < end:
+            raise ValueError("the value is not a hash: a page is empty, or has a misplaced field")
+        fields.update(page)
+    if len(fields) != sum(map(_field_count, encoded)):
+        raise ValueError("the value is not a hash: a field is repeated")
     return fields
+
+
+class Hash:
+    """An immutable view of a valid value, which decodes pages on demand. b"" has no fields."""
+
+    __slots__ = ("_pages", "_starts", "_value", "size")
+
+    def __init__(self, value: bytes = b"") -> None:
+        self._value = value
+        self.size = len(value)
+        """An upper bound of `len(value)` that needs no encoding; 0 without fields."""
+        self._starts, self._pages = (
+            _DECODE_PAGED(value) if value[:1] == _PAGED else ([0], [value or _EMPTY_PAGE])
+        )
+
+    @property
+    def value(self) -> bytes:
+        """The stored form, which is encoded once."""
+        if self.size and not self._value:
+            self._value = _ENCODE((self._starts, self._pages))
+        return self._value
+
+    def count(self) -> int:
+        """Return the number of fields."""
+        return sum(map(_field_count, self._pages))
+
+    def get(self, names: Sequence[bytes]) -> list[bytes | None]:
+        """Return the value of each field, None if it is absent."""
+        found = {}
+        for index, group in self._by_page(names):
+            page = _DECODE_PAGE(self._pages[index])
+            for name in group:
+                found[name] = page.get(name)
+        return [found[name] for name in names]
+
+    def page(self, cursor: int) -> tuple[dict[bytes, bytes], int]:
+        """Return the fields at a cursor, and the next cursor. A scan begins and ends with 0."""
+        following = bisect(self._starts, cursor)
+        cursor = self._starts[following] if following < len(self._starts) else 0
+        return _DECODE_PAGE(self._pages[following - 1]), cursor
+
+    def pages(self) -> Iterator[dict[bytes, bytes]]:
+        """Yield all fields, page by page."""
+        return map(_DECODE_PAGE, self._pages)
+
+    def updated(self, changes: Mapping[bytes, bytes | None]) -> tuple[Hash, int]:
+        """Return the hash after changes, where None deletes, and how many fields it has gained."""
+        starts, pages, gained = self._starts.copy(), self._pages.copy(), 0
+        for index, group in self._by_page(changes):
+            page = _DECODE_PAGE(pages[index])
+            gained -= len(page)
+            for name in group:
+                if (value := changes[name]) is None:
+                    page.pop(name, None)
+                else:
+                    page[name] = value
+            gained += len(page)
+            starts[index : index + 1], pages[index : index + 1] = _split(starts[index], page)
+        if len(pages) < 2:
+            return Hash(*pages), gained
+        paged = Hash()
+        paged._starts, paged._pages = [0, *starts[1:]], pages
+        paged.size = sum(map(len, pages)) + _PAGE_HEADER_BYTES * len(pages)
+        return paged, gained
+
+    def _by_page(self, names: Iterable[bytes]) -> list[tuple[int, Iterable[bytes]]]:
+        """Group names by the index of their page; the last is first, so that a split moves none."""
+        if len(self._pages) == 1:
+            return [(0, names)]
+        groups: dict[int, list[bytes]] = {}
+        for name in names:
+            groups.setdefault(bisect(self._starts, crc32(name)) - 1, []).append(name)
+        return sorted(groups.items(), reverse=True)
+
+
+def _split(start: int, fields: dict[bytes, bytes]) -> tuple[list[int], list[bytes]]:
+    """Return the starts and pages for the fields of one page: none, one, or half-full ones."""
+    if len(fields) <= _PAGE_FIELDS_MAX:
+        return ([start], [_ENCODE(fields)]) if fields else ([], [])
+    starts = [start]
+    pages: list[dict[bytes, bytes]] = [{}]
+    for checksum, names in groupby(sorted(fields, key=crc32), crc32):
+        if len(pages[-1]) > _PAGE_FIELDS_MAX // 2:
+            starts.append(checksum)
+            pages.append({})
+        for name in names:
+            pages[-1][name] = fields[name]
+    return starts, [_ENCODE(page) for page in pages]
+
+
+def _field_count(page: bytes) -> int:
+    size = _LENGTH_BYTES.get(page[0])
+    return int.from_bytes(page[1 : 1 + size]) if size else page[0] & 0x0F
