@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_postgres import PostgresStore
+from vaylix_postgres import PostgresStore, _pool
 from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -55,6 +55,33 @@ async def test_stored_and_removed_keys_are_locked_in_one_order(postgres: Postgre
     assert {key for (key,) in free} == set(keys[4:])
     assert (await store.read(keys)).entries == {key: e for key, e in changes.items() if e}
     await store.close()
+
+
+async def test_batches_on_different_keys_never_abort_each_other(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    attempts = []
+
+    async def work(number: int) -> None:
+        store = PostgresStore(url)
+        changes = {b"%d/%d" % (each, number): ENTRY for each in range(100)}
+        for _ in range(10):
+            await store.transact(list(changes), lambda _: attempts.append(number) or changes)
+        await store.close()
+
+    await asyncio.gather(*map(work, range(4)))
+    assert len(attempts) == 40
+
+
+@pytest.mark.parametrize(("seconds", "is_reused"), [(60, True), (0, False)])
+async def test_a_connection_is_replaced_after_its_idle_time(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch, seconds: int, is_reused: bool
+) -> None:
+    monkeypatch.setattr(_pool, "IDLE_SECONDS_MAX", seconds)
+    pool = _pool.Pool(postgres.new_database())
+    pool.release(first := await pool.acquire())
+    pool.release(second := await pool.acquire())
+    assert (second is first, first.is_idle) == (is_reused, is_reused)
+    await pool.close()
 
 
 async def test_the_sweep_waits_for_no_locked_key(postgres: Postgres) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from vaylix_postgres import PostgresStore, vaylix_data_engines
+from vaylix_postgres._postgres.dialect import _LOCK
 from vaylix_server.interfaces import EngineKeys
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry
@@ -116,15 +117,17 @@ async def test_no_transaction_needs_or_leaves_session_state(postgres: Postgres, 
     assert proxy.left_behind == []
 
 
-async def test_the_checks_fail_with_snapshot_isolation(postgres: Postgres) -> None:
+async def test_the_checks_fail_with_snapshot_isolation_and_no_locks(postgres: Postgres) -> None:
     (engine,) = vaylix_data_engines()
     async with proxy_for(postgres) as proxy:
-        proxy.rewrite = lambda sql: sql.replace(b"SERIALIZABLE", b"REPEATABLE READ")
+        proxy.rewrite = lambda sql: sql.replace(b"SERIALIZABLE", b"REPEATABLE READ").replace(
+            _LOCK, b""
+        )
         with pytest.raises(AssertionError, match="write skew"):
             await CHECKS["check_prevents_write_skew"](EngineUnderTest(engine=engine, url=proxy.url))
 
 
-async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_three(
+async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_two(
     postgres: Postgres,
 ) -> None:
     async with proxy_for(postgres) as proxy:
@@ -145,6 +148,6 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_three(
             counts.append(proxy.round_trips)
             begins.append(proxy.statements[0].strip(b"\0"))
         await store.close()
-    assert counts == [1, 1, 3, 3]
+    assert counts == [1, 1, 2, 2]
     begin = b"BEGIN ISOLATION LEVEL SERIALIZABLE"
     assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin, begin]

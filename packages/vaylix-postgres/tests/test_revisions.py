@@ -204,29 +204,36 @@ def revised() -> EngineKeys:
     )
 
 
-async def test_a_writer_with_an_early_revision_retries_if_the_key_came_and_went_meanwhile(
+async def test_a_writer_takes_its_revision_after_a_key_came_and_went(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    store = PostgresStore(url)
+    await store.tend()
+    with psycopg.connect(url) as other:
+        other.execute("INSERT INTO vaylix_entries VALUES (%s, 'key', '', 1, 0)", [position_of(KEY)])
+        call = asyncio.create_task(store.transact(revised(), create))
+        while not query(url, "SELECT 1 FROM pg_locks WHERE NOT granted"):
+            await asyncio.sleep(0.01)
+        other.execute("UPDATE vaylix_entries SET version = 2")
+        (used,) = other.execute("DELETE FROM vaylix_entries RETURNING revision").fetchone()
+    await call
+    assert (await store.read(revised())).entries[KEY].revision > used
+    await store.close()
+
+
+def create(view: EngineView) -> Mapping[bytes, Entry]:
+    return {KEY: make_entry(b"", 1, 0, view.revisions[0])}
+
+
+async def test_the_first_revision_after_a_switchover_without_the_sequence_has_grown(
     postgres: Postgres,
 ) -> None:
     url = postgres.new_database()
     store = PostgresStore(url)
-    used: list[int] = []
-
-    def create(view: EngineView) -> Mapping[bytes, Entry]:
-        if not used:
-            with psycopg.connect(url) as other:
-                other.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-                other.execute("SELECT FROM vaylix_entries WHERE key = 'key'")
-                insert = (
-                    "INSERT INTO vaylix_entries VALUES (%s, 'key', '', 1, 0) RETURNING revision"
-                )
-                used.extend(other.execute(insert, [position_of(KEY)]).fetchone())
-                other.commit()
-                other.execute("DELETE FROM vaylix_entries")
-            assert view.revisions[0] < used[0]
-        return {KEY: make_entry(b"", 1, 0, view.revisions[0])}
-
     await store.transact(revised(), create)
-    assert (await store.read(revised())).entries[KEY].revision > used[0]
+    before = (await store.read(revised())).entries[KEY].revision
+    postgres.execute("ALTER SEQUENCE vaylix_revisions RESTART", url=url)
+    await store.transact(revised(), create)
+    assert (await store.read(revised())).entries[KEY].revision > before
     await store.close()
 
 

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
 from vaylix_postgres._connection import Statement, StatementError
-from vaylix_postgres._dialect import COMMIT, Dialect, Row, number_of
+from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, Row, number_of
+from vaylix_postgres._upgrades import Upgrade, creation_statements
 from vaylix_storage import position_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping, Sequence
 
     from psycopg.pq.abc import PGresult
 
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
 
 # Far above the clock offset at which a node ends itself, 0.5 s. Not Final: a test lowers it.
 GRACE_MS = 60_000
-_REVISIONS_PER_MS: Final = 1024
 # New rows of `vaylix_due` would otherwise all go to the end of one range.
 _BUCKETS: Final = 16
 _SWEPT_MAX: Final = 256
@@ -42,15 +42,38 @@ _ROW_OVERHEAD_BYTES: Final = 64
 _NO_TABLE: Final = "42P01"
 _ALREADY_EXISTS: Final = "42P07"
 
+# Computed, so that it is also filled for servers that do not know it. 19.2 cannot cut BYTES.
+_KEY_COLUMN: Final = b"key BYTES AS (decode(substr(encode(id, 'hex'), 17), 'hex')) STORED"
 # `id` is the position of a SCAN in 8 bytes, then the key. That is a hash, so it spreads the load.
-_CREATE_ENTRIES: Final = b"""
+_CREATE_ENTRIES: Final = (
+    b"""
 CREATE TABLE IF NOT EXISTS vaylix_entries (
     id BYTES PRIMARY KEY,
     value BYTES NOT NULL,
     version INT8 NOT NULL,
     expires_at_ms INT8 NOT NULL,
-    revision INT8 NOT NULL
+    revision INT8 NOT NULL,
+    %b,
+    INDEX vaylix_entries_key (key)
 )"""
+    % _KEY_COLUMN
+)
+_UPGRADES: Final = (
+    Upgrade(
+        "prefixes",
+        is_done=b"""
+EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
+        WHERE index_name = 'vaylix_entries_key')""",
+        statements=(
+            b"ALTER TABLE vaylix_entries ADD COLUMN IF NOT EXISTS " + _KEY_COLUMN,
+            b"CREATE INDEX IF NOT EXISTS vaylix_entries_key ON vaylix_entries (key)",
+        ),
+        at_creation=(),
+    ),
+)
+_WRITERS: Final = b"""
+SELECT DISTINCT quote_ident(grantee) FROM [SHOW GRANTS ON vaylix_entries]
+WHERE privilege_type IN ('ALL', 'INSERT', 'UPDATE')"""
 # Old values of a key stay in its range for this time, and a range of one key cannot be split.
 _CONFIGURE_ENTRIES: Final = b"""
 ALTER TABLE vaylix_entries CONFIGURE ZONE USING
@@ -97,12 +120,13 @@ class Cockroach(Dialect):
     """See `Dialect`."""
 
     begin_read = begin_write = (_BEGIN,)
-    has_idle_timeout = False
     raise_priority = (Statement(b"SET TRANSACTION PRIORITY HIGH"),)
     clock = Statement(b"SELECT (clock_timestamp()::DECIMAL * 1000)::INT8")
     read_values = _SELECT % (b"value", _NAMED)
     read_no_values = _SELECT % (b"''::BYTES", _NAMED)
     read_some_values = _SELECT % (_SOME_VALUES, _NAMED)
+    upgrades = _UPGRADES
+    writers = Statement(_WRITERS)
 
     def stored_key(self, key: bytes) -> bytes:
         return bigint(position_of(key)) + key
@@ -112,8 +136,8 @@ class Cockroach(Dialect):
 
     async def ensure_schema(self, connection: Connection) -> None:
         if is_new := not await _succeeds(connection, _PROBE_SCHEMA, _NO_TABLE):
-            await _succeeds(connection, _CREATE_ENTRIES, _ALREADY_EXISTS)
-            await _succeeds(connection, _CREATE_DUE, _ALREADY_EXISTS)
+            for sql in (_CREATE_ENTRIES, *creation_statements(_UPGRADES), _CREATE_DUE):
+                await _succeeds(connection, sql, _ALREADY_EXISTS)
         # The tables work without it; the README gives the statements to administrators.
         with suppress(StatementError):
             await _configure_zones(connection, is_new=is_new)
@@ -124,9 +148,9 @@ class Cockroach(Dialect):
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))
 
-    def reserve(self, count: int) -> Statement:
+    def read_for_write(self, keys: Sequence[bytes], count: int | None) -> tuple[Statement, ...]:
         del count
-        return self.clock
+        return self.read(keys), self.clock
 
     def revisions_of(self, reserved: PGresult, rows: Mapping[bytes, Row], count: int) -> list[int]:
         first = _floor(rows, number_of(reserved, 0, 0)) + 1
@@ -178,7 +202,7 @@ class Cockroach(Dialect):
         """Return the rows of `vaylix_due` for tombstones and for entries that expire."""
         return {
             bytes([position_of(key) % _BUCKETS])
-            + bigint(max(row.expires_at_ms, row.revision // _REVISIONS_PER_MS + GRACE_MS))
+            + bigint(max(row.expires_at_ms, row.revision // REVISIONS_PER_MS + GRACE_MS))
             + self.stored_key(key)
             for key, row in rows.items()
             if row.expires_at_ms or not row.version
@@ -187,7 +211,7 @@ class Cockroach(Dialect):
 
 def _floor(rows: Mapping[bytes, Row], now_ms: int) -> int:
     """Return a number that no earlier revision of these keys exceeds."""
-    return max([now_ms * _REVISIONS_PER_MS, *(row.revision for row in rows.values())])
+    return max([now_ms * REVISIONS_PER_MS, *(row.revision for row in rows.values())])
 
 
 def _parts(rows: Mapping[bytes, Row]) -> Iterator[dict[bytes, Row]]:

@@ -53,6 +53,7 @@ class Connection:
         self._connection = connection
         self._libpq = connection.pgconn
         self._libpq.enter_pipeline_mode()
+        self._deferred: tuple[Statement, ...] = ()
 
     @classmethod
     async def open(cls, conninfo: str) -> Connection:
@@ -74,7 +75,8 @@ class Connection:
     async def run(self, *statements: Statement) -> list[PGresult]:
         """Return a binary result for each statement, or raise the error of the first that fails."""
         libpq = self._libpq
-        for sql, parameters in statements:
+        deferred, self._deferred = self._deferred, ()
+        for sql, parameters in (*deferred, *statements):
             formats = [Format.BINARY] * len(parameters)
             libpq.send_query_params(sql, list(parameters), None, formats, Format.BINARY)
         libpq.pipeline_sync()
@@ -90,13 +92,18 @@ class Connection:
                 raise psycopg.OperationalError(_message_of(failed)) from None
             raise
         if (failed := _first_failure(results)) is not None:
-            raise StatementError(failed, results.index(failed))
-        return results
+            raise StatementError(failed, results.index(failed) - len(deferred))
+        return results[len(deferred) :]
 
     async def roll_back(self) -> None:
         """End the transaction, if there is one."""
         if not self.is_idle:
             await self.run(Statement(b"ROLLBACK"))
+
+    def roll_back_with_next(self) -> None:
+        """End a failed transaction in the round trip of the next `run`."""
+        if not self.is_idle:
+            self._deferred = (Statement(b"ROLLBACK"),)
 
     async def close(self) -> None:
         """Disconnect, which rolls back."""

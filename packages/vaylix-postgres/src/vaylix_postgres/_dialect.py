@@ -16,9 +16,11 @@ if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
 
     from vaylix_postgres._connection import Connection
+    from vaylix_postgres._upgrades import Upgrade
 
 
 COMMIT: Final = Statement(b"COMMIT")
+REVISIONS_PER_MS: Final = 1024
 
 
 class Row(NamedTuple):
@@ -35,9 +37,9 @@ class Dialect(ABC):
 
     begin_read: ClassVar[tuple[Statement, ...]]
     begin_write: ClassVar[tuple[Statement, ...]]
-    # Whether the database ends a transaction whose client has frozen. If not, COMMIT is sent with
-    # the writes, and `raise_priority` lets a transaction abort one that still holds locks.
-    has_idle_timeout: ClassVar[bool] = True
+    # Ends a write that has changed nothing.
+    end_unchanged: ClassVar[Statement] = COMMIT
+    # Lets a transaction abort that of a frozen server, if the database has no timeout for it.
     raise_priority: ClassVar[tuple[Statement, ...]] = ()
     # Its first column is the Unix time in ms.
     clock: ClassVar[Statement]
@@ -45,6 +47,13 @@ class Dialect(ABC):
     read_values: ClassVar[bytes]
     read_no_values: ClassVar[bytes]
     read_some_values: ClassVar[bytes]
+    upgrades: ClassVar[tuple[Upgrade, ...]]
+    # Selects the quoted names of the roles that may write entries.
+    writers: ClassVar[Statement]
+
+    def __init__(self, missing_features: frozenset[str] = frozenset()) -> None:
+        # An upgrade replaces the dialect, so all statements of a call assume the same schema.
+        self.missing_features: Final = missing_features
 
     def read(self, keys: Sequence[bytes]) -> Statement:
         """Return the query for the entries under `keys`, with the values that are needed."""
@@ -91,8 +100,11 @@ class Dialect(ABC):
         """Return the query for the next entries from a position on, without their values."""
 
     @abstractmethod
-    def reserve(self, count: int) -> Statement:
-        """Return a query like `clock`, whose result `revisions_of` needs."""
+    def read_for_write(self, keys: Sequence[bytes], count: int | None) -> tuple[Statement, ...]:
+        """Return statements whose last two results are like those of `read` and `clock`.
+
+        The last one also reserves `count` revisions; None is for a caller that assigns none.
+        """
 
     @abstractmethod
     def revisions_of(self, reserved: PGresult, rows: Mapping[bytes, Row], count: int) -> list[int]:

@@ -2,32 +2,42 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._cockroach import Cockroach
 from vaylix_postgres._connection import Connection, Statement
 from vaylix_postgres._postgres.dialect import Postgres
+from vaylix_postgres._upgrades import missing_features
 
 if TYPE_CHECKING:
     from vaylix_postgres._dialect import Dialect
 
 
+# Firewalls and NAT drop idle connections silently, and using one would cost a timeout.
+# Not Final: a test lowers it.
+IDLE_SECONDS_MAX = 60.0
 _VERSION: Final = Statement(b"SELECT version()")
 
 
 class Pool:
-    """Connections to a database whose schema exists, each with the dialect of that database."""
+    """Connections to a database whose schema exists, and the dialect of that database."""
 
     def __init__(self, conninfo: str) -> None:
         self._conninfo = conninfo
-        self._idle: list[tuple[Connection, Dialect]] = []
+        # With the time of their release, the oldest first.
+        self._idle: list[tuple[Connection, float]] = []
+        # Each new connection detects it.
+        self.dialect: Dialect = Postgres()
 
-    async def acquire(self) -> tuple[Connection, Dialect]:
+    async def acquire(self) -> Connection:
         """Return an idle connection, or a new one."""
+        while self._idle and time.monotonic() - self._idle[0][1] > IDLE_SECONDS_MAX:
+            await self._idle.pop(0)[0].close()
         while self._idle:
-            connection, dialect = self._idle.pop()
+            connection, _ = self._idle.pop()
             if not connection.is_disconnected:
-                return connection, dialect
+                return connection
             await connection.close()
         connection = await Connection.open(self._conninfo)
         try:
@@ -35,15 +45,20 @@ class Pool:
             is_cockroach = (version.get_value(0, 0) or b"").startswith(b"CockroachDB")
             dialect = Cockroach() if is_cockroach else Postgres()
             await dialect.ensure_schema(connection)
+            await self.detect_features(connection, dialect)
         except BaseException:
             await connection.close()
             raise
-        return connection, dialect
+        return connection
 
-    def release(self, connection: Connection, dialect: Dialect) -> None:
+    async def detect_features(self, connection: Connection, dialect: Dialect) -> None:
+        """Let later calls use the features that the schema has now."""
+        self.dialect = type(dialect)(await missing_features(connection, dialect.upgrades))
+
+    def release(self, connection: Connection) -> None:
         """Keep a connection for the next call."""
         assert connection.is_idle
-        self._idle.append((connection, dialect))
+        self._idle.append((connection, time.monotonic()))
 
     async def discard(self, connection: Connection) -> None:
         """Close a connection that has failed, and the idle ones, which lead to the same host.

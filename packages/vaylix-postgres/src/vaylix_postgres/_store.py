@@ -6,12 +6,12 @@ then aborts one of the two, which is retried.
 Each transaction states its isolation level and settings itself, and leaves nothing in the session:
 behind a connection pooler the next one runs in another session.
 
-A read takes one round trip, and a write three: read, write, commit. COMMIT is sent on its own, so
-that a write that times out while it waits for a lock is known to have changed nothing.
+A read takes one round trip, and a write two: read, then write and commit. On PostgreSQL the read
+takes all locks, so a write that times out while it waits for one is known to have changed nothing.
 
-A database without a timeout for idle transactions would keep the locks of a frozen server, so it
-gets write and COMMIT together. A server can still freeze while it sends a large write. Therefore
-transactions have a high priority for a while after a timeout, and abort the one that blocks them.
+CockroachDB has no timeout for idle transactions, and keeps the locks of a server that freezes while
+it sends a large write. Therefore transactions have a high priority for a while after a timeout, and
+abort the one that blocks them.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import psycopg
 
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
-from vaylix_postgres._dialect import COMMIT, Dialect, view_of
+from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, view_of
 from vaylix_postgres._pool import Pool
+from vaylix_postgres._upgrades import apply_upgrade
 from vaylix_postgres._url import conninfo_of
 from vaylix_server.interfaces import (
     EngineKeys,
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 # state of the transaction. After any other, such as 40003 or 08006, it may have committed.
 _ROLLED_BACK: Final = ("40000", "40001", "40002", "40P01", "23", "25")
 _PRIORITY_SECONDS: Final = 30
+# Sweeps raise the revisions to the clock every five seconds.
+_REVISION_LAG_MS_MAX: Final = 15_000
 
 # A conflict shows when the winner commits, and that is the best moment to start again: a loser
 # that pauses finds the winner's next transaction under way, and starves.
@@ -59,11 +62,17 @@ class PostgresStore:
 
     accepts_engine_keys = True
     stores_revisions = True
+    upgrades_schema = True
 
     def __init__(self, url: str) -> None:
         """Accept a URL or a libpq keyword string; ValueError for anything else."""
         self._pool = Pool(conninfo_of(url))
         self._priority_until = 0.0
+
+    @property
+    def missing_features(self) -> frozenset[str]:
+        """What the tables lack until `upgrade` has run; empty before the first connection."""
+        return self._pool.dialect.missing_features
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, from one snapshot."""
@@ -78,19 +87,23 @@ class PostgresStore:
         )
 
         async def attempt(connection: Connection, dialect: Dialect) -> None:
-            then = dialect.clock if count is None else dialect.reserve(count)
             begin = (*dialect.begin_write, *self._priority(dialect))
-            *_, found, clock = await connection.run(*begin, dialect.read(keys), then)
-            rows = dialect.rows_of(found)
-            revisions = None if count is None else dialect.revisions_of(clock, rows, count)
-            view = view_of(rows, clock, revisions)
+            reading = dialect.read_for_write(keys, count)
+            while True:
+                *_, found, clock = await connection.run(*begin, *reading)
+                rows = dialect.rows_of(found)
+                revisions = None if count is None else dialect.revisions_of(clock, rows, count)
+                view = view_of(rows, clock, revisions)
+                if not _lags_the_clock(view):
+                    break
+                await connection.roll_back()
+                await _sweep(connection, dialect)
             changes = tracked(view)
             tracked.mark_uncommitted()
-            writes = dialect.write(changes, rows, view) if changes else []
-            if writes and dialect.has_idle_timeout:
-                await connection.run(*writes)
-                writes = []
-            await _commit(connection, dialect, tracked, writes)
+            if changes:
+                await _commit(connection, dialect, tracked, dialect.write(changes, rows, view))
+            else:
+                await connection.run(dialect.end_unchanged)
 
         await self._run(attempt)
 
@@ -105,7 +118,25 @@ class PostgresStore:
 
         If several servers do so concurrently, one proceeds and the others retry later.
         """
+        if self.missing_features:
+            await self._run(self._pool.detect_features)
         return await self._run(_sweep)
+
+    async def upgrade(self, announce: Callable[[str], None]) -> None:
+        """Add the missing features, which can take minutes; `announce` gets each name first."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> None:
+            for step in dialect.upgrades:
+                if step.feature in dialect.missing_features:
+                    announce(step.feature)
+                    try:
+                        await apply_upgrade(connection, step, dialect.writers)
+                    except StatementError as error:
+                        # Not retried: two builds of one index would abort each other in turns.
+                        raise EngineUnavailableError(text_of(error)) from error
+            await self._pool.detect_features(connection, dialect)
+
+        await self._run(attempt)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -129,7 +160,8 @@ class PostgresStore:
     async def _run(self, attempt: Callable[[Connection, Dialect], Awaitable[_T]]) -> _T:
         """Run `attempt` on a pooled connection, which is closed if it has failed."""
         try:
-            connection, dialect = await self._pool.acquire()
+            connection = await self._pool.acquire()
+            dialect = self._pool.dialect
             try:
                 result = await _retry_conflicts(partial(attempt, connection, dialect), connection)
             except BaseException as error:
@@ -139,11 +171,11 @@ class PostgresStore:
                 if is_fault or not connection.is_idle:
                     await self._pool.discard(connection)
                 else:
-                    self._pool.release(connection, dialect)
+                    self._pool.release(connection)
                 raise
         except psycopg.Error as error:
             raise EngineUnavailableError(text_of(error)) from error
-        self._pool.release(connection, dialect)
+        self._pool.release(connection)
         return result
 
 
@@ -161,10 +193,16 @@ async def _retry_conflicts(attempt: Callable[[], Awaitable[_T]], connection: Con
             # The caller has given up, as it does to halve a batch; the connection is sound.
             await connection.roll_back()
             raise
-        await connection.roll_back()
+        connection.roll_back_with_next()
         conflicts += 1
         if conflicts > _IMMEDIATE_RETRIES:
             await asyncio.sleep(random.uniform(0, _BACKOFF_SECONDS_MAX))  # noqa: S311
+
+
+def _lags_the_clock(view: EngineView) -> bool:
+    """Return whether the revisions may have been used: logical replication omits sequences."""
+    floor = (view.now_ms - _REVISION_LAG_MS_MAX) * REVISIONS_PER_MS
+    return bool(view.revisions) and view.revisions[0] < floor
 
 
 async def _sweep(connection: Connection, dialect: Dialect) -> int:

@@ -44,13 +44,22 @@ class Recording(MemoryEngine):
         await super().transact(keys, change)
 
 
+class FetchingAll(Recording):
+    """It does not inherit `accepts_engine_keys`."""
+
+
 @pytest.mark.parametrize(
-    ("value_bytes_max", "sizes"), [(1024, [256, 256, 128]), (512 * 1024, [128] * 5)]
+    ("kind", "value_bytes_max", "sizes"),
+    [
+        (Recording, 512 * 1024, [256, 256, 128]),
+        (FetchingAll, 1024, [256, 256, 128]),
+        (FetchingAll, 512 * 1024, [128] * 5),
+    ],
 )
 async def test_a_pipeline_is_cut_into_batches_by_its_keys(
-    tmp_path: Path, value_bytes_max: int, sizes: list[int]
+    tmp_path: Path, kind: type[Recording], value_bytes_max: int, sizes: list[int]
 ) -> None:
-    engine = Recording()
+    engine = kind()
     groups = [tuple(b"%d:%d" % (group, n) for n in range(128)) for group in range(5)]
     engine.entries = {key: Entry(b"v", 1, 0) for n, keys in enumerate(groups) for key in keys[:n]}
     settings = replace(WITH_ENGINE, max_value_bytes=value_bytes_max)

@@ -1,4 +1,11 @@
-"""The statements that read and write entries."""
+"""The statements that read and write entries.
+
+A write locks its rows instead of selecting them. The predicate locks of a SELECT cover pages or the
+whole table, so batches would abort each other on different keys; ON CONFLICT takes none.
+
+Servers up to 0.14 select first. Beside them, anything below SERIALIZABLE allows write skew, falling
+revisions and late fenced writes.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +15,12 @@ from vaylix_postgres._arrays import bigint, bigint_array, bigints_of, bytea_arra
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._dialect import COMMIT, Dialect
 from vaylix_postgres._postgres import revisions
-from vaylix_postgres._postgres.schema import ensure_schema
+from vaylix_postgres._postgres.schema import UPGRADES, ensure_schema
 from vaylix_postgres._postgres.sweep import SWEEP
 from vaylix_storage import Entry, position_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
     from psycopg.pq.abc import PGresult
 
@@ -41,18 +48,25 @@ _SCAN: Final = _SELECT % (
     b"''::bytea",
     b"position >= $1::bigint ORDER BY position, key LIMIT $2::bigint",
 )
-# It locks the rows in the order of the arrays, also those that its condition leaves unchanged.
+# Precedes a read, which then selects from the locked rows, since their name hides the table. An
+# absent key gets a placeholder of version 0. Rows are rewritten, so that a writer that has only
+# selected them conflicts. The order prevents deadlocks.
+_LOCK: Final = b"""
+WITH vaylix_entries AS (
+    INSERT INTO vaylix_entries AS stored (position, key, value, version, expires_at_ms)
+    SELECT DISTINCT position, key, ''::bytea, 0, 0
+    FROM unnest($1::bigint[], $2::bytea[]) AS named(position, key) ORDER BY position, key
+    ON CONFLICT (position, key) DO UPDATE SET version = stored.version RETURNING *)
+"""
 _WRITE: Final = b"""
 INSERT INTO vaylix_entries (position, key, value, version, expires_at_ms, revision)
 SELECT * FROM unnest(
     $1::bigint[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[])
 ON CONFLICT (position, key) DO UPDATE SET
     value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms,
-    revision = excluded.revision
-WHERE excluded.version <> 0"""
+    revision = excluded.revision"""
+# Its predicate lock tells writers that select first which keys were seen as absent.
 _REMOVE: Final = b"DELETE FROM vaylix_entries WHERE %b" % _NAMED
-# No entry has version 0.
-_LOCK_ONLY: Final = Entry(b"", 0, 0)
 
 
 class Postgres(Dialect):
@@ -65,10 +79,14 @@ class Postgres(Dialect):
         # A server that vanishes in a transaction would keep its locks until TCP times out.
         Statement(b"SET LOCAL idle_in_transaction_session_timeout = '5s'"),
     )
+    # Discards the placeholders.
+    end_unchanged = Statement(b"ROLLBACK")
     clock = Statement(b"SELECT " + revisions.NOW)
     read_values = _SELECT % (b"value", _NAMED)
     read_no_values = _SELECT % (b"''::bytea", _NAMED)
     read_some_values = _READ_SOME_VALUES
+    upgrades = UPGRADES
+    writers = Statement(revisions.WRITERS)
 
     async def ensure_schema(self, connection: Connection) -> None:
         await ensure_schema(connection)
@@ -79,8 +97,13 @@ class Postgres(Dialect):
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))
 
-    def reserve(self, count: int) -> Statement:
-        return Statement(revisions.RESERVE, (bigint(count),))
+    def read_for_write(self, keys: Sequence[bytes], count: int | None) -> tuple[Statement, ...]:
+        query, parameters = self.read(keys)
+        if count is None:
+            then = Statement(revisions.ENABLE_TRIGGER)
+        else:
+            then = Statement(revisions.RESERVE, (bigint(count),))
+        return Statement(revisions.DISABLE_TRIGGER), Statement(_LOCK + query, parameters), then
 
     def revisions_of(self, reserved: PGresult, rows: Mapping[bytes, Row], count: int) -> list[int]:
         del rows, count
@@ -89,21 +112,19 @@ class Postgres(Dialect):
     def write(
         self, changes: Mapping[bytes, Entry | None], rows: Mapping[bytes, Row], view: EngineView
     ) -> list[Statement]:
-        """Lock all rows in the order of the primary key first, so that no two writers deadlock."""
-        del rows, view
-        ordered = sorted([(position_of(key), key) for key in changes])
-        keys = [key for _, key in ordered]
-        entries = [changes[key] or _LOCK_ONLY for key in keys]
+        del view
+        stored = {key: entry for key, entry in changes.items() if entry is not None}
+        entries = stored.values()
         columns = (
-            bigint_array([position for position, _ in ordered]),
-            bytea_array(keys),
+            *self.named(stored),
             bytea_array([entry.value for entry in entries]),
             bigint_array([entry.version for entry in entries]),
             bigint_array([entry.expires_at_ms for entry in entries]),
             bigint_array([entry.revision for entry in entries]),
         )
-        statements = [Statement(_WRITE, columns)]
-        if removed := [key for key in keys if changes[key] is None]:
+        statements = [Statement(_WRITE, columns)] if stored else []
+        placeholders = {key for key, row in rows.items() if not row.version}
+        if removed := placeholders.union(changes).difference(stored):
             statements.append(Statement(_REMOVE, self.named(removed)))
         return statements
 

@@ -3,9 +3,10 @@
 A server takes revisions before it applies a batch, so that replies and ONCE records name those that
 are stored. Rows of any other writer get theirs from the trigger.
 
-A sequence does not follow the order of commits, but for one key it does here. Every writer reads
-the key first, also an absent one, in a serializable transaction, and takes revisions after that. Of
-two such transactions that overlap, only one commits. This needs a sequence that no session caches.
+A sequence does not follow the order of commits, but for one key it does here. Every writer locks or
+reads the key first, also an absent one, in a serializable transaction, and takes revisions after
+that. Of two such transactions that overlap, one waits or is aborted. This needs a sequence that no
+session caches.
 """
 
 from __future__ import annotations
@@ -14,13 +15,19 @@ from typing import Final
 
 NOW: Final = b"(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 
-# The setting lasts until the end of the transaction, and keeps the trigger from firing.
+# The trigger would give a new revision to a row that is only locked.
+DISABLE_TRIGGER: Final = b"SET LOCAL vaylix.assigns_revisions = on"
+# One of these two follows the locks, and reads the clock.
+ENABLE_TRIGGER: Final = b"SELECT %b, set_config('vaylix.assigns_revisions', 'off', true)" % NOW
 RESERVE: Final = (
-    b"""
-SELECT %b, ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint)),
-    set_config('vaylix.assigns_revisions', 'on', true)"""
+    b"SELECT %b, ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint))"
     % NOW
 )
+
+WRITERS: Final = b"""
+SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+WHERE oid = 'vaylix_entries'::regclass AND privilege_type IN ('INSERT', 'UPDATE')"""
 
 # The time is a floor, so that revisions also grow when the database goes back to a backup. `setval`
 # could lower the sequence, so one session at a time runs this, and it leaves a margin of a million:
@@ -59,7 +66,7 @@ END $function$"""
 MIGRATE: Final = b"""
 DO $$
 DECLARE
-    writer oid;
+    writer text;
 BEGIN
     -- This lock delays no reader or writer. It excludes other migrations, and after a second of
     -- waiting it interrupts an autovacuum. YugabyteDB lacks it.
@@ -77,13 +84,8 @@ BEGIN
     -- The table does not own it, so that neither TRUNCATE nor DROP TABLE resets it.
     CREATE SEQUENCE IF NOT EXISTS vaylix_revisions MINVALUE 2 CACHE 1;
     PERFORM %(follow_clock)b;
-    FOR writer IN
-        SELECT DISTINCT grantee
-        FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-        WHERE oid = 'vaylix_entries'::regclass AND privilege_type IN ('INSERT', 'UPDATE')
-    LOOP
-        EXECUTE format('GRANT SELECT, UPDATE ON SEQUENCE vaylix_revisions TO %%s',
-                       CASE writer WHEN 0 THEN 'PUBLIC' ELSE writer::regrole::text END);
+    FOR writer IN %(writers)b LOOP
+        EXECUTE 'GRANT SELECT, UPDATE ON SEQUENCE vaylix_revisions TO ' || writer;
     END LOOP;
     %(function)b;
 
@@ -93,4 +95,9 @@ BEGIN
     CREATE TRIGGER vaylix_revision BEFORE INSERT OR UPDATE ON vaylix_entries FOR EACH ROW
         WHEN (current_setting('vaylix.assigns_revisions', true) IS DISTINCT FROM 'on')
         EXECUTE FUNCTION vaylix_assign_revision();
-END $$""" % {b"is_migrated": IS_MIGRATED, b"follow_clock": FOLLOW_CLOCK, b"function": _FUNCTION}
+END $$""" % {
+    b"is_migrated": IS_MIGRATED,
+    b"follow_clock": FOLLOW_CLOCK,
+    b"function": _FUNCTION,
+    b"writers": WRITERS,
+}

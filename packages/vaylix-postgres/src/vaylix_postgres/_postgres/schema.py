@@ -12,6 +12,7 @@ import psycopg
 
 from vaylix_postgres._connection import Connection, Statement, StatementError
 from vaylix_postgres._postgres.revisions import IS_MIGRATED, MIGRATE
+from vaylix_postgres._upgrades import Upgrade, creation_statements
 
 # Another connection creates the same catalog row, table or row type at this moment.
 _ALREADY_EXISTS: Final = ("23505", "42P07", "42710")
@@ -22,6 +23,22 @@ _REMEDIES: Final = {
     ),
     "55P03": "a long transaction, such as a pg_dump, uses the table; end it or wait for it",
 }
+
+_KEY_INDEX: Final = b"vaylix_entries_key ON vaylix_entries (key ASC)"
+UPGRADES: Final = (
+    Upgrade(
+        "prefixes",
+        is_done=b"""
+EXISTS (SELECT FROM pg_index
+        WHERE indexrelid = to_regclass('vaylix_entries_key') AND indisvalid)""",
+        statements=(
+            # An interrupted build leaves an invalid index.
+            b"DROP INDEX CONCURRENTLY IF EXISTS vaylix_entries_key",
+            b"CREATE INDEX CONCURRENTLY " + _KEY_INDEX,
+        ),
+        at_creation=(b"CREATE INDEX IF NOT EXISTS " + _KEY_INDEX,),
+    ),
+)
 
 # `vaylix_care` is created last, so its existence means that the tables exist.
 _STATE: Final = Statement(b"SELECT to_regclass('vaylix_care') IS NOT NULL, " + IS_MIGRATED)
@@ -39,11 +56,13 @@ CREATE TABLE IF NOT EXISTS vaylix_entries (
     value bytea NOT NULL,
     version bigint NOT NULL,
     expires_at_ms bigint NOT NULL,
+    revision bigint NOT NULL DEFAULT 1,
     PRIMARY KEY (position, key)
 )""",
     b"""
 CREATE INDEX IF NOT EXISTS vaylix_entries_expiry ON vaylix_entries (expires_at_ms)
     WHERE expires_at_ms > 0""",
+    *creation_statements(UPGRADES),
     b"CREATE TABLE IF NOT EXISTS vaylix_care (id int PRIMARY KEY, tended_at_ms bigint NOT NULL)",
     b"COMMIT",
 )

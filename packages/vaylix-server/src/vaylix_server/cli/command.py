@@ -32,6 +32,7 @@ from vaylix_server.cli.tools import (
     cluster,
     completion,
     config,
+    engine,
     keys,
     pitr,
     plugins,
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 
 
 # Tools that read the configuration of the server, and so accept its flags.
-_TOOLS_WITH_SERVER_FLAGS = ("config", "plugins")
+_TOOLS_WITH_SERVER_FLAGS = ("config", "engine", "plugins")
 # Scripts for 0.9 put these in front of a tool. They are validated, then ignored.
 _LEGACY_WAL_FLAGS = frozenset(("wal_sync", "wal_segment_size_bytes", "wal_retain_segments"))
 
@@ -90,7 +91,19 @@ def _text_of(value: str | bool | tuple[str, ...]) -> str:  # noqa: FBT001 - what
 
 def root_command() -> click.Group:
     """Return the whole command: the server and the tools."""
-    tools = (audit, backup, cluster, completion, config, healthcheck, keys, pitr, plugins, storage)
+    tools = (
+        audit,
+        backup,
+        cluster,
+        completion,
+        config,
+        engine,
+        healthcheck,
+        keys,
+        pitr,
+        plugins,
+        storage,
+    )
     return ServerCommand(
         "vaylix",
         params=server_options(),

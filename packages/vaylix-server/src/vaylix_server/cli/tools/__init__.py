@@ -6,6 +6,7 @@ from vaylix_server.cli.tools.backup import backup
 from vaylix_server.cli.tools.cluster import cluster
 from vaylix_server.cli.tools.completion import completion
 from vaylix_server.cli.tools.config import config
+from vaylix_server.cli.tools.engine import engine
 from vaylix_server.cli.tools.keys import keys
 from vaylix_server.cli.tools.pitr import pitr
 from vaylix_server.cli.tools.plugins import plugins
@@ -18,6 +19,7 @@ __all__ = [
     "cluster",
     "completion",
     "config",
+    "engine",
     "keys",
     "pitr",
     "plugins",

@@ -20,7 +20,7 @@ import asyncio
 import time
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.interfaces import (
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 
     from vaylix_server.access import AccessState
-    from vaylix_server.interfaces import EngineStore
+    from vaylix_server.interfaces import EngineStore, UpgradableStore
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.engine.clock import EngineClock
@@ -115,8 +115,10 @@ class EnginePath(DirectPath):
         # Gets the keys that a committed batch has changed.
         self.on_commit: Callable[[Collection[bytes]], None] | None = None
         self._value_bytes_max = max(VALUE_BYTES_MAX, value_bytes_max)
-        # So that the values fit even if the engine fetches all of them.
-        self._keys_max = min(BATCH_KEYS_MAX, self._value_bytes_max // value_bytes_max)
+        self._keys_max = BATCH_KEYS_MAX
+        if not self._accepts_engine_keys:
+            # Such a store fetches all values, without a limit.
+            self._keys_max = min(BATCH_KEYS_MAX, self._value_bytes_max // value_bytes_max)
         self.read_gate.close()
         self._executor = BatchExecutor(access)
         self._reservations = Reservations(self._enqueue)
@@ -445,6 +447,14 @@ class EnginePath(DirectPath):
 def declares(store: EngineStore, feature: str) -> bool:
     """Return whether the store's own class sets a flag; a subclass may not know the feature."""
     return bool(vars(type(store)).get(feature))
+
+
+def needs_upgrade(store: EngineStore, feature: str) -> bool:
+    """Return whether the store lacks a feature until `vaylix engine upgrade` has run."""
+    return (
+        declares(store, "upgrades_schema")
+        and feature in cast("UpgradableStore", store).missing_features
+    )
 
 
 def reason_of(error: BaseException) -> str:
