@@ -23,7 +23,7 @@ from vaylix_server.access._permissions import Grant, Permission, Rights
 from vaylix_server.access._records import ADMIN_ROLE, Role, User
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from vaylix_server.access._commands import AccessCommand, Principal
 
@@ -150,6 +150,16 @@ class AccessState:
         self._managed_admin = other.managed_admin
         self.revision = other.revision
         self.cluster_secret = other.cluster_secret
+
+    def follow(self, other: AccessState, same_users: Container[str]) -> None:
+        """Take the users and roles of another state as one change; `same_users` keep sessions."""
+        self.revision += 1
+        self._created_at = {
+            name: self.created_at(name) if name in same_users else self.revision
+            for name in other.users
+        }
+        self._users, self._roles = dict(other.users), dict(other.roles)
+        self._managed_admin = other.managed_admin
 
     def rights_now(self, principal: Principal) -> Rights | ErrorReply:
         """Return what the principal of a logged command may do by now; "" may do everything."""

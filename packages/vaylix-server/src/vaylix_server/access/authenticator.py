@@ -87,6 +87,8 @@ class Authenticator:
         self._metrics = metrics
         self._log = log
         self._now_ms = now_ms
+        # Returns the answer to every login while the users are not known.
+        self.find_refusal: Callable[[], ErrorReply | None] = lambda: None
         self._waiting: deque[_Check] = deque()
         # Those whose client had finished sending when their turn came.
         self._waiting_last: deque[_Check] = deque()
@@ -112,6 +114,9 @@ class Authenticator:
         It is not called for a client that has gone. Without `counts_repeats`, one wrong password
         counts once towards a lockout, however often it is sent.
         """
+        if (refusal := self.find_refusal()) is not None:
+            self._loop.call_soon(done, refusal)
+            return
         interim = self._access.interim_admin
         if interim is not None and self._access.is_empty and username != interim[0]:
             # No failed login: clients turn to another node, and no user is locked out here.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode
 from vaylix_server.errors import StartupError
+from vaylix_server.write.engine.shared_users import MARKER_NAME
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
@@ -19,6 +20,18 @@ if TYPE_CHECKING:
 
 
 _FILE_NAME: Final = "data-engine"
+
+
+def refuse_shared_directory(directory: Path) -> None:
+    """Raise `StartupError` if the users of a directory are in an engine: its own are outdated."""
+    path, code = directory / MARKER_NAME, ErrorCode.INVALID_ARGUMENTS
+    if RealVfs().exists(path):
+        remedy = (
+            f"start with that engine, or fetch the users with `vaylix engine copy-users`; to "
+            f"return to those from before --share-users, delete {path}"
+        )
+        what = f"the users of {directory} are kept by a data engine"
+        raise StartupError(code.code, code.title, what, remedy)
 
 
 def adopt_engine(directory: Path, engine: str | None, *, has_keys: bool, log: EventLog) -> None:

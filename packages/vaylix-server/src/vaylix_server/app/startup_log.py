@@ -152,9 +152,10 @@ def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> Non
 
 def _log_engine(services: Services, engine: Engine) -> None:
     name = engine.record.name
+    users = "there, too" if engine.shares_users else "on this server"
     services.log.info(
         "server.startup",
-        f"data is stored in --data-engine {name}, users and roles on this server; "
+        f"data is stored in --data-engine {name}, users and roles {users}; "
         f"{REFUSED_NAMES} are refused: {engine.record.how_to_count}; "
         f"{engine.record.how_to_clear}; {engine.record.how_to_back_up}",
     )
@@ -189,8 +190,16 @@ def _warn_of_risks(composition: Composition, addresses: str) -> None:
     is_exposed = any(map(_is_exposed, addresses.split(", ")))
     warn = log.error if is_exposed else log.warning
     who = f"every host that reaches {addresses}" if is_exposed else "every local process"
+    engine = composition.services.engine
+    shared = engine.shared if engine is not None and engine.shares_users else None
     if settings.disable_auth:
         warn("server.security", f"authentication is disabled: {who} can do everything")
+    elif shared is not None and not shared.accepts(settings.user, settings.password):
+        (log.info if settings.uses_default_credentials else log.warning)(
+            "server.security",
+            "the administrator keeps the password that is in the data engine, not the configured "
+            "one; change it with ALTER USER",
+        )
     elif not composition.is_password_current:
         log.info(
             "server.security",

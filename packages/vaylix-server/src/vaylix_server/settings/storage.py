@@ -12,6 +12,7 @@ from vaylix_server.settings.kinds import (
     Choice,
     Number,
     PathText,
+    Switch,
     Text,
     setting,
 )
@@ -185,6 +186,13 @@ class Storage:
         default=None,
         metadata=setting(
             PathText(), "File whose first line is the connection URL of the data engine."
+        ),
+    )
+    share_users: bool = field(
+        default=False,
+        metadata=setting(
+            Switch(),
+            "Keep users, roles and cluster maintenance in the data engine, for all of its servers.",
         ),
     )
 

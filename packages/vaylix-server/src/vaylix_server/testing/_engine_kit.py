@@ -18,12 +18,12 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 from vaylix_server.hookspecs import hookimpl
-from vaylix_server.interfaces import EngineKeys, ValuesTooLargeError
+from vaylix_server.interfaces import EngineKeys, SharedRow, ValuesTooLargeError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import _engine_revisions as revisions
 from vaylix_server.testing._memory import serve_in_memory
@@ -34,7 +34,7 @@ from vaylix_storage.testing import random_command
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from vaylix_server.interfaces import DataEngine, EngineStore, EngineView
+    from vaylix_server.interfaces import DataEngine, EngineStore, EngineView, SharingStore
     from vaylix_server.testing._memory import WireClient
 
 
@@ -323,6 +323,36 @@ def _two_urls(tested: EngineUnderTest) -> tuple[str, str]:
     return tested.url, tested.second_url or tested.url
 
 
+async def check_shares_one_row(tested: EngineUnderTest) -> None:
+    """Let two stores race to swap the shared row, and require the winner's in all views."""
+    views: list[EngineView] = []
+
+    def keep(view: EngineView) -> Mapping[bytes, Entry | None]:
+        views.append(view)
+        return {}
+
+    async with _two_stores(tested) as stores:
+        if not declares(stores[0], "shares_users"):
+            return
+        first, second = cast("Sequence[SharingStore]", stores)
+        assert not await first.swap_shared(1, SharedRow(2, b"x")), "an absent row has a revision"
+        known = 0
+        for revision in range(2**52, 2**52 + 10, 2):
+            rows = SharedRow(revision, b"\x00"), SharedRow(revision + 1, b"\xff" * 5000)
+            swaps = first.swap_shared(known, rows[0]), second.swap_shared(known, rows[1])
+            won = list(await asyncio.gather(*swaps))
+            assert won.count(True) == 1, "not exactly one of two concurrent swaps succeeds"
+            row, loser = rows[won.index(True)], stores[won.index(False)]
+            assert await second.read_shared(known) == row, "a read misses a swap"
+            keys = EngineKeys(_KEYS, without_value=(), value_bytes_max=1, shared_revision=known)
+            await loser.transact(keys, keep)
+            assert views[-1].shared == (await loser.read(keys)).shared == row, (
+                "a view misses a swap"
+            )
+            known = row.revision
+        assert not (await stores[0].scan(0, 1)).entries, "the row shows among the keys"
+
+
 @asynccontextmanager
 async def _two_stores(tested: EngineUnderTest) -> AsyncIterator[Sequence[EngineStore]]:
     """Yield two connected stores on one database."""
@@ -364,4 +394,5 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_reported_revisions_are_stored,
     check_revisions_follow_commits,
     check_revisions_outlast_a_sweep,
+    check_shares_one_row,
 )

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.hookspecs import hookimpl
-from vaylix_server.interfaces import DataEngine, EngineKeys, EngineView
+from vaylix_server.interfaces import DataEngine, EngineKeys, EngineView, SharedRow
 from vaylix_storage import position_of
 
 if TYPE_CHECKING:
@@ -29,9 +29,11 @@ class MemoryEngine:
     """
 
     stores_revisions = True
+    shares_users = True
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Entry] = {}
+        self.shared_row = SharedRow()
         self._revision = 1
         # For each open transaction, the keys that others have written since it began.
         self._written: dict[object, set[bytes]] = {}
@@ -89,6 +91,21 @@ class MemoryEngine:
         ordered = sorted((position_of(key), key) for key in self.entries)
         return self._view([key for own, key in ordered if own >= position][:count])
 
+    async def read_shared(self, known_revision: int) -> SharedRow:
+        """Return the row of shared users."""
+        return (
+            SharedRow(known_revision)
+            if self.shared_row.revision == known_revision
+            else self.shared_row
+        )
+
+    async def swap_shared(self, expected_revision: int, row: SharedRow) -> bool:
+        """Replace that row if it has the expected revision."""
+        await self.meet("commit")
+        if is_expected := self.shared_row.revision == expected_revision:
+            self.shared_row = row
+        return is_expected
+
     async def tend(self) -> int:
         """Remove expired entries."""
         await self.meet("tend")
@@ -107,4 +124,6 @@ class MemoryEngine:
 
     def _view(self, keys: Sequence[bytes]) -> EngineView:
         entries = {key: self.entries[key] for key in keys if key in self.entries}
-        return EngineView(entries, time.time_ns() // 1_000_000)
+        is_asked = isinstance(keys, EngineKeys) and keys.shared_revision is not None
+        shared = self.shared_row if is_asked else None
+        return EngineView(entries, time.time_ns() // 1_000_000, shared=shared)

@@ -43,6 +43,7 @@ _OWN_NAMES: Final = frozenset(
         "migration.json",
         "node.json",
         "restore.json",
+        "shared-users",
         "storage-backend",
         "storage.key",
         "storage.key.new",

@@ -25,7 +25,15 @@ if TYPE_CHECKING:
 
 # Files that an operator keeps in the directory beside the data.
 OTHER_NAMES: Final = frozenset(
-    {"LOCK", "data-engine", "maintenance.mode", "migration.json", "restore.json", "storage-backend"}
+    {
+        "LOCK",
+        "data-engine",
+        "maintenance.mode",
+        "migration.json",
+        "restore.json",
+        "shared-users",
+        "storage-backend",
+    }
 )
 OTHER_DIRECTORIES: Final = frozenset({"backups"})
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec
 
-from vaylix_protocol import ErrorCode, ErrorReply, Opcode, Reply
+from vaylix_protocol import ErrorCode, ErrorReply, Opcode, Reply, error_reply
+from vaylix_server.access import may_apply
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.translate import readable_page, reply_of
 from vaylix_storage import commands as log
@@ -16,8 +17,10 @@ from vaylix_storage import commands as log
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_server.access import UserCommand
     from vaylix_server.commands.caller import Caller
     from vaylix_server.interfaces import DataEngine
+    from vaylix_server.state.maintenance import SetMaintenance
     from vaylix_server.write.engine.lifecycle import Engine
 
 
@@ -89,6 +92,16 @@ def serves(engine: Engine, extension: Opcode) -> bool:
     }
 
 
+async def submit_shared(
+    caller: Caller, engine: Engine, change: UserCommand | SetMaintenance
+) -> ErrorReply | None:
+    """Change shared users or maintenance, unless the session has ended since the admission."""
+    caller.refresh_rights()
+    if not caller.is_authenticated:
+        return error_reply(ErrorCode.AUTH_REQUIRED)
+    return await engine.change_shared(change)
+
+
 def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
     """Ask the data engine for a page of keys."""
     services = caller.services
@@ -98,12 +111,17 @@ def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
     if caller.transaction is not None:
         return _unsupported(f"not in a transaction with --data-engine {engine.record.name}")
 
-    readable = caller.readable
+    admitted_rights = caller.rights
 
     async def fetch() -> Reply:
         page = await engine.scan(command)
         if isinstance(page, ErrorReply):
             return page
-        return reply_of(command, readable_page(command, page, readable))
+        caller.refresh_rights()
+        if caller.rights is None:
+            return error_reply(ErrorCode.AUTH_REQUIRED)
+        if caller.rights is not admitted_rights and not may_apply(command, caller.rights):
+            return caller.denial()
+        return reply_of(command, readable_page(command, page, caller.readable))
 
     return Start(lambda answer: services.tasks.start(fetch(), answer))

@@ -6,8 +6,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_protocol import ErrorCode, Reply, Request
+from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.handlers.engine import submit_shared
 from vaylix_server.commands.spec import (
     Records,
     unlogged,
@@ -17,6 +18,12 @@ from vaylix_server.write.changes import submit_change
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
+
+
+_NOT_SHARED: Final = ErrorCode.UNSUPPORTED_COMMAND.reply(
+    "not with --data-engine: servers that share a database do not share a log; send "
+    "MAINTENANCE ON to each of them, or start them with --share-users",
+)
 
 
 def _on(caller: Caller, request: Request) -> Action:
@@ -71,12 +78,14 @@ def _cluster_on(caller: Caller, request: Request) -> Action:
     change = SetMaintenance(caller.principal, enabled=True, reason=command.reason)
 
     async def begin() -> Reply:
+        if services.engine is not None and not await services.engine.detect_sharing():
+            return _NOT_SHARED
         if (refusal := services.write_path.refusal()) is not None:
             return refusal
         with services.maintenance.announcing(change.reason):
             # A restore has many entries, and must not be cut off in the middle.
             await services.tasks.wait_for_writes()
-            problem = await submit_change(services.write_path, change, request.payload_bytes)
+            problem = await _submit(caller, change, request)
         if problem is not None:
             return problem
         why = f": {change.reason}" if change.reason else ""
@@ -92,7 +101,7 @@ def _cluster_off(caller: Caller, request: Request) -> Action:
     change = SetMaintenance(caller.principal, enabled=False, reason="")
 
     async def end() -> Reply:
-        problem = await submit_change(services.write_path, change, request.payload_bytes)
+        problem = await _submit(caller, change, request)
         if problem is not None:
             return problem
         services.log.info("server.maintenance", f"{caller.actor} turned cluster maintenance off")
@@ -101,11 +110,11 @@ def _cluster_off(caller: Caller, request: Request) -> Action:
     return Start(lambda answer: services.tasks.start(end(), answer))
 
 
-def _refuse_with_engine(_caller: Caller, _request: Request) -> Action:
-    return ErrorCode.UNSUPPORTED_COMMAND.reply(
-        "not with --data-engine: servers that share a database do not share a log; send "
-        "MAINTENANCE ON to each of them",
-    )
+async def _submit(caller: Caller, change: SetMaintenance, request: Request) -> ErrorReply | None:
+    engine = caller.services.engine
+    if engine is None or not await engine.detect_sharing():
+        return await submit_change(caller.services.write_path, change, request.payload_bytes)
+    return await submit_shared(caller, engine, change)
 
 
 COMMANDS: Final[Records] = {
@@ -115,7 +124,6 @@ COMMANDS: Final[Records] = {
     vtp.MaintenanceStatus: unlogged(_status, in_maintenance=True),
     vtp.ClusterMaintenanceOn: replace(
         unlogged(_cluster_on, names=["reason"], in_maintenance=True),
-        handle_with_engine=_refuse_with_engine,
         since=MAINTENANCE_VERSION,
     ),
     # With a data engine, too: the directory may have been used without it before.

@@ -20,6 +20,7 @@ from vaylix_server.access.passwords import (
     is_acceptable,
 )
 from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.handlers.engine import submit_shared
 from vaylix_server.commands.spec import Records, ServerCommand, unlogged
 from vaylix_server.write.changes import submit_change
 
@@ -50,6 +51,8 @@ def _change(
             if isinstance(prepared, ErrorReply):
                 return prepared
             assert type(prepared) is logged_as
+            if services.engine is not None and await services.engine.detect_sharing():
+                return await submit_shared(caller, services.engine, prepared) or vtp.Ok()
             path = caller.path if services.engine is None else services.write_path
             problem = await submit_change(path, prepared, request.payload_bytes)
             return vtp.Ok() if problem is None else problem

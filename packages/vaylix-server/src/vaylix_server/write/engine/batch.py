@@ -48,6 +48,7 @@ class Batch:
         "keys",
         "results",
         "revision_starts",
+        "shared_revision",
         "sources",
         "value_keys",
     )
@@ -65,6 +66,8 @@ class Batch:
         self._payload_bytes = 0
         # When the engine was called, by the loop's clock.
         self.asked_ms = 0
+        # Of the shared users then; None if the engine cannot keep any.
+        self.shared_revision: int | None = None
         # None for a batch that only reads.
         self.change: TrackedChange | None = None
         # By its latest attempt.

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import may_apply
+from vaylix_server.limits.maintenance_errors import cluster_refusal
 from vaylix_storage import Entry, Excerpt, make_entry
 from vaylix_storage.commands import Ping
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -24,6 +26,8 @@ class BatchExecutor:
 
     def __init__(self, access: AccessState) -> None:
         self._access = access
+        # Of cluster maintenance that the servers share; None while it is off.
+        self.maintenance_reason: str | None = None
         self._excerpt = Excerpt()
         # Stands for a value that was not fetched. It is random because a client that stored the
         # same bytes would seem to have changed nothing.
@@ -69,16 +73,19 @@ class BatchExecutor:
         return marked
 
     def _refusals(self, batch: Batch) -> dict[int, ErrorReply]:
-        """Return, by position, the commands whose users have lost a right since the admission."""
+        """Return, by position, the admitted commands that rights or maintenance refuse by now."""
         refusals: dict[int, ErrorReply] = {}
-        revision = self._access.revision
+        revision, reason = self._access.revision, self.maintenance_reason
         for position, source in enumerate(batch.sources):
+            if reason is not None and is_write(batch.commands[position]):
+                refusals[position] = cluster_refusal(reason)
             if source.access_revision == revision:
                 continue
             rights = self._access.rights_now(source.run.principal)
             if isinstance(rights, ErrorReply):
                 refusals[position] = rights
+            elif self._access.is_recreated(source.run.principal, since=source.access_revision):
+                refusals[position] = error_reply(ErrorCode.AUTH_REQUIRED)
             elif not may_apply(batch.commands[position], rights):
-                code = ErrorCode.PERMISSION_DENIED
-                refusals[position] = ErrorReply(code.code, code.title, code.message())
+                refusals[position] = error_reply(ErrorCode.PERMISSION_DENIED)
         return refusals

@@ -10,26 +10,30 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from vaylix_server.errors import SettingsError
+from vaylix_protocol import ErrorCode
+from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.interfaces import (
     EngineKeys,
     EngineStore,
     EngineUnavailableError,
     OutcomeUnknownError,
+    SharingStore,
 )
 from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.engine.clock import EngineClock
-from vaylix_server.write.engine.path import EnginePath, reason_of
+from vaylix_server.write.engine.path import EnginePath, declares, reason_of
+from vaylix_server.write.engine.shared_users import SharedUsers, UsersMismatchError
 from vaylix_storage import Excerpt, fetch_count, scan_position
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from vaylix_protocol import ErrorReply
-    from vaylix_server.access import AccessState
+    from vaylix_server.access import AccessState, UserCommand
     from vaylix_server.interfaces import DataEngine
     from vaylix_server.settings import Settings
+    from vaylix_server.state.maintenance import SetMaintenance
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
@@ -40,6 +44,11 @@ if TYPE_CHECKING:
 _PROBLEM: Final = "data_engine"
 MAINTAIN_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
+# Of shared users, for logins and for rights that were granted. Not Final: tests change it.
+POLL_SECONDS = 0.1
+# The OK of a change waits this long, so that a new user can log in at any server. No refusal
+# depends on it.
+PROPAGATION_SECONDS = 0.25
 # At once: each may take a connection, of which a database has fewer than a server has clients.
 _SCANS_MAX: Final = 4
 _EXPECTED: Final = (EngineUnavailableError, OutcomeUnknownError, TimeoutError)
@@ -59,6 +68,14 @@ def open_store(record: DataEngine, settings: Settings, log: EventLog | None = No
         raise SettingsError(f"invalid value *** for --data-engine-url: {error}") from None
     essential = ("read", "transact", "tend", "close")
     check_members(store, EngineStore, f"--data-engine {record.name}", essential, log)
+    if declares(store, "shares_users"):
+        members = ("read_shared", "swap_shared")
+        check_members(store, SharingStore, f"--data-engine {record.name}", members, log)
+    elif settings.share_users:
+        raise SettingsError(
+            f"--data-engine {record.name} cannot keep users; upgrade its plugin to one that "
+            f"declares shares_users, or omit --share-users"
+        )
     return store
 
 
@@ -72,6 +89,7 @@ class Engine:
         settings: Settings,
         *,
         access: AccessState,
+        shared: SharedUsers | None,
         metrics: Metrics,
         problems: Problems,
         log: EventLog,
@@ -91,25 +109,65 @@ class Engine:
             timeout_seconds=self._timeout_seconds,
             on_trouble=self._report,
         )
+        # None if the store cannot keep users.
+        self.shared = self.path.shared = shared
         self._excerpt = Excerpt()
         self._scans = asyncio.Semaphore(_SCANS_MAX)
         self._trouble = asyncio.Event()
-        self._tending: asyncio.Task[None] | None = None
+        self._failure: BaseException | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def shares_users(self) -> bool:
+        """Whether the engine keeps users and cluster maintenance."""
+        return self.shared is not None and self.shared.is_on
 
     async def start(self) -> None:
         """Try the engine once; if it is unavailable, start anyway and retry periodically."""
         pause = await self._maintain()
-        self._tending = asyncio.create_task(self._maintain_for_ever(pause))
+        if isinstance(self._failure, UsersMismatchError):
+            code = ErrorCode.INVALID_ARGUMENTS
+            raise StartupError(code.code, code.title, self._failure.what, self._failure.remedy)
+        self._tasks.append(asyncio.create_task(self._maintain_for_ever(pause)))
+        if self.shared is not None:
+            self._tasks.append(asyncio.create_task(self._poll_for_ever(self.shared)))
 
     async def close(self) -> None:
         """Close the connections to the engine; nothing may be submitted any more."""
-        if self._tending is not None:
-            self._tending.cancel()
-            await asyncio.wait((self._tending,))
+        for task in self._tasks:
+            task.cancel()
+            await asyncio.wait((task,))
         await self.path.close()
         with suppress(*_EXPECTED):
             async with asyncio.timeout(self._timeout_seconds):
                 await self._store.close()
+
+    def login_refusal(self) -> ErrorReply | None:
+        """Return the answer to logins while the shared users have not been read."""
+        if self.shared is None or self.shared.revision or not self.shared.is_on:
+            return None
+        why = "" if self._failure is None else f": {reason_of(self._failure)}"
+        return self.path.unavailable(EngineUnavailableError(f"the users are not known yet{why}"))
+
+    async def detect_sharing(self) -> bool:
+        """Return `shares_users`, after asking a working engine whether another server has begun."""
+        if not self.shares_users and self._failure is None:
+            with suppress(*_EXPECTED):
+                await self.path.in_time(self._refresh_users())
+        return self.shares_users
+
+    async def change_shared(self, change: UserCommand | SetMaintenance) -> ErrorReply | None:
+        """Change users or cluster maintenance for all servers; return the error, if it has one."""
+        assert self.shared is not None
+        try:
+            refusal = await self.path.in_time(self.shared.submit(change))
+        except _EXPECTED as error:
+            self._report(error)
+            is_certain = isinstance(error, EngineUnavailableError)
+            return self.path.unavailable(error) if is_certain else self.path.outcome_unknown(error)
+        if refusal is None:
+            await asyncio.sleep(PROPAGATION_SECONDS)
+        return refusal
 
     async def scan(self, command: Scan) -> ScanPage | ErrorReply:
         """Return a page of keys, behind all that was submitted so far."""
@@ -124,10 +182,14 @@ class Engine:
 
     async def live_revisions(self, keys: Collection[bytes]) -> dict[bytes, int] | ErrorReply:
         """Return the revisions of those keys that are alive, as of one moment since the call."""
-        named = EngineKeys(keys, without_value=keys, value_bytes_max=0, with_revisions=True)
+        known = self.path.shared_revision()
+        named = EngineKeys(
+            keys, without_value=keys, value_bytes_max=0, with_revisions=True, shared_revision=known
+        )
         asked_ms = self.path.loop_ms()
         try:
             view = await self.path.in_time(self._store.read(named))
+            self.path.observe_shared(known, view)
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
             self._report(error)
             return self.path.unavailable(error)
@@ -145,9 +207,25 @@ class Engine:
             async with self._scans:
                 asked_ms = self.path.loop_ms()
                 view = await self._store.scan(scan_position(command), fetched)
+                await self._refresh_users()
             now_ms = self.path.time_of(view, asked_ms)
             page = self._excerpt.scan(command, view.entries, fetched, now_ms)
         return page
+
+    async def _refresh_users(self) -> None:
+        """Make the users at least as new as the data of a query that has just returned."""
+        if self.shared is not None:
+            await self.shared.refresh()
+
+    async def _poll_for_ever(self, shared: SharedUsers) -> None:
+        await shared.has_row.wait()
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            try:
+                await self.path.in_time(shared.refresh())
+            except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
+                self._report(error)
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def _maintain_for_ever(self, pause_seconds: float) -> None:
         while True:
@@ -161,11 +239,14 @@ class Engine:
         had_trouble = self._trouble.is_set()
         self._trouble.clear()
         try:
+            if self.shared is not None:
+                await self.path.in_time(self.shared.join())
             removed = await self.path.in_time(self._store.tend())
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
             self._report(error)
             self._trouble.clear()
             return RETRY_SECONDS
+        self._failure = None
         self.path.resume()
         if had_trouble or self._trouble.is_set():
             # A full disk may have space for this small write, and none for those of clients.
@@ -182,6 +263,7 @@ class Engine:
         )
 
     def _report(self, error: BaseException) -> None:
+        self._failure = error
         if not isinstance(error, _EXPECTED):
             self._log.error("server.engine", f"a defect: {trace_of(error)}")
         self._problems.report(

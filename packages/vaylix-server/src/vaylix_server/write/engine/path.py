@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.engine.clock import EngineClock
+    from vaylix_server.write.engine.shared_users import SharedUsers
     from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Entry
@@ -106,8 +107,14 @@ class EnginePath(DirectPath):
         self._name = name
         self._store = store
         self.stores_revisions = declares(store, "stores_revisions")
-        self._accepts_engine_keys = self.stores_revisions or declares(store, "accepts_engine_keys")
+        self._accepts_engine_keys = (
+            self.stores_revisions
+            or declares(store, "shares_users")
+            or declares(store, "accepts_engine_keys")
+        )
         self._access = access
+        # Set if the store can keep users.
+        self.shared: SharedUsers | None = None
         self._clock = clock
         self._metrics = metrics
         self._timeout_seconds = timeout_seconds
@@ -145,6 +152,19 @@ class EnginePath(DirectPath):
     def time_of(self, view: EngineView, asked_ms: int) -> int:
         """Return the time at which commands see `view`, which was asked for at that `loop_ms`."""
         return self._clock.observe(view.now_ms, asked_ms, self.loop_ms())
+
+    def shared_revision(self) -> int | None:
+        """Return `EngineKeys.shared_revision` for a query that begins now."""
+        return None if self.shared is None else self.shared.revision
+
+    def observe_shared(self, known: int | None, view: EngineView) -> None:
+        """Adopt the users and the maintenance of a view; raises `EngineUnavailableError`."""
+        if self.shared is None or known is None:
+            return
+        if view.shared is None:
+            raise EngineUnavailableError("it declares shares_users, but a view lacks the row")
+        self.shared.observe(known, view.shared)
+        self._executor.maintenance_reason = self.shared.maintenance_reason
 
     def refusal(self) -> ErrorReply | None:
         """Return why writes are refused at the moment, None if they are not."""
@@ -239,6 +259,13 @@ class EnginePath(DirectPath):
             f"data engine {self._name}: {reason_of(error)}; nothing was changed, try again",
         )
 
+    def outcome_unknown(self, error: BaseException) -> ErrorReply:
+        """Return the answer to a write that may have been committed."""
+        why = f"data engine {self._name}: {reason_of(error)}"
+        return ErrorCode.ENGINE_UNAVAILABLE.reply(
+            f"{why}; whether this was carried out is not known"
+        )
+
     def _turn(self) -> None:
         """Begin a batch on each lane that is free."""
         self._turn_scheduled = False
@@ -283,6 +310,7 @@ class EnginePath(DirectPath):
     def _begin(self, lane: _Lane, batch: Batch) -> None:
         lane.batch = batch
         batch.asked_ms = self.loop_ms()
+        batch.shared_revision = self.shared_revision()
         self._metrics.engine_batches += 1
         if not batch.keys:
             # Nothing but PINGs of a transaction.
@@ -308,6 +336,7 @@ class EnginePath(DirectPath):
             value_bytes_max=self._value_bytes_max,
             with_revisions=self.stores_revisions,
             revision_count=self._revision_count(batch) if lane.writes else 0,
+            shared_revision=batch.shared_revision,
         )
 
     def _revision_count(self, batch: Batch) -> int:
@@ -348,6 +377,7 @@ class EnginePath(DirectPath):
             raise EngineUnavailableError(
                 f"it declares stores_revisions, but gave {len(view.revisions)} new ones for {count}"
             )
+        self.observe_shared(batch.shared_revision, view)
         now_ms = self.time_of(view, batch.asked_ms)
         changes = self._executor.execute(batch, view.entries, now_ms, view.revisions[:count])
         batch.changed_keys = tuple(changes)
@@ -406,10 +436,7 @@ class EnginePath(DirectPath):
         lane.refusal, lane.retry_at = refusal, self._loop.time() + _PAUSE_SECONDS
         of_writes = refusal
         if may_have_committed and not isinstance(error, EngineUnavailableError):
-            why = f"data engine {self._name}: {reason_of(error)}"
-            of_writes = ErrorCode.ENGINE_UNAVAILABLE.reply(
-                f"{why}; whether this was carried out is not known"
-            )
+            of_writes = self.outcome_unknown(error)
         self._on_trouble(error)
         self._settle(batch, [of_writes if is_write(each) else refusal for each in batch.commands])
 
