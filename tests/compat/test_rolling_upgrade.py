@@ -28,9 +28,9 @@ pytestmark = pytest.mark.usefixtures("compared_nodes")
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 # The newest release with an earlier state machine version.
-PREVIOUS_VERSION = "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d"
-# Its version. It ignores the variable, which therefore stays set in a rollback.
-HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=7")
+PREVIOUS_VERSION = "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882"
+# Its version. The variable stays set in a rollback.
+HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=8")
 # Their leaders do not share what they know of the members.
 WITHOUT_LEADER_VIEW = (
     WITHOUT_REVISIONS,
@@ -39,8 +39,8 @@ WITHOUT_LEADER_VIEW = (
 )
 RELEASES = (
     *WITHOUT_LEADER_VIEW,
+    "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
     PREVIOUS_VERSION,
-    "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882",
 )
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
@@ -388,7 +388,7 @@ def test_a_cluster_rolls_back_after_the_activation(release: Path, tmp_path: Path
 
 def change_users_and_keys(client: SocketClient) -> None:
     """Leave changes both in a snapshot and in the log behind it."""
-    wait_for_view(client, {"state_machine_version": "7", "state_machine_version_max": "7"})
+    wait_for_view(client, {"state_machine_version": "8", "state_machine_version_max": "8"})
     for command in (
         vtp.CreateUser("bob", "password-1234"),
         vtp.Save(),

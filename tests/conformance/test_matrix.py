@@ -11,6 +11,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, Queued, Value, commands
+from vaylix_protocol.hashes import encode_hash
 
 PASSWORD = "correct horse 1"
 Permission = enum.StrEnum(
@@ -91,6 +92,7 @@ MATRIX: list[Row] = [
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Set(K, b"1"), vtp.Incr(K), vtp.Decr(K)),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Expire(K, 1), vtp.Persist(K), vtp.GetDel(K)),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.SetNx(K, b"1"), vtp.Del((K, L))),
+    *rows(P.WRITE, S.KEYS, M.REFUSED, Q.REFUSES, vtp.SetTyped(K, encode_hash({b"f": b"v"}), 1)),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.MSet(((K, b"1"), (L, b"2")))),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Rename(K, L), vtp.RenameNx(K, L)),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Add(K, 1)),

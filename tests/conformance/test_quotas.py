@@ -38,7 +38,7 @@ Kinds = tuple[type[vtp.Command], ...]
 GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"key": Q.KEY}, (vtp.Get, vtp.Exists, vtp.Ttl, vtp.GetEx, vtp.GetDel)),
     ({"key": Q.KEY}, (vtp.Incr, vtp.Decr, vtp.Expire, vtp.Persist, vtp.Add)),
-    ({"key": Q.KEY, "value": Q.VALUE}, (vtp.Set, vtp.SetNx)),
+    ({"key": Q.KEY, "value": Q.VALUE}, (vtp.Set, vtp.SetNx, vtp.SetTyped)),
     ({"keys": Q.KEYS}, (vtp.MGet, vtp.Del, vtp.Read)),
     ({"prefix": Q.KEY}, (vtp.ReadPrefix, vtp.ReadChanges)),
     ({"pairs": Q.PAIRS}, (vtp.MSet,)),
@@ -71,6 +71,8 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
 FIELDS = {kind: fields for fields, kinds in GROUPS for kind in kinds}
 # Numbers and switches; nothing to measure.
 NEEDED: dict[str, object] = {
+    "kind": 1,
+    "expires_at_ms": 0,
     "seconds": 1,
     "cursor": 0,
     "number": 0,

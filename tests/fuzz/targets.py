@@ -216,7 +216,10 @@ def _executor_seeds() -> Iterator[bytes]:
         packed = msgspec.msgpack.encode(read) * count
         yield _SEPARATOR.join([first, packed, msgspec.msgpack.encode(write), packed])
     for random in map(Random, range(100)):
-        commands = [random_command(random, (b"a", b"n"), with_exec_each=True) for _ in range(6)]
+        commands = [
+            random_command(random, (b"a", b"n"), with_exec_each=True, with_kinds=True)
+            for _ in range(6)
+        ]
         yield _SEPARATOR.join([first, *map(msgspec.msgpack.encode, commands)])
     for random in map(Random, range(600)):
         codec = vtp2_comparison.Terms().opened()

@@ -56,7 +56,16 @@ def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row])
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
     # Those of ATOMIC and of locks, which version 0.9 does not have.
-    complete += ["ENG-018", "ENG-019", "CLI-009", "CLI-010", "CLI-011", "CLI-012"]
+    complete += [
+        "ENG-018",
+        "ENG-019",
+        "ENG-020",
+        "ENG-021",
+        "CLI-009",
+        "CLI-010",
+        "CLI-011",
+        "CLI-012",
+    ]
 
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)
 
@@ -80,7 +89,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 8, "ENG": 19, "TRN": 18, "SRV": 39, "CLI": 10}
+FAMILIES = {"CMD": 8, "ENG": 21, "TRN": 18, "SRV": 39, "CLI": 10}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

@@ -19,7 +19,7 @@ def name_of(kind):
 
 
 def test_every_opcode_has_one_exported_class():
-    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF4)]
+    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF5)]
     for opcode, kind in vtp.COMMAND_TYPES.items():
         assert kind.opcode is opcode
         assert kind.reply_kind is kind.spec.reply
@@ -66,6 +66,7 @@ def test_only_commands_of_nodes_and_programs_and_one_variant_have_no_syntax():
     untyped = {kind for kind in KINDS if kind not in TYPED}
     peers = {kind for kind in KINDS if kind.opcode.name.startswith("REPLICATION_")}
     for_programs = {vtp.Wait, vtp.Atomic, vtp.ReadChanges, vtp.Recover, vtp.RecoverAfter}
+    for_programs |= {vtp.SetTyped}
     for_programs |= {vtp.DumpDownload, vtp.DumpUpload}
     assert untyped == {*peers, *for_programs, vtp.OpenPeerStream, vtp.MaintenanceOnFor}
 

@@ -22,7 +22,10 @@ def test_an_excerpt_answers_and_changes_as_the_keyspace_does(seed: int) -> None:
     for _ in range(400):
         now_ms += random_.randrange(20)
         count = random_.randrange(1, 6)
-        commands = [random_command(random_, KEYS, with_exec_each=True) for _ in range(count)]
+        commands = [
+            random_command(random_, KEYS, with_exec_each=True, with_kinds=True)
+            for _ in range(count)
+        ]
         named = {key for command in commands for key in keys_of(command)}
         entries = {key: entry for key, entry in elsewhere.items() if key in named}
         results, changes = excerpt.apply(commands, entries, now_ms)

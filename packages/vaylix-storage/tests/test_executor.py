@@ -71,7 +71,7 @@ def state_of(keyspace, now_ms):
         pass
     table = keyspace.table
     entries = {
-        key: (entry.value, entry.version, entry.expires_at_ms, entry.revision)
+        key: (entry.value, entry.version, entry.expires_at_ms, entry.revision, entry.kind)
         for key, entry in table.entries().items()
     }
     return entries, table.revision, table.entry_count, table.content_bytes
@@ -95,6 +95,7 @@ def some_part(chance):
     return chance.choice(
         (
             *(c.Set(key, value), c.Set(key, value, options), c.SetNx(key, value)),
+            c.SetTyped(key, value, chance.choice((0, 1, 1, c.KIND_MAX)), maybe),
             *(c.Incr(key), c.Decr(key), c.Add(key, chance.choice(DELTAS), maybe)),
             *(c.Expire(key, number), c.ExpireAt(key, number), c.Persist(key), c.Ttl(key)),
             *(c.Get(key), c.GetDel(key), c.GetEx(key, maybe, flags[0]), c.Exists(key)),
@@ -189,6 +190,7 @@ def fits(part, limits):
     keys = keys_of(part)
     return (
         (not record.operands.is_batch or 0 < len(keys) <= limits["batch_keys_max"])
+        and not isinstance(part, c.SetTyped)
         and getattr(part, "value_bytes_max", 0) <= limits["value_bytes_max"]
         and all(may_name(key, cover, limits) for key in keys)
         and all(len(value) <= limits["value_bytes_max"] for value in record.operands.values(part))
@@ -294,7 +296,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
         if span is not None:
             assert_describes(span, expected, 4)
             seen |= {type(inner_of(command)) for command in expected}
-    assert seen == {*get_args(c.EachPart), c.Read, c.Exec, c.ExecEach, c.Atomic}
+    assert seen == {*get_args(c.EachPart), c.Read, c.Exec, c.ExecEach, c.Atomic} - {c.SetTyped}
 
 
 def test_a_key_is_admitted_if_python_decodes_it_as_utf8():
@@ -403,7 +405,8 @@ def test_both_forms_give_the_same_results_and_state(seed):
             found = objects(outcome)
             parts = [part for each in found if type(each) is ExecResult for part in each.results]
             has_failure = any(isinstance(each, CommandFailure) for each in (*found, *parts))
-            assert (found is outcome) == has_failure
+            items = [item for each in (*found, *parts) for item in getattr(each, "items", ())]
+            assert (found is outcome) == (has_failure or any(item.kind for item in items))
             atomics = [each for each in found if isinstance(each, AtomicResult)]
             assert span.conflict_count == sum(not each.succeeded for each in atomics)
             results += found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Protocol, Self
+from typing import Protocol, Self, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
@@ -21,7 +21,7 @@ class Guarded(Protocol):
 class Item:
     """A key as of one moment.
 
-    - `value`: `None` if the key is absent.
+    - `value`: `None` if the key is absent, or holds a hash and the option `kinds` is off.
     - `revision`: of the write that stored the value, above all earlier ones; 0 if absent.
     - `ttl`: the seconds that it had left then; `None` if it is absent or does not expire.
     - `expires_at_ms`: Unix time by the clock of the server; 0 means never.
@@ -37,7 +37,13 @@ class Item:
     def of(cls, item: vtp.Item, now_ms: int) -> Self:
         """Return the item of a reply that was made at the server's time `now_ms`."""
         ttl = max(0, item.expires_at_ms - now_ms) / 1000 if item.expires_at_ms else None
-        return cls(item.key.decode(), item.value, item.revision, ttl, item.expires_at_ms)
+        fields = item.key.decode(), item.value, item.revision, ttl, item.expires_at_ms
+        return cast("Self", _TypedItem(*fields, item.kind)) if item.kind else cls(*fields)
+
+    @property
+    def kind(self) -> int:
+        """0 for a string; `vaylix_protocol.hashes` has the kind of a hash, and decodes it."""
+        return 0
 
     @property
     def lock_value(self) -> bytes | None:
@@ -54,6 +60,13 @@ class Item:
     def tag(self) -> vtp.Tag:
         """What WAIT compares: it differs after a write, a delete or the expiry."""
         return vtp.Tag(self.revision, 0 if self.value is None else 1)
+
+
+@dataclass(frozen=True, slots=True)
+class _TypedItem(Item):
+    """A subclass, so that the fields and the text of a string's item have no kind."""
+
+    kind: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,6 +66,7 @@ __all__ = [
     "UnconfirmedError",
     "UnsupportedCommandError",
     "WatchTimeoutError",
+    "WrongKindError",
 ]
 
 # Programs expect these causes at the end of `str()`, so the remedy stands before them.
@@ -262,6 +263,10 @@ class OnceKeyInUseError(ServerError):
     """ENG-018 the once key holds the record of another request, or another value."""
 
 
+class WrongKindError(ServerError):
+    """ENG-020 a command for strings on a hash, ENG-021 a value that does not fit its kind."""
+
+
 class StorageError(ServerError):
     """ENG-011, SRV-004, SRV-025, SRV-026 the server's storage failed."""
 
@@ -312,6 +317,8 @@ _CLASSES: Final[Mapping[ErrorCode, type[ServerError]]] = MappingProxyType(
         ErrorCode.NUMERIC_OVERFLOW: NumericOverflowError,
         ErrorCode.UNSUPPORTED_IN_TRANSACTION: UnsupportedCommandError,
         ErrorCode.ONCE_KEY_IN_USE: OnceKeyInUseError,
+        ErrorCode.WRONG_KIND: WrongKindError,
+        ErrorCode.INVALID_TYPED_VALUE: WrongKindError,
     }
 )
 

@@ -41,7 +41,7 @@ def answer_for(
 ) -> tuple[Response, Index]:
     """Return the response for a key that has just been read."""
     if entry.value is None:
-        index = index_of(0, status.removals_of(entry.key, now_ms))
+        index = index_of(entry.index, status.removals_of(entry.key, now_ms))
         return Response(404, b"", index.value, TEXT), index
     index = index_of_present(entry.index, status.removals_of(entry.key + META, now_ms))
     if is_raw:
@@ -68,6 +68,9 @@ async def _read_prefix(store: Store, prefix: bytes, separator: bytes | None) -> 
             highest = max(highest, last_change_of(entry, view.items, view.now_ms, removals))
             if entry.held_until_ms:
                 ends.append(entry.held_until_ms)
+            # A hash is not listed, but it may stand for a folder.
+            if entry.value is None and not (separator and separator in key[len(prefix) :]):
+                continue
             shown = entry.shown() if separator is None else _cut(key, prefix, separator)
             elements.append(encode(shown))
     index = index_of(highest, removals, is_complete=view.tag is not None)

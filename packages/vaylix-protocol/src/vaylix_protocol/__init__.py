@@ -38,7 +38,9 @@ from vaylix_protocol._coordination import (
     RevisionGuard,
     Selector,
     Tag,
+    TypedItem,
     ValueGuard,
+    make_item,
 )
 from vaylix_protocol._events import (
     NO_METADATA,
@@ -183,6 +185,7 @@ __all__ = [
     "Tag",
     "Target",
     "TimeUnit",
+    "TypedItem",
     "Value",
     "ValueGuard",
     "command_phrase",
@@ -192,6 +195,7 @@ __all__ = [
     "errors_markdown",
     "format_reply",
     "help_text",
+    "make_item",
     "parse_command",
     "usage_hint",
 ]

@@ -50,6 +50,8 @@ class Capabilities(enum.IntFlag):
 
     REPEATED_LOGIN asks a server not to count a wrong password towards a lockout again. A server
     that complies ends the message of SRV-008 with "counted once".
+
+    KINDS says that the client can read items that are no strings. Others get no such value.
     """
 
     NONE = 0x00
@@ -64,6 +66,7 @@ class Capabilities(enum.IntFlag):
     HIGHEST_LIMITS = 0x40
     RECOVERY = 0x80
     REPEATED_LOGIN = 0x100
+    KINDS = 0x200
 
 
 class Status(enum.IntEnum):
@@ -212,3 +215,4 @@ class Opcode(enum.IntEnum):
     DUMP_DOWNLOAD = 0xF1
     DUMP_UPLOAD = 0xF2
     RECOVER_AFTER = 0xF3
+    SET_TYPED = 0xF4

@@ -39,6 +39,26 @@ class Item(msgspec.Struct, frozen=True, gc=False):
         """The tag of this key, for WAIT."""
         return Tag(self.revision, 0 if self.value is None else 1)
 
+    @property
+    def kind(self) -> int:
+        """The type of the value: 0 for a string, or `hashes.KIND`."""
+        return 0
+
+
+class TypedItem(Item, frozen=True, gc=False):
+    """An item that is no string. A subclass, since programs unpack the four fields of `Item`."""
+
+    kind: int
+
+
+def make_item(
+    key: bytes, value: bytes | None, revision: int, expires_at_ms: int, kind: int
+) -> Item:
+    """Return an `Item` for kind 0, and a `TypedItem` otherwise."""
+    if kind:
+        return TypedItem(key, value, revision, expires_at_ms, kind)
+    return Item(key, value, revision, expires_at_ms)
+
 
 class ItemGroup(msgspec.Struct, frozen=True, gc=False):
     """Some of the items below a prefix. Equal digests mean equal items, on every node."""
@@ -64,7 +84,7 @@ class RevisionGuard(msgspec.Struct, frozen=True, gc=False):
 
 
 class ValueGuard(msgspec.Struct, frozen=True, gc=False):
-    """Holds if the key exists with this value."""
+    """Holds if the key is a string with this value."""
 
     key: bytes
     value: bytes

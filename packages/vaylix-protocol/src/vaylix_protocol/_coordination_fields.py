@@ -14,6 +14,7 @@ from vaylix_protocol._coordination import (
     RevisionGuard,
     Selector,
     Tag,
+    TypedItem,
     ValueGuard,
 )
 from vaylix_protocol._fields import (
@@ -30,6 +31,7 @@ from vaylix_protocol._fields import (
     repeated,
 )
 from vaylix_protocol._primitives import write_key16, write_u16
+from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
 if TYPE_CHECKING:
     from vaylix_protocol._primitives import Reader
@@ -38,8 +40,19 @@ if TYPE_CHECKING:
 TAG: Final = record(Tag, U64, U32)
 _ITEM: Final = record(Item, KEY, optional(VALUE), U64, U64)
 _NUMBER_LIST: Final = repeated(U64)
-_VALUE_HEAD: Final = struct.Struct(">?I").pack
+_VALUE_HEAD: Final = struct.Struct(">BI").pack
 _NUMBERS: Final = struct.Struct(">QQ").pack
+# The value of a `TypedItem` has this plus its kind in place of the flag 1.
+_TYPED: Final = 0x80
+
+
+def _read_item(reader: Reader) -> object:
+    key, flag = reader.key16(), reader.u8()
+    if flag <= 1:
+        return Item(key, reader.value() if flag else None, reader.u64(), reader.u64())
+    if flag <= _TYPED:
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+    return TypedItem(key, reader.value(), reader.u64(), reader.u64(), flag - _TYPED)
 
 
 def _write_item(item: object) -> bytes:
@@ -49,7 +62,8 @@ def _write_item(item: object) -> bytes:
             numbers = _NUMBERS(item.revision, item.expires_at_ms)
         except struct.error:
             return _ITEM.write(item)
-        return write_key16(item.key) + _VALUE_HEAD(1, len(item.value)) + item.value + numbers
+        flag = _TYPED + item.kind if type(item) is TypedItem else 1
+        return write_key16(item.key) + _VALUE_HEAD(flag, len(item.value)) + item.value + numbers
     return _ITEM.write(item)
 
 
@@ -66,7 +80,7 @@ def _write_digests(digests: object) -> bytes:
     return _NUMBER_LIST.write(digests)
 
 
-ITEMS: Final = repeated(Field(_ITEM.name, _ITEM.read, _write_item))
+ITEMS: Final = repeated(Field(_ITEM.name, _read_item, _write_item))
 DIGESTS: Final = Field(_NUMBER_LIST.name, _read_digests, _write_digests)
 GROUPS: Final = repeated(record(ItemGroup, U64, ITEMS))
 SELECTORS: Final = repeated(record(Selector, KEY, TAG, BOOL))

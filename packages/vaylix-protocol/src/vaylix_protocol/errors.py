@@ -150,6 +150,12 @@ class ErrorCode(enum.Enum):
         ),
     )
     ENG_019 = ("ENG-019", "Invalid Atomic Request", "invalid ATOMIC: {detail}")
+    ENG_020 = (
+        "ENG-020",
+        "Wrong Kind",
+        "key '{key}' holds no string; use the Redis port, or replace it with SET or DEL",
+    )
+    ENG_021 = ("ENG-021", "Invalid Typed Value", "invalid value for key '{key}': {detail}")
     TRN_001 = ("TRN-001", "Invalid Frame", "invalid frame")
     TRN_002 = ("TRN-002", "Unknown Opcode", "unknown opcode: 0x{opcode:02x}")
     TRN_003 = ("TRN-003", "Unknown Status", "unknown status: 0x{status:02x}")
@@ -335,6 +341,8 @@ class ErrorCode(enum.Enum):
     UNSUPPORTED_IN_TRANSACTION = ENG_017
     ONCE_KEY_IN_USE = ENG_018
     INVALID_ATOMIC = ENG_019
+    WRONG_KIND = ENG_020
+    INVALID_TYPED_VALUE = ENG_021
     INVALID_FRAME = TRN_001
     UNKNOWN_OPCODE = TRN_002
     UNKNOWN_STATUS = TRN_003

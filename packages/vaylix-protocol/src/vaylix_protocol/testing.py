@@ -224,6 +224,7 @@ def _field_values() -> dict[fields.Field, st.SearchStrategy[object]]:
         fields.OPTIONAL_U64: st.none() | number,
         fields.PAIRS: _tuples(st.tuples(key, value)),
         fields.TEXT: text,
+        fields.U16: st.integers(0, U16_MAX),
         fields.U32: st.integers(0, 2**32 - 1),
         fields.U64: number,
         fields.VALUE: value,

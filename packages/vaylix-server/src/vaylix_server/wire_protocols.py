@@ -415,6 +415,10 @@ class ServerStatus:
         """Return whether all nodes support `vaylix_protocol.port_commands`; that never ends."""
         return False
 
+    def has_kinds(self) -> bool:
+        """Return whether `SetTyped` is admitted. A port must check the `kind` of items anyway."""
+        return False
+
     def node_name(self) -> str:
         """Return the id of this node."""
         return "vaylix"

@@ -31,8 +31,8 @@ def permission_name(kind: type[log.Command]) -> str | None:
 
 def test_wire_and_log_records_of_data_commands_agree():
     queued = {kind: record.logged_as for kind, record in DATA.items() if record.is_queueable}
-    # Only ATOMIC holds an absolute expiry.
-    assert {*queued.values(), log.ExpireAt} == set(get_args(log.SimpleCommand))
+    # Only ATOMIC holds an absolute expiry, or a kind.
+    assert {*queued.values(), log.ExpireAt, log.SetTyped} == set(get_args(log.SimpleCommand))
     assert set(queued) == {kind for kind in COMMANDS if kind.spec.queueable}
     for kind, record in DATA.items():
         operation = OPERATIONS[record.logged_as]

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 __all__ = [
+    "KIND_MAX",
     "U64_MAX",
     "Add",
     "AdvanceRevisions",
@@ -64,6 +65,7 @@ __all__ = [
     "RestoreChunk",
     "RestoreCommand",
     "RestoreCommit",
+    "RestoreTypedChunk",
     "ReturningWrite",
     "RevisionGuard",
     "Scan",
@@ -72,6 +74,7 @@ __all__ = [
     "SetNx",
     "SetOptions",
     "SetRange",
+    "SetTyped",
     "SimpleCommand",
     "Stat",
     "StrLen",
@@ -85,11 +88,14 @@ __all__ = [
 ]
 
 U64_MAX: Final = 2**64 - 1
+# The kind of a string is 0. The storage keeps the others, and does not know what they mean.
+KIND_MAX: Final = 7
 
 # An unsigned 64-bit number.
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 # A size of a value, or a position in one. No server allows larger values.
 ValueSize = Annotated[int, msgspec.Meta(ge=0, le=8 * 1024 * 1024)]
+Kind = Annotated[int, msgspec.Meta(ge=0, le=KIND_MAX)]
 
 
 def milliseconds(seconds: int) -> int:
@@ -260,6 +266,15 @@ class ExpireIf(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=18):
     condition: ExpireCondition
 
 
+class SetTyped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=19):
+    """Write a value with its kind, and an expiry as in `ExpireAt`: 0 is none, None keeps it."""
+
+    key: bytes
+    value: bytes
+    kind: Kind
+    expires_at_ms: Unsigned | None = 0
+
+
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=32):
     """Read a value."""
 
@@ -301,7 +316,7 @@ class Count(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=38):
 
 
 class List(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=39):
-    """Read all keys and values."""
+    """Read all strings with their keys."""
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=40):
@@ -358,6 +373,7 @@ class StrLen(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=45):
 AtomicPart: TypeAlias = (
     Set
     | SetNx
+    | SetTyped
     | GetDel
     | GetEx
     | Del
@@ -388,7 +404,7 @@ class RevisionGuard(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class ValueGuard(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
-    """Holds if the key exists with this value."""
+    """Holds if the key is a string with this value."""
 
     key: bytes
     value: bytes
@@ -441,6 +457,13 @@ class RestoreChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6
     entries: tuple[tuple[bytes, bytes, Unsigned, Unsigned], ...]
 
 
+class RestoreTypedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=72):
+    """Do the same for entries that end with their kind."""
+
+    restore_id: bytes
+    entries: tuple[tuple[bytes, bytes, Unsigned, Unsigned, Kind], ...]
+
+
 class RestoreCommit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=67):
     """Replace the live keyspace with what was built, if all `chunk_count` chunks came."""
 
@@ -481,6 +504,7 @@ Command: TypeAlias = (
     | ExecEach
     | Atomic
     | RestoreCommand
+    | RestoreTypedChunk
     | AdvanceRevisions
     | Bounded
 )

@@ -19,6 +19,8 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
     10 ATOMIC   u64 now_ms, u8 succeeded, u64 revision, u32 n, n results, u32 m, m items
 
     item        u32 length, key, u64 revision, u64 expires_at_ms, NOT_FOUND or VALUE
+
+Where a command fails, or an item is no string, a span returns its results as objects instead.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Functions that only vaylix-server needs. They are not public, and any release may change them."""
 
 from vaylix_storage._text import as_utf8
+from vaylix_storage.keyspace._results import TypedItem
 from vaylix_storage.keyspace._scan import restricted_page
 from vaylix_storage.keyspace._table import SHARD_COUNT, revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
@@ -8,6 +9,7 @@ from vaylix_storage.logical_backup._revisions import revision_advance, with_revi
 
 __all__ = [
     "SHARD_COUNT",
+    "TypedItem",
     "advance_past",
     "as_utf8",
     "restricted_page",

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 COORDINATION: Final = frozenset(
     {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD}
 )
+# A cluster begins to list these when its upgrade is complete.
+VERSIONED: Final = COORDINATION | {Opcode.SET_TYPED}
 # These are small, and the origin of a connection shows which of them its server knows.
 RECOVERIES: Final = frozenset({Opcode.RECOVER, Opcode.RECOVER_AFTER})
 

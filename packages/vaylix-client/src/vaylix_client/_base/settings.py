@@ -53,6 +53,8 @@ class ConnectOptions(TypedDict, total=False):
       `connect_timeout_seconds`, within the timeout of the call.
     - `late_reply_seconds`: how long after a timed-out or cancelled call its late reply is waited
       for (and dropped) before the connection is given up; default 5.
+    - `kinds`: whether items show the hashes of the Redis port, with their `kind`. By default a hash
+      has the value `None`, and prefixes leave it out.
     """
 
     user: str
@@ -69,6 +71,7 @@ class ConnectOptions(TypedDict, total=False):
     retry_reads: int
     late_reply_seconds: float
     recover: bool
+    kinds: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -106,6 +109,7 @@ class Settings:
     # Whether no password was given.
     is_default_password: bool = False
     recover: bool = True
+    kinds: bool = False
     # Whether a server is to accept what any of its ports accepts.
     asks_highest_limits: bool = False
 
@@ -179,6 +183,7 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         retry_reads=options.get("retry_reads", Settings.retry_reads),
         late_reply_seconds=options.get("late_reply_seconds", Settings.late_reply_seconds),
         recover=parsed.recover and options.get("recover", Settings.recover),
+        kinds=options.get("kinds", Settings.kinds),
         socket_path=parsed.socket_path,
         other_hosts=parsed.other_hosts,
         is_default_password=password is None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -47,7 +48,8 @@ def prefix_state(runtime: Runtime, prefix: Key) -> Steps[tuple[list[Item], Tag]]
         items += page.items
         tag = page.tag
         if not page.has_more:
-            return items, tag
+            # An item without a value marks the end of a page of hashes.
+            return [item for item in items if item.value is not None], tag
 
 
 class PrefixCopy:
@@ -98,4 +100,7 @@ def _as_of(item: Item, now_ms: int) -> Item:
     if not item.expires_at_ms:
         return item
     ttl = max(0, item.expires_at_ms - now_ms) / 1000
+    if item.kind:
+        return replace(item, ttl=ttl)
+    # This is faster than `replace`.
     return Item(item.key, item.value, item.revision, ttl, item.expires_at_ms)

@@ -17,8 +17,14 @@ from vaylix_client._commands.read_commands import ReadCommands
 from vaylix_client._connection.session import not_sent_after
 from vaylix_client._connection.steps import Pause, is_transient, send
 from vaylix_client._item import Item
-from vaylix_client.errors import ClientError, ConflictError, NotSentError, OutcomeUnknownError
-from vaylix_protocol import Atomic, Del, Expiration, RevisionGuard, Set, TimeUnit
+from vaylix_client.errors import (
+    ClientError,
+    ConflictError,
+    NotSentError,
+    OutcomeUnknownError,
+    WrongKindError,
+)
+from vaylix_protocol import Atomic, Del, ErrorCode, Expiration, RevisionGuard, Set, TimeUnit
 from vaylix_protocol import Item as WireItem
 
 if TYPE_CHECKING:
@@ -80,6 +86,9 @@ def update(
         expiration = Expiration(TimeUnit.MILLISECONDS, positive_lifetime_ms(ex, "ex"))
     while True:
         item = yield from _read(runtime, name, deadline, latest)
+        if item.kind or (item.revision and item.value is None):
+            code = ErrorCode.WRONG_KIND
+            raise WrongKindError.of(code, code.message(key=item.key))
         write = _write_of(name, change(item.value), expiration)
         # A once key answers a request that has failed with that failure, even if the key is as
         # expected again. Naming the guard twice makes the next request a different one.

@@ -101,6 +101,8 @@ def new_connection(settings: Settings) -> Connection:
         capabilities |= Capabilities.RECOVERY
     if settings.asks_highest_limits:
         capabilities |= Capabilities.HIGHEST_LIMITS
+    if settings.kinds:
+        capabilities |= Capabilities.KINDS
     if settings.repeats_login:
         capabilities |= Capabilities.REPEATED_LOGIN
     return Connection(

@@ -45,6 +45,7 @@ from vaylix_protocol import (
     Set,
     SetCondition,
     SetNx,
+    SetTyped,
     Strings,
     Sum,
     TimeUnit,
@@ -125,6 +126,8 @@ class ToyStore:
             exists = command.key in self.values
             self._expire_in(command.key, command.ms - (self.now_ms if command.is_absolute else 0))
             return Bool(exists)
+        if isinstance(command, SetTyped):
+            return ErrorCode.UNSUPPORTED_COMMAND.reply("the test server stores only strings")
         return self._read(command) or self._write(command) or self._change(command)
 
     def _read(self, command: Command) -> Reply | None:

@@ -44,7 +44,10 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Entry(msgspec.Struct, gc=False):
-    """A key as Consul's clients see it. An absent one has no value, and index 0."""
+    """A key as Consul's clients see it. An absent one has no value, and index 0.
+
+    A Redis hash has no value either, but an index: reads miss it, and conditional writes fail.
+    """
 
     key: bytes
     value: bytes | None = None
@@ -122,9 +125,11 @@ def entry_of(key: bytes, items: Items, now_ms: int) -> Entry:
     entry = Entry(key, is_delayed=is_in_delay(lock_item, now_ms))
     if main is None or main.value is None:
         return entry
-    entry.value, entry.expires_at_ms = main.value, main.expires_at_ms
     # Values that are older than revisions have revision 1.
     entry.index = max(main.revision, EMPTY_INDEX + 1)
+    if main.kind:
+        return entry
+    entry.value, entry.expires_at_ms = main.value, main.expires_at_ms
     if (meta := decoded(items.get(key + META), Meta)) is None:
         return entry
     entry.flags, entry.lock_index = meta.flags, meta.lock_index

@@ -47,6 +47,7 @@ class Failure(msgspec.Struct, frozen=True, gc=False):
 
 
 _MISSING_SESSION: Final = Failure("missing session", 500)
+_NEED_STRING: Final = frozenset({Verb.CAS, Verb.LOCK, Verb.DELETE_CAS, Verb.CHECK_NOT_EXISTS})
 
 
 class Evaluation:
@@ -87,7 +88,11 @@ class Evaluation:
                 continue
             self._guarded[operation.key] = None
             step = self._STEPS.get(operation.verb, Evaluation._check)
-            if (failure := step(self, operation, self._entry(operation.key))) is not None:
+            entry = self._entry(operation.key)
+            if entry.index and entry.value is None and operation.verb in _NEED_STRING:
+                why = f"key {_quoted(entry)} holds a Redis hash; delete it, or use another key"
+                self.failures[position] = Failure(why, 409)
+            elif (failure := step(self, operation, entry)) is not None:
                 self.failures[position] = failure
 
     def shown_results(self, revision: int) -> list[object]:

@@ -50,6 +50,7 @@ from vaylix_protocol.commands._coordination import (
     Read,
     ReadChanges,
     ReadPrefix,
+    SetTyped,
     Wait,
 )
 from vaylix_protocol.commands._data import (
@@ -206,6 +207,7 @@ __all__ = [
     "Scan",
     "Set",
     "SetNx",
+    "SetTyped",
     "ShowAudit",
     "ShowBackups",
     "ShowClients",
@@ -304,6 +306,7 @@ Command: TypeAlias = (
     | ShowLocks
     | Recover
     | RecoverAfter
+    | SetTyped
     | DumpDownload
     | DumpUpload
     | UnlockUser

@@ -14,7 +14,9 @@ from vaylix_protocol._fields import (
     OPTIONAL_KEY,
     OPTIONAL_U16,
     OPTIONAL_U64,
+    U16,
     U32,
+    VALUE,
     Field,
     one_of,
     record,
@@ -132,6 +134,28 @@ class Add(CommandBase, frozen=True, gc=False):
     ttl_ms: int | None = None
 
 
+class SetTyped(CommandBase, frozen=True, gc=False):
+    """Replace a key with a value that is no string: see `vaylix_protocol.hashes`.
+
+    `expires_at_ms` is Unix time: 0 means never, None keeps the expiry, and a past time deletes.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.SET_TYPED
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(KEY, VALUE, U16, OPTIONAL_U64),
+        reply=ReplyKind.OK,
+        permission="write",
+        queueable=False,
+        change=data.Set.spec.change,
+    )
+
+    key: bytes
+    value: bytes
+    kind: int
+    expires_at_ms: int | None = 0
+
+
 _OnNamedKeys: TypeAlias = (
     data.Get
     | data.Set
@@ -150,6 +174,7 @@ _OnNamedKeys: TypeAlias = (
     | data.Rename
     | data.RenameNx
     | Add
+    | SetTyped
 )
 AtomicPart: TypeAlias = _OnNamedKeys | ExpireMs
 

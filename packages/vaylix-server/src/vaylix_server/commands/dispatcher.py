@@ -2,8 +2,8 @@
 
 The order is observable: deadline, pipelining into a transaction, rate, payload size, decoding,
 quotas, AUTH, authentication, age of the transaction, maintenance, capacity of the transaction,
-state machine version, memory limit, permission, execution. The first check that fails decides the
-reply, and later ones are not made.
+state machine version, memory limit, permission, kinds, execution. The first check that fails
+decides the reply, and later ones are not made.
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
 from vaylix_server.commands.freshness import Freshness
-from vaylix_server.commands.handlers import data, prefixes, transactions
+from vaylix_server.commands.handlers import data, engine, prefixes, transactions
+from vaylix_server.commands.kinds import refuse_values
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import record_of
 from vaylix_server.limits.memory import may_grow
-from vaylix_server.state.machine import BASELINE_VERSION
+from vaylix_server.state.machine import BASELINE_VERSION, KINDS_VERSION
 from vaylix_server.wire_protocols import NamedRequest
 from vaylix_server.write.not_executed import VERSION_PENDING
-from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix
+from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix, SetTyped
+from vaylix_storage.commands import ExecEach as LoggedExecEach
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -177,14 +179,29 @@ class Dispatcher:
         ):
             return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
-            return self._refuse_version(request, record.since)
+            return self._refuse_version(type(request.command), record.since)
         if services.memory.is_full and may_grow(command):
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(granted, rights):
             return _refuse_rights(caller, command)
         refusal = services.direct_path.data_refusal
-        return refusal if refusal is not None and is_write(command) else None
+        return refusal if refusal is not None and is_write(command) else self._refuse_kinds(command)
+
+    def _refuse_kinds(self, command: Command) -> ErrorReply | None:
+        if not isinstance(command, (SetTyped, Atomic, LoggedExecEach)):
+            return None
+        parts: tuple[Command, ...] = (
+            (command,) if isinstance(command, SetTyped) else command.commands
+        )
+        writes = [part for part in parts if type(part) is SetTyped]
+        if not writes:
+            return None
+        if not self._is_active(KINDS_VERSION):
+            return self._refuse_version(vtp.SetTyped, KINDS_VERSION)
+        if self._services.engine is not None and not self._services.engine.path.stores_kinds:
+            return engine.refuse_kinds(self._caller)
+        return refuse_values(writes, is_trusted=not self._caller.speaks_vtp2)
 
     def _decide_server(
         self, record: ServerCommand, command: vtp.Command, request: Request
@@ -251,7 +268,7 @@ class Dispatcher:
         if transaction is not None and type(command) not in transactions.COMMANDS:
             return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
-            return self._refuse_version(request, record.since)
+            return self._refuse_version(type(request.command), record.since)
         if record.grows and services.memory.is_full:
             return services.memory.refuse()
         rights, permission = self._caller.rights, command.spec.permission
@@ -268,7 +285,7 @@ class Dispatcher:
     def _is_active(self, version: int) -> bool:
         return version <= self._services.write_path.state_machine_version
 
-    def _refuse_version(self, request: Request, since: int) -> ErrorReply:
+    def _refuse_version(self, command: type, since: int) -> ErrorReply:
         """Refuse a command that a node which has not been upgraded could not decode."""
         code, cluster = ErrorCode.UNSUPPORTED_COMMAND, self._services.cluster
         active = self._services.write_path.state_machine_version
@@ -279,7 +296,7 @@ class Dispatcher:
         if (self._services.settings.state_machine_version_max or since) < since:
             remedy += " and restart them without --state-machine-version-max"
         return code.reply(
-            f"{name_of(type(request.command))} needs state machine version {since}, and the "
+            f"{name_of(command)} needs state machine version {since}, and the "
             f"cluster is at version {active}; {remedy}, then try again",
         )
 

@@ -151,6 +151,8 @@ def _tag(tag: Tag | None) -> vtp.Tag | None:
 
 
 def _item(item: Item) -> vtp.Item:
+    if type(item) is not Item:
+        return vtp.TypedItem(item.key, item.value, item.revision, item.expires_at_ms, item.kind)
     return vtp.Item(item.key, item.value, item.revision, item.expires_at_ms)
 
 
@@ -207,6 +209,8 @@ def _failure(failure: CommandFailure) -> vtp.ErrorReply:
         return error_reply(ErrorCode.NOT_AN_INTEGER, key=key, value=failure.shown_value)
     if failure.code is FailureCode.ONCE_KEY_IN_USE:
         return error_reply(ErrorCode.ONCE_KEY_IN_USE, key=key)
+    if failure.code is FailureCode.WRONG_KIND:
+        return error_reply(ErrorCode.WRONG_KIND, key=key)
     if failure.code is FailureCode.NO_SUCH_RESTORE:
         return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=failure.message)
     return error_reply(ErrorCode.NUMERIC_OVERFLOW, key=key)

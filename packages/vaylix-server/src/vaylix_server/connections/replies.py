@@ -18,10 +18,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, ExecResults, LocalProtocolError, error_reply
+from vaylix_server.commands.kinds import without_kinds
 from vaylix_server.commands.translate import counted_reply, readable_part
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_server.write.not_executed import OUT_OF_ORDER
-from vaylix_storage.commands import Atomic, Exec, Read, ReadPrefix
+from vaylix_storage.commands import Atomic, Bounded, Exec, Read, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ class ReplyQueue:
         self.reply_bytes_max = 0
         # The same for a read, which no frame limits on the port of a plugin.
         self.read_bytes_max = 0
+        self.shows_kinds = False
         # Gets each command whose result is an error, or may hold one, and its reply.
         self.on_error: Callable[[Command, Reply], None] | None = None
 
@@ -112,6 +114,8 @@ class ReplyQueue:
 
     def _reply_to(self, command: Command, result: Outcome) -> Reply:
         reply = counted_reply(self._metrics, command, result, self.read_bytes_max)
+        if not self.shows_kinds and type(command) in (Read, ReadPrefix, Atomic, Bounded):
+            reply = without_kinds(command, reply)
         if self.on_error is not None and type(reply) in (ErrorReply, ExecResults):
             self.on_error(command, reply)
         return reply

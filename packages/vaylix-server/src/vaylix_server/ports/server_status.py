@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from vaylix_server.access import Permission
 from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
-from vaylix_storage.commands import ExecEach
+from vaylix_storage.commands import ExecEach, SetTyped
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
@@ -33,6 +33,13 @@ class LiveStatus(ServerStatus):
     def has_port_commands(self) -> bool:
         """See `ServerStatus`."""
         return self._services.write_path.state_machine_version >= OPERATIONS[ExecEach].since
+
+    def has_kinds(self) -> bool:
+        """See `ServerStatus`."""
+        engine, version = self._services.engine, self._services.write_path.state_machine_version
+        return version >= OPERATIONS[SetTyped].since and (
+            engine is None or engine.path.stores_kinds
+        )
 
     def node_name(self) -> str:
         """See `ServerStatus`."""

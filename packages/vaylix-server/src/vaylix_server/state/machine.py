@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "BASELINE_VERSION",
+    "KINDS_VERSION",
     "SEMANTICS_VERSION",
     "SOURCES_VERSION",
     "KeyspacePayload",
@@ -61,7 +62,9 @@ __all__ = [
 # Version 6 adds `AdvanceRevisions`.
 # Version 7 adds the sources of writes, and `ClearSoleDatabase`.
 # Version 8 adds `ExecEach`, `Append`, `SetRange`, `ExpireIf`, `Stat` and `StrLen`.
-SEMANTICS_VERSION = 8
+# Version 9 adds the kinds of entries: `SetTyped` and `RestoreTypedChunk`.
+SEMANTICS_VERSION = 9
+KINDS_VERSION: Final = 9
 SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.

@@ -52,7 +52,8 @@ def _page(keyspace: Keyspace, command: ListPrefix, now_ms: int) -> tuple[list[vt
             left_bytes -= command.item_bytes + len(key) + len(value)
             if left_bytes < 0 or len(items) == count_max:
                 return items, True, last_expiry_ms
-            items.append(vtp.Item(key, value, revision, expires_at_ms))
+            kind = 0 if value else table.kind(key, now_ms)
+            items.append(vtp.make_item(key, value, revision, expires_at_ms, kind))
             if command.separator and (behind := _behind(command, key)) != key + b"\0":
                 start = behind
                 break

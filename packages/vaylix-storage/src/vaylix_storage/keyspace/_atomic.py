@@ -46,9 +46,9 @@ def _recorded(
 ) -> AtomicResult | CommandFailure | None:
     """Return the reply that the value of the once key decides; None if the request is to run."""
     once = command.once
-    if once is None or (value := state.table.value(once.key, now_ms)) is None:
+    if once is None or (entry := state.table.find(once.key, now_ms)) is None:
         return None
-    record = decode_record(value)
+    record = None if entry.kind else decode_record(entry.value)
     if record is not None and record.digest == once.digest:
         repeat = record.repeat(command.commands, now_ms)
         if repeat is not None:
@@ -83,5 +83,5 @@ def _run(state: KeyspaceState, command: c.Atomic, now_ms: int) -> AtomicResult |
 
 def _holds(guard: c.Guard, item: Item) -> bool:
     if isinstance(guard, c.ValueGuard):
-        return item.value == guard.value
+        return item.value == guard.value and not item.kind
     return item.revision == guard.revision and guard.expires_at_ms in (None, item.expires_at_ms)

@@ -10,7 +10,7 @@ import msgspec
 from vaylix_storage.commands import U64_MAX
 from vaylix_storage.errors import StorageBusyError
 from vaylix_storage.keyspace._databases import DATABASE_COUNT, database_of, sample_ranks
-from vaylix_storage.keyspace._entry import RevisedEntry, is_dead, make_entry
+from vaylix_storage.keyspace._entry import TypedEntry, is_dead, make_entry
 from vaylix_storage.keyspace._expiry import ExpiryIndex
 from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
 from vaylix_storage.keyspace._shard_iterator import ShardIterator
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 # A keyspace this small is cleared in place, which is cheaper than new shards.
 _CLEAR_IN_PLACE_KEYS_MAX: Final = 4096
-_DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, RevisedEntry])
+_DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, TypedEntry])
 
 
 class _Contents:
@@ -105,10 +105,14 @@ class DictTable:
 
     def value(self, key: bytes, now_ms: int) -> bytes | None:
         entry = self.find(key, now_ms)
-        return None if entry is None else entry.value
+        return None if entry is None or entry.kind else entry.value
 
     def values(self, keys: Iterable[bytes], now_ms: int) -> list[bytes | None]:
         return [self.value(key, now_ms) for key in keys]
+
+    def kind(self, key: bytes, now_ms: int) -> int:
+        entry = self.find(key, now_ms)
+        return 0 if entry is None else entry.kind
 
     def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
         entry = self.find(key, now_ms)
@@ -178,7 +182,9 @@ class DictTable:
     def set_expiry(self, key: bytes, expires_at_ms: int) -> None:
         entry = self.find(key, 0)
         assert entry is not None
-        self.put(key, make_entry(entry.value, entry.version, expires_at_ms, entry.revision))
+        self.put(
+            key, make_entry(entry.value, entry.version, expires_at_ms, entry.revision, entry.kind)
+        )
 
     def set_plain(self, key: bytes, value: bytes, now_ms: int) -> None:
         self.put(key, make_entry(value, self.next_version(key, now_ms), 0, self.revision))
@@ -331,7 +337,9 @@ class DictTable:
                 return FUTURE_REVISION
             if shard_of(key) != shard_index or key in shard:
                 return MISPLACED_KEY
-            entry = make_entry(found.value, found.version, found.expires_at_ms, found.revision)
+            entry = make_entry(
+                found.value, found.version, found.expires_at_ms, found.revision, found.kind
+            )
             self._store(shard, key, None, entry)
         return None
 

@@ -6,6 +6,8 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
+from vaylix_storage.commands import KIND_MAX
+
 # Revisions are exact as floats, and so in JSON and JavaScript.
 REVISION_MAX: Final = 2**53 - 1
 
@@ -14,7 +16,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """The value of a key, its version from 1 on, and when it expires: absolute, 0 for never.
 
     It has exactly these three fields, which programs encode and unpack. `make_entry` makes one
-    with a revision.
+    with a revision and a kind.
 
     It is a struct that the garbage collector does not know. Tuples leave the collector's youngest
     generation only when that is collected, which allocations less releases bring about; writes that
@@ -30,6 +32,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
         """The revision of the command that stored the value; 1 if that was before revisions."""
         return 1
 
+    @property
+    def kind(self) -> int:
+        """The type of the value; 0 for a string."""
+        return 0
+
 
 class RevisedEntry(Entry, frozen=True):
     """An entry with a revision above 1. The default lets it decode the form of `Entry`, too."""
@@ -37,8 +44,18 @@ class RevisedEntry(Entry, frozen=True):
     revision: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
-def make_entry(value: bytes, version: int, expires_at_ms: int, revision: int) -> Entry:
-    """Return an entry with a revision. With revision 1 it equals `Entry` of the other three."""
+class TypedEntry(RevisedEntry, frozen=True):
+    """An entry that is no string. The default lets it decode the forms of strings, too."""
+
+    kind: Annotated[int, msgspec.Meta(ge=1, le=KIND_MAX)] = 0
+
+
+def make_entry(
+    value: bytes, version: int, expires_at_ms: int, revision: int, kind: int = 0
+) -> Entry:
+    """Return an entry. A string with revision 1 equals `Entry` of the first three arguments."""
+    if kind:
+        return TypedEntry(value, version, expires_at_ms, revision, kind)
     if revision == 1:
         return Entry(value, version, expires_at_ms)
     return RevisedEntry(value, version, expires_at_ms, revision)

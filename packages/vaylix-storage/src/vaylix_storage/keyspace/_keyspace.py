@@ -29,6 +29,7 @@ from vaylix_storage.keyspace._prefix import indexed_count, key_tag, prefix_tag
 from vaylix_storage.keyspace._results import (
     CommandFailure,
     ExecResult,
+    FailureCode,
     Result,
     ScanPage,
     SimpleResult,
@@ -229,8 +230,8 @@ class Keyspace(KeyspaceState):
         """Carry out a transaction: whole, or not at all when a command in it fails.
 
         With `bytes_max` it also fails when its reply takes more. Without, a LIST that is too large
-        is a result like any other: a read must not decide over writes then, because replicas that
-        owe no reply do not read.
+        is a result like any other: it must not decide over writes then, because replicas that owe
+        no reply do not list.
         """
         self._table.begin()
         results: list[SimpleResult] = []
@@ -243,7 +244,8 @@ class Keyspace(KeyspaceState):
         copied_bytes = 0
         for part in command.commands:
             kind = type(part)
-            if kind in _READS and not want_results:
+            # GET fails on another kind, which takes the writes back.
+            if not want_results and kind in _READS and kind is not c.Get:
                 continue
             self.list_bytes_left = bytes_left
             result: SimpleResult
@@ -252,7 +254,9 @@ class Keyspace(KeyspaceState):
                 visits_left -= visits
             else:
                 result = _APPLY[kind](self, part, now_ms)
-            if kind in _CAN_FAIL and isinstance(result, CommandFailure):
+            if isinstance(result, CommandFailure) and (
+                kind in _CAN_FAIL or result.code is FailureCode.WRONG_KIND
+            ):
                 failure = result
                 break
             if bytes_max is not None or kind is c.List:
@@ -312,7 +316,7 @@ class Keyspace(KeyspaceState):
     # Reading
 
     def get(self, key: bytes, now_ms: int) -> bytes | None:
-        """Return the value of a key, or None."""
+        """Return the value of a key, or None if it holds no string."""
         return self._table.value(key, now_ms)
 
     def exists(self, key: bytes, now_ms: int) -> bool:
@@ -320,7 +324,7 @@ class Keyspace(KeyspaceState):
         return self._table.stamp(key, now_ms) is not None
 
     def values(self, keys: list[bytes], now_ms: int) -> list[bytes | None]:
-        """Return the values of many keys in the order asked, None where there is none."""
+        """Return the values of many keys in the order asked, None where there is no string."""
         return self._table.values(keys, now_ms)
 
     def mget(self, keys: Sequence[bytes], now_ms: int) -> tuple[bytes | None, ...]:

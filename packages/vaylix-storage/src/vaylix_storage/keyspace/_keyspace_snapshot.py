@@ -9,6 +9,8 @@ The maps are the work of the table: the native one makes no object for a key.
 In a keyspace with revisions, the first chunk is the counter, a MessagePack integer, and a revision
 above 1 is the fourth field of its entry. Without, the section is what earlier releases can read.
 While the revision clock has a lead, the first chunk is a map of counter and lead instead.
+
+An entry that is no string has five fields, the last being its kind. Earlier releases refuse it.
 """
 
 from __future__ import annotations

@@ -75,7 +75,8 @@ class Operation(Generic[_C]):
     writes: bool | Callable[[_C], bool]
     # Whether it can add a key or lengthen a value, which the memory limit refuses.
     grows: bool
-    # Whether it can return a `CommandFailure` that rolls its transaction back.
+    # Whether it can return a `CommandFailure` that rolls its transaction back, on keys that are
+    # strings. On other kinds, each command that returns or edits one string fails.
     can_fail: bool
     # The state machine version that introduced it. An older node cannot decode it.
     since: int
@@ -207,6 +208,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     Operation(
         c.SetNx, semantics.set_unless_exists, operands=_KEY_AND_VALUE, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+        value_keys=_nothing,
+    ),
+    Operation(
+        c.SetTyped, semantics.set_typed, operands=_KEY_AND_VALUE, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=9,
         value_keys=_nothing,
     ),
     Operation(
@@ -374,6 +380,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     Operation(
         c.RestoreChunk, semantics.add_to_restore, operands=_NO_KEYS, returns=_SCALAR,
         access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
+        value_keys=_nothing,
+    ),
+    Operation(
+        c.RestoreTypedChunk, semantics.add_to_restore, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=9,
         value_keys=_nothing,
     ),
     Operation(

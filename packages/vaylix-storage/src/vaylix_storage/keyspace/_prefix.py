@@ -17,6 +17,7 @@ from vaylix_storage.keyspace._results import (
     Tag,
     group_bytes,
     item_bytes,
+    make_item,
     reply_bytes,
 )
 from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX
@@ -69,7 +70,7 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
             entry = table.find(key, now_ms)
             if entry is None:
                 continue
-            item = Item(key, entry.value, entry.revision, entry.expires_at_ms)
+            item = make_item(key, entry.value, entry.revision, entry.expires_at_ms, entry.kind)
             page_bytes += item_bytes(item)
             if len(items) == count or (items and bytes_max is not None and page_bytes > bytes_max):
                 return ItemPage(now_ms, tuple(items), has_more=True, tag=tag)
@@ -122,7 +123,9 @@ def prefix_changes(
         for key in members:
             entry = table.find(key, now_ms)
             assert entry is not None
-            items.append(Item(key, entry.value, entry.revision, entry.expires_at_ms))
+            items.append(
+                make_item(key, entry.value, entry.revision, entry.expires_at_ms, entry.kind)
+            )
             size_bytes += item_bytes(items[-1])
             if bytes_max is not None and size_bytes > bytes_max:
                 return Changes(now_ms, head.gone, tuple(groups), has_more=True, tag=head.tag)

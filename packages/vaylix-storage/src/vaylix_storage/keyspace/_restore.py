@@ -59,14 +59,16 @@ class Restore:
         """Return whether it has timed out."""
         return now_ms >= self._gives_up_at_ms
 
-    def add(self, chunk: c.RestoreChunk, now_ms: int) -> SimpleResult:
+    def add(self, chunk: c.RestoreChunk | c.RestoreTypedChunk, now_ms: int) -> SimpleResult:
         """Add the entries of a chunk, unless it belongs to another restore."""
         if chunk.restore_id != self.restore_id:
             return CommandFailure(FailureCode.NO_SUCH_RESTORE)
         self._gives_up_at_ms = now_ms + RESTORE_IDLE_MS_MAX
         self.chunk_count += 1
-        for key, value, version, expires_at_ms in chunk.entries:
+        for row in chunk.entries:
+            key, value, version, expires_at_ms = row[:4]
             if not 0 < expires_at_ms <= self._begun_at_ms:
-                self.table.put(key, make_entry(value, version or 1, expires_at_ms, self._revision))
+                entry = make_entry(value, version or 1, expires_at_ms, self._revision, *row[4:])
+                self.table.put(key, entry)
                 self.entry_count += 1
         return Answer.OK

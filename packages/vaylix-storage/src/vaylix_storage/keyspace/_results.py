@@ -44,6 +44,7 @@ class FailureCode(Enum):
     LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # Its earlier name.
     NO_SUCH_RESTORE = "ENG-011"
     ONCE_KEY_IN_USE = "ENG-018"
+    WRONG_KIND = "ENG-020"
     # An equal value would make it another name of `REPLY_TOO_LARGE`.
     VALUE_TOO_LARGE = "SRV-013 value"
 
@@ -88,6 +89,8 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
                 f"key '{key}' holds the record of another request, or another value; give each "
                 "request a once key of its own"
             )
+        if self.code is FailureCode.WRONG_KIND:
+            return f"key '{key}' holds no string; use the Redis port, or replace it with SET or DEL"
         if self.code is FailureCode.VALUE_TOO_LARGE:
             return (
                 f"string exceeds maximum allowed size: it would have {self.reply_bytes} bytes, and "
@@ -122,6 +125,26 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     value: bytes | None
     revision: int
     expires_at_ms: int
+
+    @property
+    def kind(self) -> int:
+        """The type of the value; 0 for a string."""
+        return 0
+
+
+class TypedItem(Item, frozen=True, gc=False):
+    """An item that is no string. A subclass, since programs unpack the four fields of `Item`."""
+
+    kind: int
+
+
+def make_item(
+    key: bytes, value: bytes | None, revision: int, expires_at_ms: int, kind: int
+) -> Item:
+    """Return an `Item` for kind 0, and a `TypedItem` otherwise."""
+    if kind:
+        return TypedItem(key, value, revision, expires_at_ms, kind)
+    return Item(key, value, revision, expires_at_ms)
 
 
 class Tag(msgspec.Struct, frozen=True, gc=False):

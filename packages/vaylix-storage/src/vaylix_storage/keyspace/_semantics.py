@@ -2,6 +2,9 @@
 
 Every function depends on the state, the command and "now" alone. None raises; what is refused comes
 back as `CommandFailure` and has changed nothing.
+
+A command that returns or edits a string fails on an entry of another kind; MGET and LIST treat that
+as absent. Commands that replace, remove, move or expire a key take any kind. Items carry the kind.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from vaylix_storage.keyspace._results import (
     ScanPage,
     SimpleResult,
     Sum,
+    make_item,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
 from vaylix_storage.keyspace._table import REVISION_TIME_MS_MAX, SHARD_COUNT, Table
@@ -71,6 +75,10 @@ def absolute_expiry(ttl_ms: int, now_ms: int) -> int:
     return min(now_ms + ttl_ms, c.U64_MAX)
 
 
+def _wrong_kind(key: bytes) -> CommandFailure:
+    return CommandFailure(FailureCode.WRONG_KIND, key)
+
+
 def set_value(state: KeyspaceState, command: c.Set, now_ms: int) -> SimpleResult:
     """SET with its options."""
     table = state.table
@@ -79,6 +87,8 @@ def set_value(state: KeyspaceState, command: c.Set, now_ms: int) -> SimpleResult
         table.set_plain(command.key, command.value, now_ms)
         return Answer.OK
     previous = table.find(command.key, now_ms)
+    if options.return_previous and previous is not None and previous.kind:
+        return _wrong_kind(command.key)
     passes = _condition_passes(options, previous)
     if passes:
         _store(table, command, options, previous, now_ms)
@@ -114,6 +124,22 @@ def _store(
     table.put(command.key, make_entry(command.value, version, expires_at_ms, table.revision))
 
 
+def set_typed(state: KeyspaceState, command: c.SetTyped, now_ms: int) -> Answer | CommandFailure:
+    """SET with a kind."""
+    table, key, expires_at_ms = state.table, command.key, command.expires_at_ms
+    if not 0 <= command.kind <= c.KIND_MAX:
+        return _wrong_kind(key)
+    if expires_at_ms is None:
+        expires_at_ms = (table.stamp(key, now_ms) or (0, 0))[1]
+    if 0 < expires_at_ms <= now_ms:
+        table.drop(key)
+    else:
+        version = table.next_version(key, now_ms)
+        entry = make_entry(command.value, version, expires_at_ms, table.revision, command.kind)
+        table.put(key, entry)
+    return Answer.OK
+
+
 def set_unless_exists(state: KeyspaceState, command: c.SetNx, now_ms: int) -> bool:
     """SETNX."""
     table = state.table
@@ -135,6 +161,8 @@ def get_and_delete(state: KeyspaceState, command: c.GetDel, now_ms: int) -> Simp
     """GETDEL."""
     table = state.table
     entry = table.find(command.key, now_ms)
+    if entry is not None and entry.kind:
+        return _wrong_kind(command.key)
     _count_lookups(table, 1, int(entry is None))
     if entry is None:
         return Answer.NOT_FOUND
@@ -146,6 +174,8 @@ def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> Simpl
     """GETEX: the value as it was, and its time to live replaced or dropped."""
     table = state.table
     entry = table.find(command.key, now_ms)
+    if entry is not None and entry.kind:
+        return _wrong_kind(command.key)
     _count_lookups(table, 1, int(entry is None))
     if entry is None:
         return Answer.NOT_FOUND
@@ -181,6 +211,8 @@ def _add(table: Table, key: bytes, delta: int, now_ms: int) -> int | CommandFail
     """Add to a decimal in i64; it is stored in canonical form, without a time to live."""
     text = table.value(key, now_ms)
     if text is None:
+        if table.kind(key, now_ms):
+            return _wrong_kind(key)
         text = b"0"
     number = _parse_decimal(text)
     if number is None:
@@ -196,6 +228,8 @@ def add(state: KeyspaceState, command: c.Add, now_ms: int) -> Sum | CommandFailu
     """ADD: unlike INCR it keeps the expiry, and refuses a number that is not in canonical form."""
     table, key = state.table, command.key
     entry = table.find(key, now_ms) or Entry(b"0", 0, 0)
+    if entry.kind:
+        return _wrong_kind(key)
     number = _parse_decimal(entry.value)
     if number is None or b"%d" % number != entry.value:
         return CommandFailure(FailureCode.NOT_AN_INTEGER, key, entry.value[:_QUOTED_BYTES_MAX])
@@ -235,12 +269,16 @@ def _parse_decimal(text: bytes) -> int | None:
 def append(state: KeyspaceState, command: c.Append, now_ms: int) -> int | CommandFailure:
     """APPEND: it creates a key even with an empty value."""
     entry = state.table.find(command.key, now_ms) or Entry(b"", 0, 0)
+    if entry.kind:
+        return _wrong_kind(command.key)
     return _patch(state.table, command, entry, len(entry.value))
 
 
 def set_range(state: KeyspaceState, command: c.SetRange, now_ms: int) -> int | CommandFailure:
     """SETRANGE."""
     entry = state.table.find(command.key, now_ms) or Entry(b"", 0, 0)
+    if entry.kind:
+        return _wrong_kind(command.key)
     if not command.value:
         return len(entry.value)
     return _patch(state.table, command, entry, command.offset)
@@ -325,7 +363,8 @@ def _move(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool:
     # The source goes first, so renaming a key to itself finds no destination: version 1.
     table.drop(source)
     version = table.next_version(destination, now_ms)
-    table.put(destination, make_entry(entry.value, version, entry.expires_at_ms, table.revision))
+    moved = make_entry(entry.value, version, entry.expires_at_ms, table.revision, entry.kind)
+    table.put(destination, moved)
     return True
 
 
@@ -354,6 +393,8 @@ def clear_sole_database(state: KeyspaceState, _command: c.ClearSoleDatabase, now
 def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
     """GET."""
     value = state.table.value(command.key, now_ms)
+    if value is None and state.table.kind(command.key, now_ms):
+        return _wrong_kind(command.key)
     _count_lookups(state.table, 1, int(value is None))
     return Answer.NOT_FOUND if value is None else value
 
@@ -399,12 +440,17 @@ def stat(state: KeyspaceState, command: c.Stat, now_ms: int) -> Items:
 
 def _bare_item(table: Table, key: bytes, now_ms: int) -> Item:
     stamp = table.stamp(key, now_ms)
-    return Item(key, None, 0, 0) if stamp is None else Item(key, b"", *stamp)
+    if stamp is None:
+        return Item(key, None, 0, 0)
+    return make_item(key, b"", *stamp, table.kind(key, now_ms))
 
 
-def value_size(state: KeyspaceState, command: c.StrLen, now_ms: int) -> int:
+def value_size(state: KeyspaceState, command: c.StrLen, now_ms: int) -> int | CommandFailure:
     """STRLEN."""
-    return len(state.table.value(command.key, now_ms) or b"")
+    value = state.table.value(command.key, now_ms)
+    if value is None and state.table.kind(command.key, now_ms):
+        return _wrong_kind(command.key)
+    return len(value or b"")
 
 
 def item_of(table: Table, key: bytes, now_ms: int) -> Item:
@@ -412,7 +458,7 @@ def item_of(table: Table, key: bytes, now_ms: int) -> Item:
     entry = table.find(key, now_ms)
     if entry is None:
         return Item(key, None, 0, 0)
-    return Item(key, entry.value, entry.revision, entry.expires_at_ms)
+    return make_item(key, entry.value, entry.revision, entry.expires_at_ms, entry.kind)
 
 
 def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage | Changes:
@@ -466,18 +512,20 @@ def list_all(state: KeyspaceState, _command: c.List, now_ms: int) -> SimpleResul
 def live_entries(
     table: Table, now_ms: int, bytes_max: int
 ) -> list[tuple[bytes, bytes]] | CommandFailure:
-    """Return all keys and values in key order, or a failure when that exceeds `bytes_max`."""
+    """Return all strings in key order, or a failure when the entries exceed `bytes_max`.
+
+    Entries of all kinds count, since the bound also limits the time of the pass.
+    """
     listed_bytes = 4 + table.content_bytes + _LIST_ENTRY_OVERHEAD_BYTES * table.entry_count
     if listed_bytes > bytes_max and not _live_entries_fit(table, now_ms, bytes_max):
         return too_large(listed_bytes, bytes_max)
-    return sorted(_live_pairs(table, now_ms))
+    return sorted((key, entry.value) for key, entry in _live_pairs(table, now_ms) if not entry.kind)
 
 
-def _live_pairs(table: Table, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
+def _live_pairs(table: Table, now_ms: int) -> Iterator[tuple[bytes, Entry]]:
     shard_index = -1
     while (shard_index := table.next_filled(shard_index + 1)) < SHARD_COUNT:
-        for key, entry in table.entries_in(shard_index, now_ms).items():
-            yield key, entry.value
+        yield from table.entries_in(shard_index, now_ms).items()
 
 
 def _live_entries_fit(table: Table, now_ms: int, bytes_max: int) -> bool:
@@ -485,8 +533,8 @@ def _live_entries_fit(table: Table, now_ms: int, bytes_max: int) -> bool:
     if table.due_count(now_ms) == 0:
         return False
     listed_bytes = 4
-    for key, value in _live_pairs(table, now_ms):
-        listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + len(value)
+    for key, entry in _live_pairs(table, now_ms):
+        listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + len(entry.value)
         if listed_bytes > bytes_max:
             return False
     return True
@@ -522,7 +570,9 @@ def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) ->
     return Answer.OK
 
 
-def add_to_restore(state: KeyspaceState, command: c.RestoreChunk, now_ms: int) -> SimpleResult:
+def add_to_restore(
+    state: KeyspaceState, command: c.RestoreChunk | c.RestoreTypedChunk, now_ms: int
+) -> SimpleResult:
     """Add a chunk to the restore that is under way."""
     if state.restore is None:
         return CommandFailure(FailureCode.NO_SUCH_RESTORE)

@@ -109,10 +109,13 @@ class Table(Protocol):
         """Return the entry of a key that is alive at `now_ms`."""
 
     def value(self, key: bytes, now_ms: int) -> bytes | None:
-        """Return the value of a key that is alive at `now_ms`."""
+        """Return the value of a key that is alive at `now_ms`, if it is a string."""
 
     def values(self, keys: Iterable[bytes], now_ms: int) -> list[bytes | None]:
-        """Return the values of many keys, None where there is none."""
+        """Return the values of many keys, None where there is no string."""
+
+    def kind(self, key: bytes, now_ms: int) -> int:
+        """Return the kind of a key that is alive at `now_ms`, or else 0; no value is copied."""
 
     def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
         """Return revision and expiry of a key that is alive at `now_ms`; no value is copied."""

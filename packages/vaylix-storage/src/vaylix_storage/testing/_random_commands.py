@@ -20,12 +20,18 @@ def random_command(
     *,
     with_revisions: bool = False,
     with_exec_each: bool = False,
+    with_kinds: bool = False,
 ) -> c.Command:
     """Return any command that names its keys, or a transaction of several.
 
     `with_revisions` includes those that came with revisions: READ, ATOMIC, ADD and `ExpireAt`.
     `with_exec_each` includes `ExecEach`, and the commands that came with it.
+    `with_kinds` includes `SetTyped`.
     """
+    if with_kinds and chance.random() < 0.2:
+        expires_at_ms = chance.choice((None, 0, 1, c.U64_MAX))
+        typed = c.SetTyped(chance.choice(keys), chance.choice(_VALUES), 1, expires_at_ms)
+        return chance.choice((typed, c.Exec((typed, _simple(chance, keys)))))
     if with_exec_each and chance.random() < 0.3:
         parts = [chance.choice((_each_part, _simple))(chance, keys) for _ in range(4)]
         each = c.ExecEach(tuple([part for part in parts if not isinstance(part, c.Ping)]))

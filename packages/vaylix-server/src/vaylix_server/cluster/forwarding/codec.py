@@ -23,6 +23,7 @@ from vaylix_server.access import Principal, UserCommand
 from vaylix_server.state.machine import Outcome
 from vaylix_server.write.origins import Origin
 from vaylix_storage.commands import Command
+from vaylix_storage.internal import TypedItem
 
 _TUPLE: Final = 0
 _LIST: Final = 1
@@ -60,7 +61,7 @@ def _named_types(hint: object) -> dict[str, type]:
     return found
 
 
-RESULT_TYPES: Final = _named_types(Outcome)
+RESULT_TYPES: Final = _named_types(Outcome | TypedItem)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 # Decodes a run, but for its commands; raises `msgspec.MsgspecError`.
 decode_run: Final = msgspec.msgpack.Decoder(ForwardedRun).decode

@@ -104,7 +104,7 @@ def data(
         handle=handle,
         handle_with_engine=with_engine or handle,
         since=OPERATIONS[logged_as].since,
-        is_queueable=logged_as in get_args(log.SimpleCommand),
+        is_queueable=logged_as in get_args(log.SimpleCommand) and logged_as is not log.SetTyped,
     )
 
 
@@ -116,6 +116,9 @@ CLEAR_SOLE_DATABASE: Final = data(
 COMMANDS: Final[Records] = {
     vtp.Set: data(log.Set, _set),
     vtp.SetNx: data(log.SetNx, lambda c: log.SetNx(c.key, c.value)),
+    vtp.SetTyped: data(
+        log.SetTyped, lambda c: log.SetTyped(c.key, c.value, c.kind, c.expires_at_ms)
+    ),
     vtp.MSet: data(log.MSet, lambda c: log.MSet(c.pairs)),
     vtp.Incr: data(log.Incr, lambda c: log.Incr(c.key)),
     vtp.Decr: data(log.Decr, lambda c: log.Decr(c.key)),

@@ -57,6 +57,7 @@ refuse_backup: Final = _refusing(
         f"copy the keys with `vaylix-client export` and `import`, or {engine.how_to_back_up}"
     )
 )
+refuse_kinds: Final = _refusing(lambda _: "it stores no hashes; use strings, such as JSON")
 _refuse_revisions: Final = _refusing(
     lambda _: (
         "it stores no revisions; upgrade its plugin to one that declares stores_revisions, "
@@ -82,6 +83,8 @@ def needing_revisions(
 
 def serves(engine: Engine, extension: Opcode) -> bool:
     """Return whether HEALTH lists an extension."""
+    if extension is Opcode.SET_TYPED:
+        return engine.path.stores_kinds
     if extension in _NEED_REVISIONS:
         return engine.path.stores_revisions
     return extension not in {

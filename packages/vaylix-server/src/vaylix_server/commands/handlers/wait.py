@@ -9,6 +9,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.commands.actions import Action, Poll
 from vaylix_server.commands.handlers import engine, prefixes
+from vaylix_server.commands.kinds import unmasked
 from vaylix_server.commands.spec import Records, ServerCommand
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def handle(caller: Caller, request: vtp.Request, admitted_rights: Rights | None 
         has_engine = services.engine is not None
         refusal = engine.refuse_prefix(caller) if has_engine else services.index.refusal()
     refusal = refusal or services.waits.refusal(command)
-    return refusal or Poll(partial(services.waits.start, command, find_refusal))
+    return refusal or Poll(partial(services.waits.start, unmasked(command), find_refusal))
 
 
 def _refuse_size(command: vtp.Wait, key_bytes_max: int) -> ErrorReply | None:

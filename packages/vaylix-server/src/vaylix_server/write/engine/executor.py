@@ -68,7 +68,7 @@ class BatchExecutor:
         for key, entry in entries.items():
             if key not in value_keys:
                 marked[key] = make_entry(
-                    self._unfetched, entry.version, entry.expires_at_ms, entry.revision
+                    self._unfetched, entry.version, entry.expires_at_ms, entry.revision, entry.kind
                 )
         return marked
 

@@ -107,6 +107,7 @@ class EnginePath(DirectPath):
         self._name = name
         self._store = store
         self.stores_revisions = declares(store, "stores_revisions")
+        self.stores_kinds = False
         self._accepts_engine_keys = (
             self.stores_revisions
             or declares(store, "shares_users")

@@ -104,6 +104,8 @@ static bool admits_batch(const Rules *rules, const Cover *cover, const Command *
 /* Any command but a transaction. */
 static inline bool admits_operands(const Rules *rules, const Command *command) {
     const Cover *cover = command->traits & TRAIT_WRITE_ACCESS ? &rules->writable : &rules->readable;
+    /* Only the dispatcher knows which kinds may be stored. */
+    if (command->tag == TAG_SET_TYPED) return false;
     if (command->key.data == NULL) return admits_batch(rules, cover, command);
     if (!admits_key(rules, cover, command->key)) return false;
     if (LAYOUTS[command->tag].fields[2] == FIELD_VALUE_BYTES_MAX

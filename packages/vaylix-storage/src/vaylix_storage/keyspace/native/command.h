@@ -8,6 +8,7 @@
 
 #include <string.h>
 
+#include "entry.h"
 #include "messagepack.h"
 
 /* The tags of `commands.py`. */
@@ -15,9 +16,9 @@ enum {
     TAG_SET = 1, TAG_SET_NX = 2, TAG_GET_DEL = 3, TAG_GET_EX = 4, TAG_DEL = 5, TAG_MSET = 6,
     TAG_INCR = 7, TAG_DECR = 8, TAG_EXPIRE = 9, TAG_PERSIST = 10, TAG_RENAME = 11,
     TAG_RENAME_NX = 12, TAG_ADD = 14, TAG_EXPIRE_AT = 15, TAG_APPEND = 16, TAG_SET_RANGE = 17,
-    TAG_EXPIRE_IF = 18, TAG_GET = 32, TAG_EXISTS = 33, TAG_MGET = 34, TAG_TTL = 35, TAG_READ = 41,
-    TAG_STAT = 44, TAG_STR_LEN = 45, TAG_EXEC = 64, TAG_BOUNDED = 68, TAG_ATOMIC = 69,
-    TAG_EXEC_EACH = 71, TAG_COUNT
+    TAG_EXPIRE_IF = 18, TAG_SET_TYPED = 19, TAG_GET = 32, TAG_EXISTS = 33, TAG_MGET = 34,
+    TAG_TTL = 35, TAG_READ = 41, TAG_STAT = 44, TAG_STR_LEN = 45, TAG_EXEC = 64, TAG_BOUNDED = 68,
+    TAG_ATOMIC = 69, TAG_EXEC_EACH = 71, TAG_COUNT
 };
 enum { TAG_REVISION_GUARD = 1, TAG_VALUE_GUARD = 2 };
 /* Of `SetCondition` and `ExpireCondition`. */
@@ -32,7 +33,6 @@ enum {
     /* A transaction has these if one of its parts has. */
     TRAIT_WRITES = 1,
     TRAIT_RETURNS_DATA = 2,
-    TRAIT_CAN_FAIL = 4,
     TRAIT_NEEDS_REVISIONS = 8,
     TRAITS_OF_PARTS = 15,
     /* It needs the permission to write, not that to read. */
@@ -49,6 +49,7 @@ typedef enum {
     FIELD_KEY,
     FIELD_DESTINATION,
     FIELD_VALUE,
+    FIELD_KIND,
     FIELD_KEYS,
     FIELD_PAIRS,
     FIELD_TIME,
@@ -82,21 +83,22 @@ typedef struct {
 static const Layout LAYOUTS[TAG_COUNT] = {
     [TAG_SET] = {WRITING | TRAIT_IS_BOUNDABLE, 3, {FIELD_KEY, FIELD_VALUE, FIELD_OPTIONS}},
     [TAG_SET_NX] = {WRITING, 2, {FIELD_KEY, FIELD_VALUE}},
+    [TAG_SET_TYPED] = {WRITING, 4, {FIELD_KEY, FIELD_VALUE, FIELD_KIND, FIELD_OPTIONAL_TIME}},
     [TAG_GET_DEL] = {WRITING | RETURNING, 1, {FIELD_KEY}},
     [TAG_GET_EX] = {WRITING | RETURNING, 3, {FIELD_KEY, FIELD_OPTIONAL_TIME, FIELD_PERSIST}},
     [TAG_DEL] = {WRITING, 1, {FIELD_KEYS}},
     [TAG_MSET] = {WRITING, 1, {FIELD_PAIRS}},
-    [TAG_INCR] = {WRITING | TRAIT_CAN_FAIL, 1, {FIELD_KEY}},
-    [TAG_DECR] = {WRITING | TRAIT_CAN_FAIL, 1, {FIELD_KEY}},
+    [TAG_INCR] = {WRITING, 1, {FIELD_KEY}},
+    [TAG_DECR] = {WRITING, 1, {FIELD_KEY}},
     [TAG_EXPIRE] = {WRITING, 2, {FIELD_KEY, FIELD_TIME}},
     [TAG_PERSIST] = {WRITING, 1, {FIELD_KEY}},
     [TAG_RENAME] = {WRITING, 2, {FIELD_KEY, FIELD_DESTINATION}},
     [TAG_RENAME_NX] = {WRITING, 2, {FIELD_KEY, FIELD_DESTINATION}},
-    [TAG_ADD] = {WRITING | TRAIT_CAN_FAIL | TRAIT_NEEDS_REVISIONS,
+    [TAG_ADD] = {WRITING | TRAIT_NEEDS_REVISIONS,
                  3, {FIELD_KEY, FIELD_DELTA, FIELD_OPTIONAL_TIME}},
     [TAG_EXPIRE_AT] = {WRITING | TRAIT_NEEDS_REVISIONS, 2, {FIELD_KEY, FIELD_TIME}},
-    [TAG_APPEND] = {WRITING_8 | TRAIT_CAN_FAIL, 3, {FIELD_KEY, FIELD_VALUE, FIELD_VALUE_BYTES_MAX}},
-    [TAG_SET_RANGE] = {WRITING_8 | TRAIT_CAN_FAIL,
+    [TAG_APPEND] = {WRITING_8, 3, {FIELD_KEY, FIELD_VALUE, FIELD_VALUE_BYTES_MAX}},
+    [TAG_SET_RANGE] = {WRITING_8,
                        4, {FIELD_KEY, FIELD_VALUE, FIELD_VALUE_BYTES_MAX, FIELD_OFFSET}},
     [TAG_EXPIRE_IF] = {WRITING_8, 4, {FIELD_KEY, FIELD_TIME, FIELD_ABSOLUTE, FIELD_CONDITION}},
     [TAG_GET] = {PART | TRAIT_RETURNS_DATA, 1, {FIELD_KEY}},
@@ -129,7 +131,7 @@ typedef struct {
 typedef struct {
     uint8_t tag;
     uint16_t traits;
-    uint8_t condition;
+    uint8_t condition, kind;
     bool is_bounded, has_time, has_version, keep_ttl, persist, is_absolute;
     Slice key;
     /* Or the destination. */
@@ -223,6 +225,7 @@ static inline bool parse_field(Reader *reader, Command *command, Field field) {
     case FIELD_KEY: return mp_bytes(reader, &command->key);
     case FIELD_DESTINATION:
     case FIELD_VALUE: return mp_bytes(reader, &command->value);
+    case FIELD_KIND: return mp_byte(reader, &command->kind) && command->kind <= VX_KIND_MAX;
     case FIELD_TIME: return mp_unsigned(reader, &command->time_ms);
     case FIELD_OPTIONAL_TIME: return parse_optional(reader, &command->has_time, &command->time_ms);
     case FIELD_PERSIST: return mp_bool(reader, &command->persist);

@@ -4,12 +4,15 @@
 
 #include "key.h"
 
-#define VX_REVISION_MAX ((UINT64_C(1) << 56) - 1)
+#define VX_REVISION_MAX ((UINT64_C(1) << 53) - 1)
+#define VX_KIND_MAX 7
 #define VX_PINS_MAX 255
 
 typedef struct vx_entry {
     uint64_t version;
-    uint64_t revision : 56;
+    uint64_t revision : 53;
+    /* 0 for a string. */
+    uint64_t kind : 3;
     /* Owners beside the first: iterations, replies. A pinned entry is replaced, never changed. */
     uint64_t pins : 8;
     /* 0 for never. */

@@ -88,7 +88,7 @@ static bool guards_hold(const Execution *run, Items guards) {
     while (next_guard(&guards, &guard)) {
         const vx_entry *entry = find_guarded(run, &guard);
         if (guard.tag == TAG_VALUE_GUARD) {
-            if (entry == NULL || !slices_equal(value_of(entry), guard.value)) return false;
+            if (!entry || entry->kind || !slices_equal(value_of(entry), guard.value)) return false;
             continue;
         }
         if (guard.revision != (entry ? entry->revision : 0)) return false;

@@ -69,8 +69,10 @@ cdef extern from "executor.h":
         RESULT_OK, RESULT_NOT_FOUND, RESULT_VALUE, RESULT_BOOL, RESULT_COUNT, RESULT_INTEGER
         RESULT_VALUES, RESULT_SUM, RESULT_ITEMS, RESULT_EXEC, RESULT_ATOMIC, RESULT_FAILURE
         OUTCOME_NOT_AN_INTEGER, OUTCOME_OVERFLOW, OUTCOME_TOO_LARGE, OUTCOME_VALUE_TOO_LARGE
+        OUTCOME_WRONG_KIND
 
     ctypedef struct Output:
+        bint has_typed_item
         uint8_t *data
         size_t size
 

@@ -36,6 +36,8 @@ typedef struct {
      * that result is going to be replaced. */
     uint64_t reply_bytes, reply_bytes_max;
     bool is_failed;
+    /* Only this module can read such an item: its kind is the top byte of its revision. */
+    bool has_typed_item;
     /* The results are not wanted, so all values are only counted. */
     bool is_discarded;
     /* The table does not change before `output_finish`. */
@@ -49,7 +51,7 @@ static inline void output_init(Output *out, bool is_discarded) {
     out->data = out->inline_data;
     out->capacity = OUTPUT_INLINE_BYTES;
     out->size = out->borrowed_count = out->borrowed_bytes = 0;
-    out->is_failed = out->may_borrow = false;
+    out->is_failed = out->has_typed_item = out->may_borrow = false;
     out->is_discarded = is_discarded;
 }
 
@@ -160,7 +162,8 @@ static inline void put_value(Output *out, const vx_entry *entry) {
 /* An item without its last field, the value. */
 static inline void put_item_head(Output *out, Slice key, const vx_entry *entry) {
     put_bytes(out, key);
-    put_number(out, entry ? entry->revision : 0, 8);
+    out->has_typed_item |= entry && entry->kind;
+    put_number(out, entry ? (uint64_t)entry->kind << 56 | entry->revision : 0, 8);
     put_number(out, entry ? entry->expires_at_ms : 0, 8);
     out->reply_bytes += 2 + (uint64_t)key.size + 1 + 16;
 }

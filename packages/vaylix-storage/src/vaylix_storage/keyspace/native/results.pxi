@@ -9,6 +9,7 @@ cdef dict FAILURE_CODES = {
     ex.OUTCOME_OVERFLOW: _results.FailureCode.NUMERIC_OVERFLOW,
     ex.OUTCOME_TOO_LARGE: _results.FailureCode.REPLY_TOO_LARGE,
     ex.OUTCOME_VALUE_TOO_LARGE: _results.FailureCode.VALUE_TOO_LARGE,
+    ex.OUTCOME_WRONG_KIND: _results.FailureCode.WRONG_KIND,
 }
 
 
@@ -57,9 +58,14 @@ cdef tuple read_items(ex.Reader *reader):
     items = []
     for _ in range(count):
         key = read_bytes(reader)
-        revision = read_number(reader, 8)
+        kind = read_number(reader, 1)
+        revision = read_number(reader, 7)
         expires_at_ms = read_number(reader, 8)
-        items.append(_results.Item(key, read_optional_value(reader), revision, expires_at_ms))
+        value = read_optional_value(reader)
+        if kind:
+            items.append(_results.TypedItem(key, value, revision, expires_at_ms, kind))
+        else:
+            items.append(_results.Item(key, value, revision, expires_at_ms))
     return tuple(items)
 
 

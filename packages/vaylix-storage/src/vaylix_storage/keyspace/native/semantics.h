@@ -15,6 +15,7 @@ typedef enum {
     OUTCOME_OVERFLOW,
     OUTCOME_TOO_LARGE,
     OUTCOME_VALUE_TOO_LARGE,
+    OUTCOME_WRONG_KIND,
 } Outcome;
 
 /* How many keys or commands are prefetched together. */
@@ -60,12 +61,26 @@ static inline uint64_t saturating_sum(uint64_t one, uint64_t other) {
 }
 
 /* Stores a value in place of `previous`, the live entry of the key or NULL. */
-static inline Outcome store_value(
-    Execution *run, const vx_key *key, const vx_entry *previous, Slice value, uint64_t expires_at_ms
+static inline Outcome store_typed(
+    Execution *run, const vx_key *key, const vx_entry *previous, Slice value, uint64_t expires_at_ms,
+    uint8_t kind
 ) {
     uint64_t version = previous ? saturating_sum(previous->version, 1) : 1;
     return vx_put(run->table, key, (const char *)value.data, (uint32_t)value.size, version,
-                  expires_at_ms, run->table->revision) < 0 ? OUTCOME_NO_MEMORY : OUTCOME_DONE;
+                  expires_at_ms, run->table->revision, kind) < 0 ? OUTCOME_NO_MEMORY : OUTCOME_DONE;
+}
+
+static inline Outcome store_value(
+    Execution *run, const vx_key *key, const vx_entry *previous, Slice value, uint64_t expires_at_ms
+) {
+    return store_typed(run, key, previous, value, expires_at_ms, 0);
+}
+
+static inline bool is_typed(const vx_entry *entry) { return entry && entry->kind; }
+
+static inline Outcome wrong_kind(Execution *run, const Command *command) {
+    run->failed_key = command->key;
+    return OUTCOME_WRONG_KIND;
 }
 
 static inline Outcome drop_key(Execution *run, const vx_key *key) {
@@ -83,6 +98,7 @@ static Outcome set_ttl(Execution *run, const vx_key *key, uint64_t ttl_ms) {
 
 static Outcome run_set(Execution *run, const Command *set, const vx_key *key) {
     const vx_entry *previous = find_live(run, key);
+    if (set->traits & TRAIT_RETURNS_DATA && is_typed(previous)) return wrong_kind(run, set);
     bool passes = set->condition != (previous ? CONDITION_NX : CONDITION_XX);
     if (set->has_version && (!previous || previous->version != set->if_version)) passes = false;
     if (set->traits & TRAIT_RETURNS_DATA) put_value(&run->out, previous);
@@ -97,6 +113,14 @@ static Outcome run_set(Execution *run, const Command *set, const vx_key *key) {
     return store_value(run, key, previous, set->value, expires_at_ms);
 }
 
+static Outcome run_set_typed(Execution *run, const Command *set, const vx_key *key) {
+    const vx_entry *previous = find_live(run, key);
+    uint64_t expires_at_ms = set->has_time ? set->time_ms : previous ? previous->expires_at_ms : 0;
+    put_kind(&run->out, RESULT_OK);
+    if (expires_at_ms && expires_at_ms <= run->now_ms) return drop_key(run, key);
+    return store_typed(run, key, previous, set->value, expires_at_ms, set->kind);
+}
+
 static Outcome run_rename(Execution *run, const Command *rename, const vx_key *source) {
     vx_key destination;
     hash_key(&destination, rename->value);
@@ -106,8 +130,9 @@ static Outcome run_rename(Execution *run, const Command *rename, const vx_key *s
     if (!moves) return OUTCOME_DONE;
     /* The source goes last, so that a failed allocation loses no value. */
     bool is_same = entry == replaced;
-    Outcome outcome = store_value(
-        run, &destination, is_same ? NULL : replaced, value_of(entry), entry->expires_at_ms
+    Outcome outcome = store_typed(
+        run, &destination, is_same ? NULL : replaced, value_of(entry), entry->expires_at_ms,
+        entry->kind
     );
     return outcome != OUTCOME_DONE || is_same ? outcome : drop_key(run, source);
 }
@@ -139,6 +164,7 @@ static Slice format_decimal(int64_t number, uint8_t buffer[DECIMAL_BYTES_MAX]) {
 /* INCR, DECR and ADD. */
 static Outcome run_arithmetic(Execution *run, const Command *command, const vx_key *key) {
     const vx_entry *entry = find_live(run, key);
+    if (is_typed(entry)) return wrong_kind(run, command);
     bool is_add = command->tag == TAG_ADD;
     int64_t number = 0, delta = is_add ? command->delta : command->tag == TAG_INCR ? 1 : -1;
     uint8_t digits[DECIMAL_BYTES_MAX];
@@ -179,6 +205,7 @@ static inline void patch(uint8_t *value, size_t size, size_t offset, Slice part)
 /* APPEND and SETRANGE. */
 static Outcome run_patch(Execution *run, const Command *command, const vx_key *key) {
     const vx_entry *entry = find_live(run, key);
+    if (is_typed(entry)) return wrong_kind(run, command);
     bool is_append = command->tag == TAG_APPEND;
     uint32_t size = entry ? entry->value_bytes : 0, offset = is_append ? size : command->offset;
     uint64_t end = (uint64_t)offset + command->value.size;
@@ -267,7 +294,7 @@ static Outcome run_batch(Execution *run, const Command *command) {
             const vx_entry *entry = find_live(run, key);
             Outcome outcome = OUTCOME_DONE;
             if (tag == TAG_MGET) {
-                put_lookup(run, entry);
+                put_lookup(run, is_typed(entry) ? NULL : entry);
             } else if (tag == TAG_READ) {
                 put_item(out, name_of(key), entry);
             } else if (tag == TAG_STAT) {
@@ -296,6 +323,7 @@ static int64_t seconds_left(const vx_entry *entry, uint64_t now_ms) {
 static Outcome run_simple(Execution *run, const Command *command, const vx_key *key) {
     switch (command->tag) {
     case TAG_SET: return run_set(run, command, key);
+    case TAG_SET_TYPED: return run_set_typed(run, command, key);
     case TAG_INCR:
     case TAG_DECR:
     case TAG_ADD: return run_arithmetic(run, command, key);
@@ -314,6 +342,7 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
     const vx_entry *entry = find_live(run, key);
     switch (command->tag) {
     case TAG_GET:
+        if (is_typed(entry)) return wrong_kind(run, command);
         put_lookup(run, entry);
         return OUTCOME_DONE;
     case TAG_EXISTS:
@@ -323,15 +352,18 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
         put_integer(out, RESULT_INTEGER, (uint64_t)seconds_left(entry, run->now_ms));
         return OUTCOME_DONE;
     case TAG_STR_LEN:
+        if (is_typed(entry)) return wrong_kind(run, command);
         put_integer(out, RESULT_INTEGER, entry ? entry->value_bytes : 0);
         return OUTCOME_DONE;
     case TAG_SET_NX:
         put_bool(out, entry == NULL);
         return entry ? OUTCOME_DONE : store_value(run, key, NULL, command->value, 0);
     case TAG_GET_DEL:
+        if (is_typed(entry)) return wrong_kind(run, command);
         put_lookup(run, entry);
         return entry ? drop_key(run, key) : OUTCOME_DONE;
     case TAG_GET_EX:
+        if (is_typed(entry)) return wrong_kind(run, command);
         put_lookup(run, entry);
         if (entry == NULL) return OUTCOME_DONE;
         if (command->has_time) return set_ttl(run, key, command->time_ms);

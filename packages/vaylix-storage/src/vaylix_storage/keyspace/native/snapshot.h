@@ -5,7 +5,7 @@
 #include "iteration.h"
 
 /* The most that stands around the key and the value of an entry, and in front of a map. */
-#define VX_ENCODED_ENTRY_BYTES_MAX 38
+#define VX_ENCODED_ENTRY_BYTES_MAX 39
 #define VX_ENCODED_MAP_BYTES_MAX 5
 
 /* What `vx_adopt` returns. */
@@ -41,11 +41,12 @@ static char *vx_dump_entries(char *at, const vx_run *run, uint32_t count) {
     for (uint32_t index = 1; index <= count; index++) {
         const vx_entry *entry = run->entries[run->count - index];
         at = vx_dump_bytes(at, vx_key_of(entry), entry->key_bytes);
-        at = vx_dump_field(at, entry->revision == 1 ? 0x93 : 0x94, 0, 0);
+        at = vx_dump_field(at, entry->kind ? 0x95 : entry->revision == 1 ? 0x93 : 0x94, 0, 0);
         at = vx_dump_bytes(at, vx_value_of(entry), entry->value_bytes);
         at = vx_dump_number(at, entry->version);
         at = vx_dump_number(at, entry->expires_at_ms);
-        if (entry->revision != 1) at = vx_dump_number(at, entry->revision);
+        if (entry->kind || entry->revision != 1) at = vx_dump_number(at, entry->revision);
+        if (entry->kind) at = vx_dump_number(at, entry->kind);
     }
     return at;
 }
@@ -110,13 +111,16 @@ static int vx_adopt(vx_table *table, uint32_t shard, const unsigned char *map, s
         const char *value = vx_load_bytes(&source, &value_bytes);
         uint64_t version = vx_load_number(&source);
         uint64_t expires_at_ms = vx_load_number(&source);
-        uint64_t revision = fields == 4 ? vx_load_number(&source) : 1;
-        if (source.is_bad || fields < 3 || fields > 4 || !version || !revision) return VX_MALFORMED;
+        uint64_t revision = fields >= 4 ? vx_load_number(&source) : 1;
+        uint64_t kind = fields == 5 ? vx_load_number(&source) : 0;
+        if (fields == 5 && (!kind || kind > VX_KIND_MAX)) return VX_MALFORMED;
+        if (source.is_bad || fields < 3 || fields > 5 || !version || !revision) return VX_MALFORMED;
         if (revision > table->revision) return VX_FUTURE_REVISION;
         vx_key key;
         vx_key_init(&key, name, key_bytes);
         if (key.shard != shard) return VX_MISPLACED_KEY;
-        int is_new = vx_store(table, &key, value, value_bytes, version, expires_at_ms, revision);
+        int is_new =
+            vx_store(table, &key, value, value_bytes, version, expires_at_ms, revision, (uint8_t)kind);
         if (is_new <= 0) return is_new < 0 ? -1 : VX_MISPLACED_KEY;
     }
     return source.is_bad || source.at != source.end ? VX_MALFORMED : VX_ADOPTED;

@@ -224,7 +224,9 @@ cdef class Span:
         if done < self.totals.count:
             ex.add_up(rules, reader, done, &self.totals)
         self.conflict_count = run.conflict_count
-        return read_results(reader_at(results, 0), []) if run.failure_count else results
+        if run.failure_count or run.out.has_typed_item:
+            return read_results(reader_at(results, 0), [])
+        return results
 
     def limit_values(self, keyspace, uint64_t now_ms, uint64_t total_max):
         cdef ex.Reader reader = self.reader()
@@ -254,7 +256,7 @@ cdef class Span:
                 break
             vx_key_init(&key, <const char *>command.key.data, <uint32_t>command.key.size)
             entry = vx_find_live(&table.c, &key, now_ms)
-            if entry == NULL or not bytes_min <= entry.value_bytes <= bytes_max:
+            if entry == NULL or entry.kind or not bytes_min <= entry.value_bytes <= bytes_max:
                 break
             pinned = PinnedValue.__new__(PinnedValue)
             pinned.entry = vx_entry_pin(entry)

@@ -283,7 +283,7 @@ static inline int vx_move_deadline(vx_table *table, const vx_entry *old, vx_entr
 
 /* `vx_put` without the notes. Returns 1 if the key is new, 0 if not, -1 with a MemoryError. */
 static int vx_store(vx_table *table, const vx_key *key, const char *value, uint32_t value_bytes,
-                    uint64_t version, uint64_t expires_at_ms, uint64_t revision) {
+                    uint64_t version, uint64_t expires_at_ms, uint64_t revision, uint8_t kind) {
     vx_contents *contents = table->contents;
     vx_shard *shard = &contents->shards[key->shard];
     vx_slot *slot = vx_shard_find(shard, key);
@@ -303,6 +303,7 @@ static int vx_store(vx_table *table, const vx_key *key, const char *value, uint3
     entry->value_bytes = value_bytes;
     entry->version = version;
     entry->revision = revision;
+    entry->kind = kind;
     contents->content_bytes += vx_content_bytes(entry);
     if (entry == old) return 0;
     entry->epoch = contents->epoch;
@@ -319,8 +320,8 @@ static int vx_store(vx_table *table, const vx_key *key, const char *value, uint3
 
 static inline int vx_put(vx_table *table, const vx_key *key, const char *value,
                          uint32_t value_bytes, uint64_t version, uint64_t expires_at_ms,
-                         uint64_t revision) {
-    int is_new = vx_store(table, key, value, value_bytes, version, expires_at_ms, revision);
+                         uint64_t revision, uint8_t kind) {
+    int is_new = vx_store(table, key, value, value_bytes, version, expires_at_ms, revision, kind);
     if (is_new < 0) return -1;
     if (is_new) vx_note_moved(table, key);
     vx_note_changed(table, key);
@@ -374,7 +375,7 @@ static inline int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t exp
     if (!entry) return 0;
     if (vx_is_shared(table, key->shard, entry))
         return vx_put(table, key, vx_value_of(entry), entry->value_bytes, entry->version,
-                      expires_at_ms, entry->revision);
+                      expires_at_ms, entry->revision, entry->kind);
     if (vx_keep_part(table, entry, 0, 0) < 0) return -1;
     if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) return -1;
     vx_note_changed(table, key);

@@ -6,13 +6,14 @@
 # bytes of a `vx_key` must not be those of an entry.
 
 from cpython.object cimport PyObject
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 
 cdef extern from "table.h":
     ctypedef struct vx_entry:
         uint64_t version
         uint64_t revision
+        uint8_t kind
         # 0 for never.
         uint64_t expires_at_ms
         uint32_t key_bytes
@@ -93,6 +94,7 @@ cdef extern from "table.h":
         uint64_t version,
         uint64_t expires_at_ms,
         uint64_t revision,
+        uint8_t kind,
     ) except -1
     # These two do nothing if the key has no entry.
     int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t expires_at_ms) except -1

@@ -2,12 +2,12 @@
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
-from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint32_t, uint64_t
+from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from vaylix_storage.errors import StorageBusyError
 from vaylix_storage.keyspace._databases import sample_ranks
-from vaylix_storage.keyspace._entry import Entry, RevisedEntry
+from vaylix_storage.keyspace._entry import Entry, RevisedEntry, TypedEntry
 from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
 from vaylix_storage.keyspace._table import (
     BUSY,
@@ -21,6 +21,7 @@ cdef extern from "reclaim.h":
     const uint32_t VX_SHARD_COUNT
     const uint32_t VX_DATABASE_COUNT
     const uint64_t VX_REVISION_MAX
+    const uint8_t VX_KIND_MAX
     long vx_allocations_left
 
     void vx_init_hashes()
@@ -89,6 +90,9 @@ cdef inline bytes _value_object(const vx_entry *entry):
 
 
 cdef object _entry_object(const vx_entry *entry):
+    if entry.kind:
+        value = _value_object(entry)
+        return TypedEntry(value, entry.version, entry.expires_at_ms, entry.revision, entry.kind)
     if entry.revision == 1:
         return Entry(_value_object(entry), entry.version, entry.expires_at_ms)
     return RevisedEntry(_value_object(entry), entry.version, entry.expires_at_ms, entry.revision)
@@ -235,7 +239,7 @@ cdef class NativeTable:
 
     def value(self, bytes key, now_ms):
         cdef vx_entry *entry = self._find(key, _moment(now_ms))
-        return None if entry == NULL else _value_object(entry)
+        return None if entry == NULL or entry.kind else _value_object(entry)
 
     def values(self, keys, now_ms):
         cdef uint64_t moment = _moment(now_ms)
@@ -243,8 +247,12 @@ cdef class NativeTable:
         cdef list found = []
         for key in keys:
             entry = self._find(key, moment)
-            found.append(None if entry == NULL else _value_object(entry))
+            found.append(None if entry == NULL or entry.kind else _value_object(entry))
         return found
+
+    def kind(self, bytes key, now_ms):
+        cdef vx_entry *entry = self._find(key, _moment(now_ms))
+        return 0 if entry == NULL else entry.kind
 
     def stamp(self, bytes key, now_ms):
         cdef vx_entry *entry = self._find(key, _moment(now_ms))
@@ -321,21 +329,22 @@ cdef class NativeTable:
         return vx_next_revision(&self.c, _moment(now_ms))
 
     cdef int _put(
-        self, bytes key, bytes value, uint64_t version, uint64_t expires_at_ms, uint64_t revision
+        self, bytes key, bytes value, uint64_t version, uint64_t expires_at_ms, uint64_t revision,
+        uint8_t kind,
     ) except -1:
         cdef vx_key hashed
         cdef uint32_t size = _length_of(value)
-        if revision > VX_REVISION_MAX:
-            raise OverflowError("the revision is too large")
+        if revision > VX_REVISION_MAX or kind > VX_KIND_MAX:
+            raise OverflowError("the kind or the revision is too large")
         # Before the change, so that an error leaves it undone.
         self._follow()
         _hash_key(&hashed, key)
         return vx_put(
-            &self.c, &hashed, PyBytes_AS_STRING(value), size, version, expires_at_ms, revision
+            &self.c, &hashed, PyBytes_AS_STRING(value), size, version, expires_at_ms, revision, kind
         )
 
     def put(self, bytes key, entry):
-        self._put(key, entry.value, entry.version, entry.expires_at_ms, entry.revision)
+        self._put(key, entry.value, entry.version, entry.expires_at_ms, entry.revision, entry.kind)
 
     def set_expiry(self, bytes key, uint64_t expires_at_ms):
         cdef vx_key hashed
@@ -344,7 +353,7 @@ cdef class NativeTable:
         vx_set_expiry(&self.c, &hashed, expires_at_ms)
 
     def set_plain(self, bytes key, bytes value, now_ms):
-        self._put(key, value, self._next_version(key, _moment(now_ms)), 0, self.c.revision)
+        self._put(key, value, self._next_version(key, _moment(now_ms)), 0, self.c.revision, 0)
 
     def drop(self, bytes key):
         cdef vx_key hashed

@@ -1,0 +1,81 @@
+"""Hashes over VTP2: what may be stored, and what a client that knows only strings sees."""
+
+from contextlib import asynccontextmanager
+
+import vaylix_protocol as vtp
+from vaylix_protocol.hashes import KIND, encode_hash
+from vaylix_server import Settings
+from vaylix_server.testing import serve_in_memory
+
+HASH = encode_hash({b"field": b"value"})
+STORE = vtp.SetTyped(b"h", HASH, KIND)
+
+
+@asynccontextmanager
+async def with_hash(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask(STORE) == vtp.Ok()
+        yield client
+
+
+async def test_only_a_well_formed_hash_is_stored(tmp_path):
+    async with with_hash(tmp_path) as client:
+        twice, nested = b"\x82" + 2 * HASH[1:], b"\x81\xc4\x00" + b"\x91" * 100_000
+        malformed = (
+            b"",
+            b"\x80",
+            b"text",
+            HASH[:-1],
+            HASH + b"\0",
+            b"\x81\xa1f\xa1v",
+            twice,
+            nested,
+        )
+        writes = [vtp.SetTyped(b"k", value, KIND) for value in malformed]
+        for write in writes + [vtp.SetTyped(b"k", HASH, kind) for kind in (0, 2, 8, 65_535)]:
+            assert (await client.ask(write)).code == "ENG-021"
+            assert (await client.ask(vtp.Atomic((), (vtp.Set(b"k", b""), write)))).code == "ENG-021"
+        assert await client.ask(vtp.Exists(b"k")) == vtp.Bool(False)
+
+
+async def test_a_held_version_refuses_hashes(tmp_path):
+    async with serve_in_memory(tmp_path, Settings(state_machine_version_max=8)) as server:
+        client = await server.login()
+        assert b"set_typed" not in dict((await client.ask(vtp.Health())).pairs)[b"extensions"]
+        for command in (STORE, vtp.Atomic((), (STORE,))):
+            assert "needs state machine version 9" in (await client.ask(command)).message
+        assert await client.ask(vtp.Exists(b"h")) == vtp.Bool(False)
+
+
+async def test_get_refuses_a_hash_of_any_size_and_returns_a_string_with_its_bytes(tmp_path):
+    async with with_hash(tmp_path) as client:
+        for value in (HASH, encode_hash({b"f": bytes(200_000)})):
+            await client.ask(vtp.Set(b"h", value))
+            assert await client.ask(vtp.Get(b"h")) == vtp.Value(value)
+            await client.ask(vtp.SetTyped(b"h", value, KIND))
+            assert (await client.ask(vtp.Get(b"h"))).code == "ENG-020"
+
+
+async def test_the_item_of_a_hash_has_no_value_and_can_be_watched(tmp_path):
+    async with with_hash(tmp_path) as client:
+        (item,) = (await client.ask(vtp.Read((b"h",)))).items
+        assert (item.value, item.kind) == (None, 0)
+        conflict = await client.ask(vtp.Atomic((vtp.ValueGuard(b"h", HASH),), (vtp.Del((b"h",)),)))
+        assert conflict.items == (item,)
+        wait = vtp.Wait(1, (vtp.Selector(b"h", item.tag),))
+        assert await client.ask(wait) == vtp.Changed(())
+        await client.ask(vtp.Set(b"h", b"text"))
+        assert await client.ask(wait) == vtp.Changed((0,))
+
+
+async def test_pages_leave_hashes_out_and_reach_each_string(tmp_path):
+    async with with_hash(tmp_path) as client:
+        await client.ask(vtp.MSet(((b"a", b"1"), (b"z", b"2"))))
+        for count, expected in ((1, [b"1", None, b"2"]), (2, [b"1", b"2"]), (3, [b"1", b"2"])):
+            pages = [await client.ask(vtp.ReadPrefix(b"", None, count))]
+            while pages[-1].has_more:
+                pages.append(await client.ask(vtp.ReadPrefix(b"", pages[-1].items[-1].key, count)))
+            assert [item.value for page in pages for item in page.items] == expected
+        groups = (await client.ask(vtp.ReadChanges(b""))).groups
+        assert {item.key for group in groups for item in group.items} == {b"a", b"z"}
