@@ -175,3 +175,16 @@ async def test_without_revisions_keys_are_shown_and_editing_is_said_to_be_unavai
         await driver.press("e")
         await driver.see("Editing needs a revision")
         assert not [each for each in leader.received if isinstance(each, vtp.Read | vtp.Wait)]
+
+
+async def test_a_prefix_is_counted_and_deleted_once_its_name_is_typed(tmp_path):
+    async with keys_of(tmp_path, {"a/1": "", "a/2": "", "b": ""}) as (driver, client):
+        await driver.press("D", "backspace", "backspace", "enter")
+        await driver.see("an empty prefix would delete all keys")
+        driver.console.run_line("del --prefix b")
+        await driver.see("Deletes 1 key of here")
+        await driver.press("escape", "D", "enter")
+        await driver.see("Deletes 2 keys of here")
+        await driver.press(*"a/", "enter")
+        await driver.see("1 found at")
+        assert [key async for key in client.scan()] == ["b"]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, OutcomeUnknownError
 from vaylix_client.hints import remedy_for
+from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol.grammar import (
     OutputMode,
     command_phrase,
@@ -17,9 +19,9 @@ from vaylix_protocol.grammar import (
     help_text,
     parse_typed_line,
 )
-from vaylix_tui.facts.danger import Consent, consent_for
+from vaylix_tui.facts.danger import Consent, consent_for, typed_consent
 from vaylix_tui.facts.effects import effects
-from vaylix_tui.facts.text import Grade, fit
+from vaylix_tui.facts.text import Grade, counted, fit, number
 from vaylix_tui.facts.user_input import InputError
 
 if TYPE_CHECKING:
@@ -276,6 +278,44 @@ class Operations:
         text = f"backup {file} written at {node.name} and verified, by {console.user}"
         console.report(text, Grade.GOOD)
 
+    def delete_prefix(self, prefix: str) -> None:
+        """Count the keys that begin with a literal prefix, ask, and delete them."""
+        node = self._console.leader_node
+        if node is not None and not self._refuse_if_read_only():
+            self._console.work(self._delete_prefix(node, prefix))
+
+    async def _delete_prefix(self, node: NodeFacts, prefix: str) -> None:
+        console, settings = self._console, self._console.settings
+        title, execute = f"Delete the prefix {prefix}", partial(console.runner.ask, node.address)
+
+        def advance(_: int) -> None:
+            console.say(f"{title}: {progress()} …")
+
+        def progress() -> str:
+            return f"{counted(deletion.counted, 'key')} found, {number(deletion.deleted)} deleted"
+
+        try:
+            deletion = PrefixDeletion(prefix)
+        except ClientError as error:
+            console.say(error.message, Grade.BAD)
+            return
+        try:
+            await run(deletion.count(advance), execute)
+            console.say("" if deletion.counted else f"no key begins with {prefix}")
+            lines = [
+                f"Deletes {counted(deletion.counted, 'key')} of {settings.name}, in batches.",
+                "Keys that get this prefix meanwhile may be deleted, too.",
+            ]
+            consent = typed_consent(prefix, context=settings.name, is_critical=settings.is_critical)
+            if not (deletion.counted and await console.confirm(title, lines, consent)):
+                return
+            await run(deletion.delete(advance), execute)
+        except ClientError as error:
+            console.report(f"{title}: stopped with {progress()}: {_with_remedy(error)}")
+        else:
+            self.report_done(f"{title} ({counted(deletion.deleted, 'key')})")
+        console.ask_anew()
+
     # The command line
 
     def run_line(self, line: str) -> None:
@@ -287,7 +327,13 @@ class Operations:
         except (vtp.CommandError, vtp.LocalProtocolError) as error:
             self._console.say(str(error), Grade.BAD)
             return
-        self._dispatch(line.strip(), command)
+        match command:
+            case vtp.Del((b"--prefix", prefix)) if self._queue is None:
+                self.delete_prefix(prefix.decode())
+            case vtp.Del(keys) if any(key.partition(b"=")[0] == b"--prefix" for key in keys):
+                self._console.say("usage: del --prefix <prefix>, in no transaction", Grade.BAD)
+            case _:
+                self._dispatch(line.strip(), command)
 
     take_line = run_line  # An alias that existing panels may call.
 

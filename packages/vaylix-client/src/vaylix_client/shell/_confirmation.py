@@ -27,6 +27,12 @@ def question(command: Command, server: str, key_count: int | None, *, is_queued:
     return f"{when} {effect}\nGo on? [y/N] "
 
 
+def prefix_effect(prefix: str, server: str, key_count: int) -> str:
+    """Return what `del --prefix` would destroy."""
+    keys = "1 key" if key_count == 1 else f"{key_count:,} keys"
+    return f"deletes {keys} of {server} with the prefix {prefix!r}"
+
+
 def maintenance_question(leader: str) -> str:
     """Return the question before the maintenance of a leader."""
     return (

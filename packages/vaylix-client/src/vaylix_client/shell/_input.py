@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import io
 import re
+import sys
 from typing import TYPE_CHECKING, Final, Protocol
+
+import click
 
 from vaylix_client.shell._streams import unreadable_input
 from vaylix_protocol.grammar import ROOT_WORDS
@@ -67,7 +70,7 @@ class LineInput(Protocol):
         """Return how messages call the line that was read last; they may end up in a log."""
 
     def confirm(self, question: str) -> bool:
-        """Return whether the person agrees. Called only if the input is interactive."""
+        """Return whether the person agrees. Called only at a terminal, and not in a script."""
 
     def finish(self) -> None:
         """Save the history, if there is one; called at a normal end only."""
@@ -94,9 +97,10 @@ class GivenInput:
         """See `LineInput`."""
         return ""
 
-    def confirm(self, question: str) -> bool:  # noqa: ARG002 - nobody is asked
+    def confirm(self, question: str) -> bool:
         """See `LineInput`."""
-        return True
+        click.echo(question, nl=False, err=True)
+        return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
     def finish(self) -> None:
         """Nothing to keep."""

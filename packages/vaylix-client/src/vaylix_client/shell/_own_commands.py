@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
 from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
-from vaylix_client.shell._words import refuse_flag
-from vaylix_protocol.grammar import OutputMode, completions
+from vaylix_client.shell._words import DELETE_NAMES, refuse_flag
+from vaylix_protocol.grammar import OutputMode, completions, tokenize
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -21,22 +21,31 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 WATCH_OPERANDS: Final = "[--prefix] <key>"
+_DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
 _COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
 _SHELLS: Final = ("bash", "zsh", "fish")
 _FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env")
+# In or behind quotes, the word is a key.
+_PREFIX_OPTION: Final = re.compile(r"[^\"']*\s--prefix(\s|=|$)")
 _GRACE_SECONDS: Final = 5
 OVERVIEW: Final = f"""\
 Of vaylix-client itself:
   watch {WATCH_OPERANDS}
+  {_DELETE_USAGE}
   {_LOCK_USAGE}
   {_EXPORT_USAGE}
   {_IMPORT_USAGE}
   {_COMPLETION_USAGE}
 
 Some commands of Redis work too, such as keys, setex and incrby; "help redis" lists them."""
+DELETE_EXPLANATION: Final = f"""\
+{_DELETE_USAGE}
+  Count the keys that begin with <prefix>, ask, and delete them in batches. Not atomic.
+    --yes  do not ask; needed in scripts and without a terminal
+  Example: del --prefix cache/"""
 EXPLANATIONS: Final = {
     "watch": f"""\
 watch {WATCH_OPERANDS}
@@ -90,6 +99,14 @@ class WatchRequest:
 
 
 @dataclass(frozen=True, kw_only=True)
+class DeleteRequest:
+    """The arguments of `del --prefix`."""
+
+    prefix: str
+    is_confirmed: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class LockRequest:
     """The arguments of `lock`; times are seconds."""
 
@@ -121,6 +138,37 @@ class ImportRequest:
     allows_stale: bool
     format_name: str | None
     password_file: str | None
+
+
+# The commands that run within a session, on a client of their own.
+SessionRequest: TypeAlias = WatchRequest | DeleteRequest
+
+
+def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
+    """Return None for a command of the server. Raise `click.UsageError` and `CommandError`."""
+    name = line.split(maxsplit=1)[0].lower()
+    parse: Callable[[Sequence[str]], SessionRequest]
+    if name == "watch" and may_watch:
+        parse = parse_watch
+    elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
+        parse = _parse_delete
+    else:
+        return None
+    return parse(tokenize(line, is_lenient=True)[1:])
+
+
+def _parse_delete(words: Sequence[str]) -> DeleteRequest:
+    parameters: list[click.Parameter] = [
+        click.Option(["--prefix"], multiple=True, callback=_one_prefix),
+        click.Option(["--yes", "is_confirmed"], is_flag=True),
+    ]
+    return _parse(DeleteRequest, parameters, words, _DELETE_USAGE)
+
+
+def _one_prefix(_context: click.Context, _option: click.Parameter, given: Sequence[str]) -> str:
+    if len(given) != 1 or not given[0]:
+        raise click.BadParameter("give one prefix that is not empty; clear deletes all keys")
+    return _key_text(given[0]).decode()
 
 
 def parse_watch(words: Sequence[str]) -> WatchRequest:

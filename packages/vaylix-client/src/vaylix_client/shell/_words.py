@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 Words = tuple[str, ...]
 
+DELETE_NAMES: Final = ("del", "delete", "unlink")
 _ALL_DATA: Final = "vaylix_client.all_data"
 _UNQUOTED_WORD: Final = re.compile(r"[^\s\"']+")
 # Short flags may be joined, and -c to its command. A key such as `-cache` is no flag.
@@ -31,6 +32,12 @@ _VALUES: Final = {
     **dict.fromkeys(("create", "alter"), slice(4, 5)),
     "mset": slice(2, None, 2),
 }
+
+
+class _Key(str):
+    """An operand of `del` behind `--`. It gets quotes, so that it is never taken for an option."""
+
+    __slots__ = ()
 
 
 class ClientCommand(click.Command):
@@ -61,7 +68,7 @@ def checked_words(words: Words, *, has_value: bool) -> Words:
     `has_value` is false if the value comes from a file. Raise `click.UsageError` for a flag.
     """
     if click.get_current_context().meta[_ALL_DATA]:
-        return words
+        return _with_keys(words, 1)
     is_command = has_value and _is_command(words)
     values = range(len(words))[_VALUES.get(words[0].lower(), slice(0))] if is_command else ()
     end = words.index("--") if "--" in words else len(words)
@@ -72,7 +79,12 @@ def checked_words(words: Words, *, has_value: bool) -> Words:
     for position, word in enumerate(words[:end]):
         if position not in values:
             refuse_flag(word, "; if it is data, write -- before it")
-    return without
+    return _with_keys(without, end)
+
+
+def _with_keys(words: Words, start: int) -> Words:
+    is_delete = words[0].lower() in DELETE_NAMES
+    return (*words[:start], *map(_Key, words[start:])) if is_delete else words
 
 
 def refuse_flag(word: str, remedy: str = "") -> None:
@@ -93,7 +105,7 @@ def quoted(words: Words) -> str:
     """Return a line whose tokens are exactly these words."""
     return " ".join(
         word
-        if _UNQUOTED_WORD.fullmatch(word)
+        if _UNQUOTED_WORD.fullmatch(word) and not isinstance(word, _Key)
         else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"'
         for word in words
     )

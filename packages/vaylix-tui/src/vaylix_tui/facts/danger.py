@@ -46,6 +46,11 @@ def consent_for(
         name = _as_name(getattr(command, change.subject))
     else:
         name = node if change.target is vtp.Target.NODE else ""
+    return typed_consent(name, context=context, is_critical=is_critical)
+
+
+def typed_consent(name: str, *, context: str, is_critical: bool) -> Consent:
+    """Return the consent to a change of what has this name, which may be empty."""
     # A name that cannot be typed proves nothing.
     if not name.isprintable() or name != name.strip():
         name = ""

@@ -53,6 +53,7 @@ class KeysScreen(TableScreen):
         Action("e", "Edit", "Edit the value", "edit", "write", changes=True),
         Action("t", "TTL", "Set the time to live of the key", "expire", "write", changes=True),
         Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
+        Action("D", "", "Delete all keys with a prefix", "delete_prefix", "write", changes=True),
         Action("c", "Copy", "Copy the value", "copy", "read"),
         Action("x", "Hex", "Toggle between hex and text", "hex", "read"),
     )
@@ -400,6 +401,12 @@ class KeysScreen(TableScreen):
         """Delete the key."""
         if (state := self._selected) is not None:
             self.console.operations.change(vtp.Del((state.key,)), f"Delete {shown_key(state.key)}")
+
+    def do_delete_prefix(self) -> None:
+        """Type a prefix to delete; that of the selected key is proposed."""
+        name, hint = self.rows.selected or "", "The keys are counted first; * is a plain character."
+        prefix = name[: max(name.rfind("/"), name.rfind(":")) + 1]
+        self.prompt.open("delete prefix ", prefix, self.console.operations.delete_prefix, hint=hint)
 
 
 def _preview(value: bytes) -> str:

@@ -1,0 +1,51 @@
+"""The requests of long operations, which outlast a rate limit or a failover."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from vaylix_client._call import call_of, page
+from vaylix_client._connection.retry import backoff_seconds
+from vaylix_client._connection.steps import Pause, send
+from vaylix_client.errors import AuthenticationError, ClientError, NotLeaderError
+from vaylix_protocol import Scan
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from vaylix_client._call import Call
+    from vaylix_client._connection.steps import Send, Steps
+
+T = TypeVar("T")
+
+_RETRIES_MAX: Final = 10
+_PAGE_KEYS: Final = 1024
+
+
+async def run(operation: Steps[T], execute: Callable[[Call[object]], Awaitable[object]]) -> T:
+    """Return the result of an operation, whose calls go to `execute`. Raise `ClientError`."""
+    # Imported here, so that the shell starts without asyncio.
+    from vaylix_client._aio.driver import run_steps  # noqa: PLC0415
+
+    return await run_steps(operation, lambda step: execute(cast("Send", step).call))
+
+
+def retried(call: Call[T]) -> Steps[T]:
+    """Execute a call, and repeat it after errors that allow that."""
+    for attempt in range(1, _RETRIES_MAX + 1):
+        try:
+            return (yield from send(call))
+        except ClientError as error:
+            # The client has already looked for the leader, and more logins prolong a lockout.
+            if not error.retryable or isinstance(error, NotLeaderError | AuthenticationError):
+                raise
+        yield Pause(backoff_seconds(attempt, 1))
+    return (yield from send(call))
+
+
+def scan(prefix: str, cursor: int) -> Steps[tuple[int, list[str]]]:
+    """Return the next cursor, and a page of the keys below a literal prefix."""
+    # A pattern cannot escape its wildcards. As such they match themselves, among others.
+    command = Scan(cursor, prefix.partition("*")[0] + "*", _PAGE_KEYS)
+    found = yield from retried(call_of(command, page))
+    return found.cursor, [key for key in found.keys if key.startswith(prefix)]
