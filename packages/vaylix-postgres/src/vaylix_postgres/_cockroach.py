@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
 from vaylix_postgres._connection import Statement, StatementError
 from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, Row, number_of
+from vaylix_postgres._shared import shared_upgrade
 from vaylix_postgres._upgrades import Upgrade, creation_statements
 from vaylix_storage import position_of
 
@@ -70,6 +71,7 @@ EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
         ),
         at_creation=(),
     ),
+    shared_upgrade(b"EXISTS (SELECT 1 FROM [SHOW TABLES] WHERE table_name = 'vaylix_shared')"),
 )
 _WRITERS: Final = b"""
 SELECT DISTINCT quote_ident(grantee) FROM [SHOW GRANTS ON vaylix_entries]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from vaylix_postgres._arrays import bigint, bytea_array
 from vaylix_postgres._connection import Statement
-from vaylix_server.interfaces import EngineKeys, EngineView, ValuesTooLargeError
+from vaylix_server.interfaces import EngineKeys, EngineView, SharedRow, ValuesTooLargeError
 from vaylix_storage import Entry, make_entry
 
 if TYPE_CHECKING:
@@ -122,7 +122,10 @@ class Dialect(ABC):
 
 
 def view_of(
-    rows: Mapping[bytes, Row], clock: PGresult, revisions: Sequence[int] | None
+    rows: Mapping[bytes, Row],
+    clock: PGresult,
+    revisions: Sequence[int] | None,
+    shared: SharedRow | None,
 ) -> EngineView:
     """Return the entries among the rows; with `revisions` None, each has revision 1."""
     entries = {
@@ -130,7 +133,7 @@ def view_of(
         for key, (value, version, expires_at_ms, revision) in rows.items()
         if version
     }
-    return EngineView(entries, number_of(clock, 0, 0), revisions or ())
+    return EngineView(entries, number_of(clock, 0, 0), revisions or (), shared)
 
 
 def number_of(result: PGresult, row: int, column: int) -> int:

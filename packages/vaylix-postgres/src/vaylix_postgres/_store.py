@@ -27,17 +27,21 @@ import psycopg
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
 from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, view_of
 from vaylix_postgres._pool import Pool
+from vaylix_postgres._shared import SharedQuery, known_revision_of, swap_statement
 from vaylix_postgres._upgrades import apply_upgrade
 from vaylix_postgres._url import conninfo_of
 from vaylix_server.interfaces import (
     EngineKeys,
     EngineUnavailableError,
     OutcomeUnknownError,
+    SharedRow,
     TrackedChange,
 )
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
+
+    from psycopg.pq.abc import PGresult
 
     from vaylix_server.interfaces import Change, EngineView
 
@@ -62,6 +66,7 @@ class PostgresStore:
 
     accepts_engine_keys = True
     stores_revisions = True
+    shares_users = True
     upgrades_schema = True
 
     def __init__(self, url: str) -> None:
@@ -77,7 +82,12 @@ class PostgresStore:
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, from one snapshot."""
         revisions = () if isinstance(keys, EngineKeys) and keys.with_revisions else None
-        return await self._run(partial(self._query, lambda dialect: dialect.read(keys), revisions))
+        known = known_revision_of(keys)
+        return await self._run(
+            partial(
+                self._query, lambda dialect: dialect.read(keys), revisions, known_revision=known
+            )
+        )
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Read, change, write and commit; retry on a conflict."""
@@ -88,12 +98,13 @@ class PostgresStore:
 
         async def attempt(connection: Connection, dialect: Dialect) -> None:
             begin = (*dialect.begin_write, *self._priority(dialect))
-            reading = dialect.read_for_write(keys, count)
+            shared = SharedQuery(dialect, known_revision_of(keys))
+            reading = (*shared.statements, *dialect.read_for_write(keys, count))
             while True:
-                *_, found, clock = await connection.run(*begin, *reading)
+                *first, found, clock = await connection.run(*begin, *reading)
                 rows = dialect.rows_of(found)
                 revisions = None if count is None else dialect.revisions_of(clock, rows, count)
-                view = view_of(rows, clock, revisions)
+                view = view_of(rows, clock, revisions, shared.row_of(first[len(begin) :]))
                 if not _lags_the_clock(view):
                     break
                 await connection.roll_back()
@@ -112,6 +123,29 @@ class PostgresStore:
         return await self._run(
             partial(self._query, lambda dialect: dialect.scan(position, count), None)
         )
+
+    async def read_shared(self, known_revision: int) -> SharedRow:
+        """Return the row of shared users."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> SharedRow:
+            query = SharedQuery(dialect, known_revision)
+            results = await connection.run(*query.statements) if query.statements else []
+            return query.row_of(results) or SharedRow()
+
+        return await self._run(attempt)
+
+    async def swap_shared(self, expected_revision: int, row: SharedRow) -> bool:
+        """Replace that row if it has the expected revision."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> bool:
+            swap = swap_statement(dialect, expected_revision, row)
+            writes = (*dialect.begin_write, *self._priority(dialect), swap)
+            *_, swapped, _ = await _commit(connection, dialect, TrackedChange(lambda _: {}), writes)
+            return bool(swapped.command_tuples)
+
+        if self.missing_features:
+            await self._run(self._pool.detect_features)
+        return await self._run(attempt)
 
     async def tend(self) -> int:
         """Run maintenance: probe that writes work, and remove some expired entries.
@@ -151,11 +185,14 @@ class PostgresStore:
         revisions: Sequence[int] | None,
         connection: Connection,
         dialect: Dialect,
+        known_revision: int | None = None,
     ) -> EngineView:
-        *_, found, clock, _ = await connection.run(
-            *dialect.begin_read, *self._priority(dialect), query(dialect), dialect.clock, COMMIT
+        begin = (*dialect.begin_read, *self._priority(dialect))
+        shared = SharedQuery(dialect, known_revision)
+        *first, found, clock, _ = await connection.run(
+            *begin, *shared.statements, query(dialect), dialect.clock, COMMIT
         )
-        return view_of(dialect.rows_of(found), clock, revisions)
+        return view_of(dialect.rows_of(found), clock, revisions, shared.row_of(first[len(begin) :]))
 
     async def _run(self, attempt: Callable[[Connection, Dialect], Awaitable[_T]]) -> _T:
         """Run `attempt` on a pooled connection, which is closed if it has failed."""
@@ -217,14 +254,14 @@ async def _sweep(connection: Connection, dialect: Dialect) -> int:
 
 async def _commit(
     connection: Connection, dialect: Dialect, change: TrackedChange, writes: Sequence[Statement]
-) -> None:
+) -> list[PGresult]:
     """Write and commit; an error leaves the outcome unknown unless a rollback is certain."""
     if connection.is_disconnected:
         # This raises the reason, such as the timeout of an idle transaction, and commits nothing.
         await connection.run(dialect.clock)
     change.mark_committing()
     try:
-        await connection.run(*writes, COMMIT)
+        return await connection.run(*writes, COMMIT)
     except psycopg.Error as error:
         if isinstance(error, StatementError) and (
             error.position < len(writes) or (error.sqlstate or "").startswith(_ROLLED_BACK)

@@ -12,6 +12,7 @@ import psycopg
 
 from vaylix_postgres._connection import Connection, Statement, StatementError
 from vaylix_postgres._postgres.revisions import IS_MIGRATED, MIGRATE
+from vaylix_postgres._shared import shared_upgrade
 from vaylix_postgres._upgrades import Upgrade, creation_statements
 
 # Another connection creates the same catalog row, table or row type at this moment.
@@ -38,6 +39,7 @@ EXISTS (SELECT FROM pg_index
         ),
         at_creation=(b"CREATE INDEX IF NOT EXISTS " + _KEY_INDEX,),
     ),
+    shared_upgrade(b"has_table_privilege(to_regclass('vaylix_shared'), 'SELECT')"),
 )
 
 # `vaylix_care` is created last, so its existence means that the tables exist.

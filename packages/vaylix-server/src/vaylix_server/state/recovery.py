@@ -8,14 +8,17 @@ import msgspec
 
 from vaylix_server.access import (
     ADMIN_ROLE,
+    AccessState,
     Grant,
     Permission,
     ReconcileAdmin,
     encode_access_commands,
+    replacement_commands,
 )
 from vaylix_server.access.passwords import hash_password, verify_password
 from vaylix_server.errors import StartupError
 from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version
+from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
 from vaylix_server.state.sections import StateLoader
 from vaylix_storage import Batch, BatchKind, Keyspace
 
@@ -134,6 +137,17 @@ def bootstrap(
     command = ReconcileAdmin(settings.user, hash_password(settings.password))
     _append(storage, machine, clock, BatchKind.ACCESS, encode_access_commands([command]))
     return True
+
+
+def replace_users(
+    storage: Storage, machine: StateMachine, clock: TimeKeeper, wanted: AccessState
+) -> None:
+    """Log other users and roles, and end cluster maintenance. Repeat it after an interruption."""
+    if machine.maintenance_reason is not None:
+        payload = encode_maintenance(SetMaintenance("", enabled=False, reason=""))
+        _append(storage, machine, clock, BatchKind.MAINTENANCE, payload)
+    for command in replacement_commands(machine.access, wanted):
+        _append(storage, machine, clock, BatchKind.ACCESS, encode_access_commands([command]))
 
 
 def _append(

@@ -239,9 +239,7 @@ class Engine:
         had_trouble = self._trouble.is_set()
         self._trouble.clear()
         try:
-            if self.shared is not None:
-                await self.path.in_time(self.shared.join())
-            removed = await self.path.in_time(self._store.tend())
+            removed = await self.path.in_time(self._tend())
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
             self._report(error)
             self._trouble.clear()
@@ -253,6 +251,17 @@ class Engine:
             return RETRY_SECONDS
         self._problems.resolve(_PROBLEM)
         return 0.0 if removed else MAINTAIN_SECONDS
+
+    async def _tend(self) -> int:
+        # Users come first, since a read-only database has them too.
+        try:
+            if self.shared is not None:
+                await self.shared.join()
+        except UsersMismatchError:
+            # The store notices a restored table only here.
+            await self._store.tend()
+            raise
+        return await self._store.tend()
 
     def _log_clock_set_back(self, by_ms: int) -> None:
         self._log.warning(
