@@ -1,4 +1,4 @@
-"""Every release reads the dumps of the present code, as a rollback needs."""
+"""Every release reads the dumps of the present code, as a rollback needs, or refuses a hash."""
 
 import os
 import subprocess
@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 from compat.record import export, git
+from vaylix_protocol import hashes
 from vaylix_storage import Store
+from vaylix_storage.logical_backup import BackupHeader, DocumentWriter
+from vaylix_storage.logical_backup._document import TypedBackupEntry
 
 RELEASES = sorted(path.name for path in Path(__file__).with_name("releases").iterdir())
 PROGRAM = """
@@ -21,6 +24,10 @@ assert Path(vaylix_storage.__file__).is_relative_to(sys.argv[1])
 dump = Path("dump").read_bytes()
 verify_document(dump, 0, Path("dump.manifest.json").read_bytes())
 print([(entry.key, entry.value) for entry in parse_document(dump).entries])
+try:
+    print([entry.kind for entry in parse_document(Path("typed").read_bytes()).entries])
+except vaylix_storage.errors.BackupFormatError:
+    print("refused")
 """
 
 
@@ -32,6 +39,9 @@ def test_a_release_reads_a_dump_with_a_checksum(commit: str, tmp_path: Path) -> 
     with Store.open(tmp_path / "store") as store:
         store.set(b"k", b"v")
         store.backup(tmp_path / "dump")
+    writer = DocumentWriter(BackupHeader(created_at_ms=0, source_sequence=0))
+    entry = TypedBackupEntry(b"h", hashes.encode_hash({b"a": b"1"}), None, 1, hashes.KIND)
+    (tmp_path / "typed").write_bytes(writer.begin() + writer.feed([entry]) + writer.end())
     assert b'],"content_sha256":"' in (tmp_path / "dump").read_bytes()
     export(commit, tmp_path / "release", "packages/vaylix-storage/src/*")
     sources = str(tmp_path / "release/packages/vaylix-storage/src")
@@ -40,4 +50,6 @@ def test_a_release_reads_a_dump_with_a_checksum(commit: str, tmp_path: Path) -> 
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": sources},
     )
-    assert read == b"[(b'k', b'v')]\n"
+    strings, kinds = read.splitlines()
+    assert strings == b"[(b'k', b'v')]"
+    assert kinds in {b"refused", b"[1]"}

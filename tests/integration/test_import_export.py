@@ -477,10 +477,93 @@ def test_an_application_finds_its_redis_keys_on_the_redis_port(shell, valkey, re
         other.set("elsewhere", "1")
     ended = shell("import", f"redis://127.0.0.1:{valkey}/{database}")
     with redis_at(redis_port, db=database, password="vaylix") as target:
-        assert {key: target.get(key) for key in target.scan_iter()} == strings
+        assert {key: target.get(key) for key in target.scan_iter() if key != b"hash"} == strings
+        assert target.exists("hash")
         assert target.pexpiretime("plain") == LATER_MS
-    for remark in ("of type hash: 1", "of type list: 1", "in database 5 (URL with /5): 1"):
+    for remark in ("of type list: 1", "in database 5 (URL with /5): 1"):
         assert remark in ended.out
+
+
+HASHES = [
+    {"key": "binary", "hash_base64": {"/w==": "", "YQ==": "AA=="}, "expires_at_ms": LATER_MS},
+    # The bytes of the next key's value.
+    {"key": "string", "value_base64": "gcQBYcQBMQ=="},
+    {"key": "text", "hash": {"a": "1"}},
+]
+
+
+def test_hashes_survive_an_export_and_the_import_of_a_backup(shell, client):
+    many = [{"key": f"z{number:03}", "hash": {"n": str(number)}} for number in range(300)]
+    assert shell("import", written(HASHES + many)).code == 0
+    assert exported(shell("export")) == HASHES + many
+    Path("dump.json").write_text(shell("backup").out)
+    client.clear()
+    assert shell("import", "dump.json").code == 0
+    assert exported(shell("export")) == HASHES + many
+
+
+def test_another_kind_is_a_conflict_and_another_order_of_fields_is_none(shell):
+    shell("import", written(HASHES))
+    reordered = HASHES[0] | {"hash_base64": {"YQ==": "AA==", "/w==": ""}}
+    changed = [reordered, HASHES[2] | {"key": "string"}, HASHES[1] | {"key": "text"}]
+    ended = shell("import", "--on-conflict=replace", written(changed))
+    assert "with the same value: 1" in ended.out
+    assert "with another value: 2" in ended.out
+    assert exported(shell("export")) == changed
+
+
+@pytest.mark.parametrize(
+    ("record", "why"),
+    [
+        ({"key": "k", "hash": {}}, "at least one field"),
+        ({"key": "k", "hash": {"a": 1}}, "Expected `str`"),
+        ({"key": "k", "hash": {"a": "1"}, "value": ""}, "and no value"),
+        (
+            {"version": 2, "entries": [{"key": "k", "kind": 1, "typed_value_base64": ""}]},
+            "not a hash",
+        ),
+        ({"version": 2, "entries": [{"key": "k", "kind": 2, "typed_value_base64": ""}]}, "kind 2"),
+    ],
+)
+def test_a_malformed_hash_is_refused(shell, client, record, why):
+    assert why in shell("import", written([record])).err
+    assert client.dbsize() == 0
+
+
+@pytest.mark.medium
+def test_hashes_come_from_redis_whole_or_are_counted(shell, valkey):
+    fields = {f"field{number}": str(number) for number in range(1000)}
+    small = [{"key": f"small{number:03}", "hash": {"n": str(number)}} for number in range(70)]
+    with redis_at(valkey) as source:
+        for each in small:
+            source.hset(each["key"], mapping=each["hash"])
+        source.hset("large", mapping=fields)
+        source.pexpireat("large", LATER_MS)
+        source.hset("oversized", mapping=dict.fromkeys(range(1000), bytes(10_000)))
+        source.execute_command("ACL SETUSER ann on >secret ~* +@all -hscan")
+    ended = shell("import", f"redis://ann:secret@127.0.0.1:{valkey}")
+    assert "may not run HSCAN: 72" in ended.out
+    ended = shell("import", f"redis://127.0.0.1:{valkey}")
+    assert "key 'oversized': the value has at least" in ended.err
+    assert "of type hash and too large: 1" in ended.out
+    large = {"key": "large", "hash": fields, "expires_at_ms": LATER_MS}
+    assert exported(shell("export")) == [large, *small]
+
+
+@pytest.mark.medium
+def test_a_server_without_hashes_refuses_a_file_and_takes_the_strings_of_redis(
+    shell, valkey, tmp_path
+):
+    with redis_at(valkey) as source:
+        source.hset("hash", "a", "1")
+        source.set("a", "1")
+    with ServerProcess(tmp_path / "held", "--state-machine-version-max=8") as held:
+        ended = shell("import", written(HASHES[1:]), url=url_of(held))
+        assert ended.code == 1
+        assert "line 2, key 'text': the server stores no hashes" in ended.err
+        ended = shell("import", f"redis://127.0.0.1:{valkey}", url=url_of(held))
+        assert "left out, of type hash: 1\n  note: the server stores no hashes" in ended.out
+        assert exported(shell("export", url=url_of(held))) == [{"key": "a", "value": "1"}]
 
 
 def test_hyperloglogs_and_databases_that_vaylix_lacks_are_pointed_out(shell, tmp_path):

@@ -18,6 +18,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
+from vaylix_protocol import hashes
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
 from vaylix_server.backups.continuous import source, writer
@@ -134,6 +135,29 @@ async def test_the_backup_needs_no_history_of_the_log_after_a_start(site) -> Non
     async with site.server() as client:
         await site.write(client, b"later", b"other")
     assert await site.restored_value() == bytes(6000)
+
+
+@pytest.mark.medium
+async def test_restore_export_and_history_keep_the_kind(site) -> None:
+    value = hashes.encode_hash({b"a": b"1"})
+    # The first is in the snapshot of the second chain, and the other in its log.
+    for key in (b"hash1", b"hash2"):
+        async with site.server() as client:
+            await site.write(client, b"text", key)
+            assert await client.ask(vtp.SetTyped(key, value, hashes.KIND)) == vtp.Ok()
+            await site.write(client, value)
+    assert sorted(site.tool("export").stdout.splitlines()) == [
+        '{"key":"hash1","hash":{"a":"1"}}',
+        '{"key":"hash2","hash":{"a":"1"}}',
+        '{"key":"k","value_base64":"gcQBYcQBMQ=="}',
+    ]
+    *_, before, after = site.tool("history", "hash2", "--values").stdout.splitlines()
+    assert before.endswith(' bytes=4 value="text"')
+    assert after.endswith(' bytes=7 type=hash hash={"a":"1"}')
+    assert site.restore().exit_code == 0
+    async with serve_in_memory(site.path / "restored", Settings(disable_auth=True)) as running:
+        dump = await (await running.handshake()).ask(vtp.Backup())
+    assert [entry.get("kind") for entry in json.loads(dump.data)["entries"]] == [1, 1, None]
 
 
 @pytest.mark.medium

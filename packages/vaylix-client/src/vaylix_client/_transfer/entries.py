@@ -37,6 +37,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     """The size of a value that was not fetched, since no request holds it. `value` is empty."""
     flags: int = 0
     """Those of Consul, which the HTTP port shows."""
+    kind: int = 0
 
     @property
     def value_bytes(self) -> int:
@@ -58,12 +59,16 @@ class Source:
 
     `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
     the keys that are not imported as they are, by reason; it is complete after the last entry.
+    `first_hash` is known for a file. With `hashes_are_optional`, a hash that the server cannot
+    store is reported like any other type that it lacks, and does not stop the import.
     """
 
     name: str
     entries: Iterable[Entry] = ()
     count: int | None = None
     largest: Sequence[Entry] = ()
+    first_hash: Entry | None = None
+    hashes_are_optional: bool = False
     remarks: Counter[str] = field(default_factory=Counter)
     warnings: list[str] = field(default_factory=list)
 

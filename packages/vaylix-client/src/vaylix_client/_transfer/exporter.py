@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, BinaryIO
 
-import msgspec
-
-from vaylix_client._transfer.formats import Line
+from vaylix_client._transfer.entries import shown_key
+from vaylix_client.errors import configuration_error
+from vaylix_protocol.exports import encode_line
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,17 +19,16 @@ def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int]
 
     `advance` gets the size of each page. Raise `ClientError`, and `OSError` for the output.
     """
-    encode, total = msgspec.json.Encoder().encode, 0
+    total = 0
     for keys in server.scan(prefix):
         for item in server.read(keys):
             if item.value is None:
                 continue
-            key, expires_at_ms = item.key.decode(), item.expires_at_ms or None
             try:
-                line = Line(key, item.value.decode(), None, expires_at_ms)
-            except UnicodeDecodeError:
-                line = Line(key, None, item.value, expires_at_ms)
-            out.write(encode(line) + b"\n")
+                line = encode_line(item.key, item.value, item.kind, item.expires_at_ms)
+            except ValueError as error:
+                raise configuration_error(f"key {shown_key(item.key)}: {error}") from None
+            out.write(line + b"\n")
             total += 1
         advance(len(keys))
     return total

@@ -61,6 +61,7 @@ def open_file(
             while some := list(islice(entries, _CHECKED_AT_ONCE)):
                 database.executemany("INSERT INTO keys VALUES (?)", [(each.key,) for each in some])
                 source.largest = largest_of([*source.largest, *some])
+                source.first_hash = source.first_hash or next((e for e in some if e.kind), None)
                 total += len(some)
                 advance(len(some))
             superseded = (number for (number,) in database.execute(_SUPERSEDED))

@@ -12,6 +12,8 @@ import msgspec
 
 from vaylix_client._transfer.entries import Entry, FormatError
 from vaylix_client._transfer.env_file import read_env
+from vaylix_protocol import hashes
+from vaylix_protocol.exports import fields_of
 from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
@@ -41,15 +43,47 @@ _FIRST_FIELDS: Final = {
 _UNIX_SECONDS: Final = range(10**9, 10**10)
 
 
-class _Record(msgspec.Struct, omit_defaults=True, gc=False):
+class _Record(msgspec.Struct, gc=False):
     key: str
     value: str | None = None
     value_base64: bytes | None = None
     expires_at_ms: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)] | None = None
 
+    def content(self) -> tuple[bytes, int]:
+        """Return the value and its kind. Raise ValueError."""
+        value = self.value_base64 if self.value is None else self.value.encode()
+        if value is None or (self.value is not None and self.value_base64 is not None):
+            raise ValueError("an entry needs either `value` or `value_base64`")
+        return value, 0
+
 
 class Line(_Record, forbid_unknown_fields=True):
     """A line of an export. Unknown fields are refused: a misspelt expiry must not be lost."""
+
+    hash: dict[str, str] | None = None
+    hash_base64: dict[bytes, bytes] | None = None
+
+    def content(self) -> tuple[bytes, int]:
+        if self.hash is None and self.hash_base64 is None:
+            return _Record.content(self)
+        given = (self.value, self.value_base64, self.hash, self.hash_base64)
+        if sum(each is not None for each in given) > 1:
+            raise ValueError("a hash needs either `hash` or `hash_base64`, and no value")
+        fields = {name.encode(): text.encode() for name, text in (self.hash or {}).items()}
+        return hashes.encode_hash(self.hash_base64 or fields), hashes.KIND
+
+
+class _BackupRecord(_Record):
+    # Beside a string it is an unknown field, which may hold anything.
+    kind: object = None
+    typed_value_base64: bytes | None = None
+
+    def content(self) -> tuple[bytes, int]:
+        value, kind = self.typed_value_base64, self.kind
+        if value is None or self.value_base64 is not None or not isinstance(kind, int):
+            return _Record.content(self)
+        fields_of(value, kind)
+        return value, kind
 
 
 class _Backup(msgspec.Struct):
@@ -79,7 +113,7 @@ class _ConsulPair(msgspec.Struct, gc=False):
 
 
 _EXPECTED: Final[Mapping[type, str]] = {
-    _Record: "expected a Vaylix backup",
+    _BackupRecord: "expected a Vaylix backup",
     _EtcdPair: "expected the output of `etcdctl get -w json`",
     _ConsulPair: "expected the output of `consul kv export`, as the file is a JSON list",
 }
@@ -116,22 +150,23 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
 
 
 def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
-    value = record.value_base64 if record.value is None else record.value.encode()
-    if value is None or (record.value is not None and record.value_base64 is not None):
-        raise FormatError(line, "an entry needs either `value` or `value_base64`")
+    try:
+        value, kind = record.content()
+    except ValueError as error:
+        raise FormatError(line, str(error)) from None
     expires_at_ms = record.expires_at_ms or 0
     if expires_at_ms in _UNIX_SECONDS:
         raise FormatError(line, f"`expires_at_ms` {expires_at_ms} is in seconds; multiply by 1000")
-    return Entry(prefix + record.key.encode(), value, expires_at_ms, line)
+    return Entry(prefix + record.key.encode(), value, expires_at_ms, line, kind=kind)
 
 
 def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    backup = _decode(text, _Backup, _EXPECTED[_Record])
+    backup = _decode(text, _Backup, _EXPECTED[_BackupRecord])
     if backup.version not in {1, 2}:
         raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
     if backup.warning:
         source.warnings.append(f"the backup says: {backup.warning}")
-    for line, record in _decode_each(text, backup.entries, _Record):
+    for line, record in _decode_each(text, backup.entries, _BackupRecord):
         yield _entry_of(record, prefix, line)
 
 

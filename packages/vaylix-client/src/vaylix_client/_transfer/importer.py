@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._transfer.consul_flags import store_flags
 from vaylix_client._transfer.entries import SIZES, largest_of, shown_key
-from vaylix_client.errors import ConflictError, QuotaExceededError
-from vaylix_protocol import ErrorCode
+from vaylix_client.errors import ConflictError, QuotaExceededError, ServerError
+from vaylix_protocol import ErrorCode, Item
+from vaylix_protocol.hashes import decode_hash
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -26,6 +27,10 @@ _WINDOW_KEYS: Final = 4096
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 # Redis before 7 and Vaylix before 0.11 tell a lifetime only, so their expiry is inexact.
 _EXPIRY_TOLERANCE_MS: Final = 2000
+_NO_HASHES: Final = (
+    "the server stores no hashes; they need state machine version 9, "
+    "and on a data engine `vaylix engine upgrade`"
+)
 
 
 @dataclass
@@ -73,9 +78,13 @@ class Importer:
 
         A dry run finds all conflicts and oversized entries before it fails.
         """
+        if (first := self._source.first_hash) is not None and not self._server.has_kinds:
+            raise ServerError.of(
+                ErrorCode.UNSUPPORTED_COMMAND, f"{self._place(first)}: {_NO_HASHES}"
+            )
         all_fit = bool(self._source.largest) and not self._oversized(self._source.largest)
         for window in _windows(self._source.entries):
-            entries = window if all_fit else self._fitting(window)
+            entries = window if all_fit else self._fitting(self._supported(window))
             self._store(entries)
             if not self._is_dry and (flagged := [each for each in entries if each.flags]):
                 overwrites = self._on_conflict == "replace"
@@ -86,14 +95,30 @@ class Importer:
         if self._first_conflict is not None:
             raise self._first_conflict
 
+    def _supported(self, entries: list[Entry]) -> list[Entry]:
+        """Return the entries of the kinds that the server stores, and count the others."""
+        supported = [entry for entry in entries if self._server.has_kinds or not entry.kind]
+        if len(supported) < len(entries):
+            self._source.remarks["left out, of type hash"] += len(entries) - len(supported)
+            if _NO_HASHES not in self._source.warnings:
+                self._source.warnings.append(_NO_HASHES)
+        return supported
+
+    def _is_required(self, entry: Entry) -> bool:
+        return not (entry.kind and self._source.hashes_are_optional)
+
     def _fitting(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries within the limits, and report the others."""
         if not (oversized := self._oversized(entries)):
             return entries
         for entry, why in oversized.items():
             self._report(f"too large: {self._place(entry)}: {why}")
-        self.tally.oversized += len(oversized)
-        self._largest_oversized = largest_of([*self._largest_oversized, *oversized])
+        required = [entry for entry in oversized if self._is_required(entry)]
+        self.tally.oversized += len(required)
+        self._source.remarks["left out, of type hash and too large"] += len(oversized) - len(
+            required
+        )
+        self._largest_oversized = largest_of([*self._largest_oversized, *required])
         return [entry for entry in entries if entry not in oversized]
 
     def _oversized(self, entries: Sequence[Entry]) -> dict[Entry, str]:
@@ -105,8 +130,8 @@ class Importer:
                 if (why := found.get(entry) or self._server.refusal_of(entry)) is None:
                     break
                 found[entry] = why
-                if not (self._is_dry or self._skips_oversized):
-                    raise self._size_error(found)
+                if self._is_required(entry) and not (self._is_dry or self._skips_oversized):
+                    raise self._size_error({entry: why})
         return found
 
     def _size_error(self, oversized: dict[Entry, str]) -> QuotaExceededError:
@@ -137,7 +162,7 @@ class Importer:
                 tally.expired += 1
             elif item.value is None:
                 wanted.append(entry)
-            elif item.value != entry.value:
+            elif not _has_value(item, entry):
                 tally.conflicts += 1
                 if self._on_conflict == "replace":
                     wanted.append(entry)
@@ -163,6 +188,15 @@ class Importer:
     def _place(self, entry: Entry) -> str:
         line = f", line {entry.line}" if entry.line else ""
         return f"{self._source.name}{line}, key {shown_key(entry.key)}"
+
+
+def _has_value(item: Item, entry: Entry) -> bool:
+    if item.value is None or item.kind != entry.kind:
+        return False
+    if item.value == entry.value:
+        return True
+    # Redis returns the fields of a large hash in any order.
+    return bool(entry.kind) and decode_hash(item.value) == decode_hash(entry.value)
 
 
 def _windows(entries: Iterable[Entry]) -> Iterator[list[Entry]]:

@@ -1,4 +1,4 @@
-"""A running Redis or Valkey as a source: the strings of one database, with their expiry.
+"""A running Redis or Valkey as a source: the strings and hashes of one database, with their expiry.
 
 Keys are mapped as the Redis port maps them, so an application finds them there. No message holds
 the URL, since a password with a reserved character can end up in any part of it.
@@ -15,6 +15,8 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qs, urlsplit
 
+from msgspec.structs import replace
+
 from vaylix_client._transfer.entries import Entry, Source, missing_extra
 from vaylix_client.errors import (
     AuthenticationError,
@@ -23,7 +25,7 @@ from vaylix_client.errors import (
     configuration_error,
     connect_error,
 )
-from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode
+from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, hashes
 from vaylix_protocol.redis_keys import DATABASE_COUNT, PREFIXES, stored_key
 
 try:
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
 _TIMEOUT_SECONDS: Final = 30
 _PAGE_KEYS: Final = 1000
 _FETCH_BYTES: Final = 4 * 1024 * 1024
+# Redis does not tell the bytes of a hash, so these counts bound what is fetched at once.
+_FETCH_HASHES, _FETCH_FIELDS = 64, b"128"
 # For a user who may not run STRLEN.
 _ASSUMED_VALUE_BYTES: Final = 64 * 1024
 # The header: magic, encoding, three unused bytes and the cached cardinality.
@@ -54,7 +58,7 @@ def open_redis(
 ) -> Iterator[Source]:
     """Connect and yield the source. A password in the URL wins. Raise `ClientError`."""
     address, database = _parse(url)
-    source = Source(name=f"the Redis at {address}")
+    source = Source(name=f"the Redis at {address}", hashes_are_optional=True)
     check = _SourceCheck(source, allows_stale=allows_stale)
     client = redis.Redis.from_url(
         url,
@@ -186,7 +190,11 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
             "and the source may be a stale replica"
         )
         return
-    source.count = info.get(f"db{database}", {}).get("keys")
+    own = info.get(f"db{database}", {})
+    source.count = own.get("keys")
+    # The names of Redis and of Valkey.
+    if expiring := own.get("subexpiry") or own.get("keys_with_volatile_items"):
+        source.remarks["hashes with expiring fields, which do not expire here"] = expiring
     if info.get("cluster_enabled"):
         source.warnings.append(
             "the source is one node of a Redis Cluster; import each of the other primaries, too"
@@ -218,8 +226,8 @@ def _entries(
         for key, size in oversized.items():
             yield Entry(stored_key(database, prefix + key), b"", unread_bytes=size)
         for group in groups:
-            for key, value, expiry in _strings(client, group, source, is_absolute=is_absolute):
-                yield Entry(stored_key(database, prefix + key), value, expiry)
+            for entry in _fetch(client, group, source, is_absolute=is_absolute):
+                yield replace(entry, key=stored_key(database, prefix + entry.key))
         if not cursor:
             check.at_end(client)
             return
@@ -244,24 +252,67 @@ def _by_size(client: redis.Redis, keys: list[bytes]) -> tuple[list[list[bytes]],
     return groups, oversized
 
 
-def _strings(
+def _fetch(
     client: redis.Redis, keys: list[bytes], source: Source, *, is_absolute: bool
-) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield key, value and expiry of the strings among the keys, and count the others."""
+) -> Iterator[Entry]:
+    """Yield the strings and hashes among the keys, under their names in Redis; count the others."""
     values = _values(client, keys)
     base_ms = 0 if is_absolute else time.time_ns() // 1_000_000
     times = _each(client, b"PEXPIRETIME" if is_absolute else b"PTTL", keys)
+    others = {}
     for key, value, ms in zip(keys, values, times, strict=True):
-        if value is not None and ms == _NO_KEY:
+        expiry = 0 if ms == _NO_EXPIRY else base_ms + ms
+        if ms == _NO_KEY:
             source.remarks[_GONE] += 1
-        elif value is not None:
+        elif value is None:
+            others[key] = expiry
+        else:
             if _HYPERLOGLOG.match(value):
                 source.remarks["HyperLogLogs, of no use here without PFADD and PFCOUNT"] += 1
-            yield key, value, 0 if ms == _NO_EXPIRY else base_ms + ms
-    others = [key for key, value in zip(keys, values, strict=True) if value is None]
-    for kind in _each(client, b"TYPE", others):
-        is_gone = kind in {b"none", b"string"}
-        source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+            yield Entry(key, value, expiry)
+    hash_keys = []
+    for key, kind in zip(others, _each(client, b"TYPE", list(others)), strict=True):
+        if kind == b"hash":
+            hash_keys.append(key)
+        else:
+            is_gone = kind in {b"none", b"string"}
+            source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+    for start in range(0, len(hash_keys), _FETCH_HASHES):
+        some = hash_keys[start : start + _FETCH_HASHES]
+        for key, page in zip(some, _hash_pages(client, some, b"0"), strict=True):
+            if isinstance(found := _hash(client, key, page, others[key]), Entry):
+                yield found
+            else:
+                source.remarks[found] += 1
+
+
+def _hash_pages(client: redis.Redis, keys: list[bytes], cursor: bytes) -> list[Any]:
+    return _each(client, b"HSCAN", keys, cursor, b"COUNT", _FETCH_FIELDS, raises=False)
+
+
+def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | str:  # noqa: ANN401
+    """Return the hash that begins with a reply to HSCAN, or why it is left out."""
+    fields: dict[bytes, bytes] = {}
+    size = 0
+    while not isinstance(page, Exception):
+        cursor, flat = page
+        fields.update(zip(flat[::2], flat[1::2], strict=True))
+        size += sum(map(len, flat))
+        if size > FRAME_BYTES_MAX:
+            return Entry(key, b"", unread_bytes=size, kind=hashes.KIND)
+        if cursor == b"0":
+            if not fields:
+                return _GONE
+            return Entry(key, hashes.encode_hash(fields), expiry, kind=hashes.KIND)
+        (page,) = _hash_pages(client, [key], cursor)
+        # The rest of a hash that is gone is empty, which must not pass for its end.
+        if page == [b"0", []] and _each(client, b"TYPE", [key]) != [b"hash"]:
+            return _GONE
+    if isinstance(page, redis.exceptions.NoPermissionError):
+        return "left out, of type hash, since the user may not run HSCAN"
+    if "WRONGTYPE" not in str(page):
+        raise page
+    return _GONE
 
 
 def _values(client: redis.Redis, keys: list[bytes]) -> list[bytes | None]:
@@ -274,12 +325,13 @@ def _values(client: redis.Redis, keys: list[bytes]) -> list[bytes | None]:
 
 
 def _each(
-    client: redis.Redis, command: bytes, keys: list[bytes], *, raises: bool = True
+    client: redis.Redis, command: bytes, keys: list[bytes], *arguments: bytes, raises: bool = True
 ) -> list[Any]:
     """Return the reply to a command for each key, all in one round trip."""
     # A pipeline of redis-py takes longer to encode a command than to read its reply.
-    start = b"*2\r\n$%d\r\n%b\r\n" % (len(command), command)
-    request = b"".join([b"%b$%d\r\n%b\r\n" % (start, len(key), key) for key in keys])
+    start = b"*%d\r\n$%d\r\n%b\r\n" % (2 + len(arguments), len(command), command)
+    end = b"".join([b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments])
+    request = b"".join([b"%b$%d\r\n%b\r\n%b" % (start, len(key), key, end) for key in keys])
     replies = []
     with _connection_of(client) as connection:
         connection.send_packed_command([request])

@@ -51,7 +51,8 @@ class Server:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self.has_atomic = "atomic" in client.health().get("extensions", "").lower().split(",")
+        extensions = client.health().get("extensions", "").lower().split(",")
+        self.has_atomic, self.has_kinds = "atomic" in extensions, "set_typed" in extensions
         info: dict[str, str] = {}
         with suppress(PermissionDeniedError):
             info = client.info()
@@ -102,13 +103,16 @@ class Server:
             if not self.has_atomic:
                 return self._set(batch[0], overwrites=overwrites)
             guards = () if overwrites else [vtp.RevisionGuard(each.key, 0) for each in batch]
-            expiries = [
-                vtp.ExpireMs(each.key, each.expires_at_ms, is_absolute=True)
+            pairs = tuple([(each.key, each.value) for each in batch if not each.kind])
+            strings = [vtp.MSet(pairs)] if pairs else []
+            singles = [
+                vtp.SetTyped(each.key, each.value, each.kind, each.expires_at_ms)
+                if each.kind
+                else vtp.ExpireMs(each.key, each.expires_at_ms, is_absolute=True)
                 for each in batch
-                if each.expires_at_ms
+                if each.kind or each.expires_at_ms
             ]
-            pairs = tuple([(each.key, each.value) for each in batch])
-            return vtp.Atomic(tuple(guards), (vtp.MSet(pairs), *expiries))
+            return vtp.Atomic(tuple(guards), (*strings, *singles))
 
         batches = list(self._batches(entries))
         for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
@@ -143,7 +147,9 @@ class Server:
             ),
         }
         if sizes["request_payload_bytes"][1] > vtp.FRAME_BYTES_MAX:
-            return f"the value has {entry.value_bytes} bytes, more than any request holds; split it"
+            at_least = "at least " if entry.kind and entry.unread_bytes else ""
+            has = f"the value has {at_least}{entry.value_bytes} bytes"
+            return f"{has}, more than any request holds; split it"
         excesses = [
             f"{what} {size} bytes and the server allows {self._limits[name]}, "
             f"so raise its --max-{name.replace('_', '-')}"
@@ -163,18 +169,18 @@ class Server:
 
     def _batches(self, entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
         keys_max = self._batch_keys if self.has_atomic else 1
-        # An ATOMIC has one MSET, and a command for each expiry.
-        expiries_max = self._limits.get("transaction_queue_len", 128) - 1
+        # An ATOMIC has one MSET, and a command for each hash or expiry.
+        singles_max = self._limits.get("transaction_queue_len", 128) - 1
         bytes_max = min(_REQUEST_BYTES, self._limits.get("request_payload_bytes", _REQUEST_BYTES))
-        start, size, expiries = 0, _REQUEST_OVERHEAD_BYTES, 0
+        start, size, singles = 0, _REQUEST_OVERHEAD_BYTES, 0
         for index, entry in enumerate(entries):
             size += _bytes_of(entry)
-            expiries += bool(entry.expires_at_ms)
-            is_full = index - start == keys_max or size > bytes_max or expiries > expiries_max
+            singles += bool(entry.kind or entry.expires_at_ms)
+            is_full = index - start == keys_max or size > bytes_max or singles > singles_max
             if is_full and index > start:
                 yield entries[start:index]
                 start, size = index, _REQUEST_OVERHEAD_BYTES + _bytes_of(entry)
-                expiries = bool(entry.expires_at_ms)
+                singles = bool(entry.kind or entry.expires_at_ms)
         if entries:
             yield entries[start:]
 

@@ -71,7 +71,7 @@ watch {WATCH_OPERANDS}
   Example: vaylix-client export --prefix config/ config.jsonl""",
     "import": f"""\
 {_IMPORT_USAGE}
-  Copy keys from a file, standard input, or the strings of a running Redis. Not at the prompt.
+  Copy keys from a file, standard input, or a running Redis (strings, hashes). Not at the prompt.
   A file is an export, a backup, the output of `etcdctl get -w json` or `consul kv export`,
   or a .env file. It is checked whole before the first write.
     --prefix <prefix>       put this before each key

@@ -1,4 +1,4 @@
-"""Logical backups: all live keys as one JSON document that any release can read.
+"""Logical backups: all live keys as one JSON document.
 
 Documents of version 2 are written, 1 and 2 are read. Nothing here knows the storage format or its
 keys, so a document carries data between releases, and outlives a lost keyring; it is not encrypted.

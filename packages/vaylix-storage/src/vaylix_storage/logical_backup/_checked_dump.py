@@ -42,6 +42,8 @@ class CheckedDump:
     now_ms: int
     entry_count: int
     live_count: int
+    # Of the live entries that are no strings.
+    typed_count: int
     content_bytes: int
     has_checksum: bool
     entries: Callable[[], Iterable[BackupEntry]]
@@ -54,6 +56,7 @@ class CheckedDump:
             now_ms=now_ms,
             entry_count=len(document.entries),
             live_count=check_document(document, now_ms, limits),
+            typed_count=sum(entry.is_live(now_ms) for entry in document.entries if entry.kind),
             content_bytes=sum(
                 len(entry.key) + len(entry.value)
                 for entry in document.entries
@@ -84,7 +87,7 @@ class CheckedDump:
             except NotCanonicalError:
                 raise BackupVerificationError(CHANGED) from None
 
-        entry_count = live_count = content_bytes = 0
+        entry_count = live_count = typed_count = content_bytes = 0
         try:
             reader = CanonicalReader(blocks(), _ENTRY_TEXT_BYTES_MAX)
             for entry in chain.from_iterable(reader.chunks()):
@@ -92,6 +95,7 @@ class CheckedDump:
                     if (fault := limits.fault_of(entry)) is not None:
                         raise BackupFormatError(f"entry {entry_count}: {fault}")
                     live_count += 1
+                    typed_count += bool(entry.kind)
                     content_bytes += len(entry.key) + len(entry.value)
                 entry_count += 1
         except CutOffError:
@@ -105,6 +109,7 @@ class CheckedDump:
             now_ms=now_ms,
             entry_count=entry_count,
             live_count=live_count,
+            typed_count=typed_count,
             content_bytes=content_bytes,
             has_checksum=reader.has_checksum,
             entries=entries,

@@ -2,6 +2,10 @@
 
 A document of version 2 is compact JSON with the entries in key order. It is made chunk by chunk, so
 that it need not be in memory as a whole. So its checksum is the last field.
+
+An entry that is no string has `kind` and `typed_value_base64` in place of `value_base64`. Earlier
+releases ignore unknown fields, but refuse a document in which an entry lacks that one. The version
+cannot tell them, since it is written before the entries are known.
 """
 
 from __future__ import annotations
@@ -38,9 +42,20 @@ class BackupEntry(msgspec.Struct, frozen=True, gc=False):
     expires_at_ms: int | None
     version: int
 
+    @property
+    def kind(self) -> int:
+        """The kind of the value; 0 is a string."""
+        return 0
+
     def is_live(self, now_ms: int) -> bool:
         """Return whether a restore at `now_ms` would write this entry."""
         return self.expires_at_ms is None or self.expires_at_ms > now_ms
+
+
+class TypedBackupEntry(BackupEntry, frozen=True):
+    """An entry that is no string."""
+
+    kind: int = 1
 
 
 class EntryLimits(msgspec.Struct, frozen=True):
@@ -103,6 +118,14 @@ class WireEntry(msgspec.Struct, gc=False):
     version: int
 
 
+class _TypedWireEntry(msgspec.Struct, gc=False):
+    key: str
+    kind: int
+    typed_value_base64: bytes
+    expires_at_ms: int | None
+    version: int
+
+
 _ENCODER: Final = msgspec.json.Encoder()
 
 
@@ -110,7 +133,11 @@ def encode_entries(entries: Sequence[BackupEntry]) -> bytes:
     """Return the text of entries, with commas between them. Raises BackupEncodingError."""
     try:
         wire = [
-            WireEntry(entry.key.decode(), entry.value, entry.expires_at_ms, entry.version)
+            _TypedWireEntry(
+                entry.key.decode(), entry.kind, entry.value, entry.expires_at_ms, entry.version
+            )
+            if type(entry) is TypedBackupEntry
+            else WireEntry(entry.key.decode(), entry.value, entry.expires_at_ms, entry.version)
             for entry in entries
         ]
     except UnicodeDecodeError as error:

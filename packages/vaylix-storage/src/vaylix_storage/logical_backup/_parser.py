@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from vaylix_storage._text import as_utf8
+from vaylix_storage.commands import KIND_MAX
 from vaylix_storage.errors import (
     BackupFormatError,
     BackupVerificationError,
@@ -35,6 +36,7 @@ from vaylix_storage.logical_backup._document import (
     BackupHeader,
     ContentChecksum,
     EntryLimits,
+    TypedBackupEntry,
     encode_entries,
 )
 from vaylix_storage.logical_backup._sidecar import Sidecar
@@ -86,9 +88,11 @@ _CHUNK_ENTRIES: Final = 256
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 
 
-class _ReadEntry(msgspec.Struct, gc=False):
+class _ReadEntry(msgspec.Struct, gc=False, kw_only=True, omit_defaults=True):
     key: str
-    value_base64: bytes
+    kind: Annotated[int, msgspec.Meta(ge=0, le=KIND_MAX)] = 0
+    typed_value_base64: bytes | None = None
+    value_base64: bytes | None = None
     expires_at_ms: _Unsigned | None
     version: _Unsigned
 
@@ -303,6 +307,8 @@ def _read_written_chunk(chunk: bytes) -> list[BackupEntry]:
         raise NotCanonicalError
     entries = [
         BackupEntry(entry.key.encode(), entry.value_base64, entry.expires_at_ms, entry.version)
+        if entry.value_base64 is not None and not entry.kind and entry.typed_value_base64 is None
+        else _typed_entry(entry)
         for entry in read
     ]
     numbers = [entry.version for entry in read]
@@ -310,6 +316,13 @@ def _read_written_chunk(chunk: bytes) -> list[BackupEntry]:
     if max(numbers) > U64_MAX:
         raise NotCanonicalError
     return entries
+
+
+def _typed_entry(read: _ReadEntry) -> BackupEntry:
+    value = read.typed_value_base64
+    if value is None or not read.kind or read.value_base64 is not None:
+        raise NotCanonicalError
+    return TypedBackupEntry(read.key.encode(), value, read.expires_at_ms, read.version, read.kind)
 
 
 # Everything else
@@ -380,10 +393,18 @@ def _read_entry(fields: Fields, version: int, document: BackupDocument, what: st
     expires_at_ms = fields.number_or_none("expires_at_ms")
     if version == 1:
         return BackupEntry(key, fields.text("value").encode(), expires_at_ms, 1)
-    value = _decode_base64(fields.text("value_base64"))
+    # Beside `value_base64`, the other two are unknown fields, which every release ignores.
+    is_typed = not fields.has("value_base64") and fields.has("typed_value_base64")
+    name = "typed_value_base64" if is_typed else "value_base64"
+    value = _decode_base64(fields.text(name))
     if value is None:
-        document.bad_values[len(document.entries)] = f"{what}: field `value_base64` {_NOT_BASE64}"
-    return BackupEntry(key, value or b"", expires_at_ms, fields.number("version"))
+        document.bad_values[len(document.entries)] = f"{what}: field `{name}` {_NOT_BASE64}"
+    if not is_typed:
+        return BackupEntry(key, value or b"", expires_at_ms, fields.number("version"))
+    fields.require_once(("kind", name))
+    if not (kind := fields.number("kind", KIND_MAX)):
+        raise JsonError("field `kind` is out of range")
+    return TypedBackupEntry(key, value or b"", expires_at_ms, fields.number("version"), kind)
 
 
 def _decode_base64(text: str) -> bytes | None:

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from vaylix_storage.commands import Command, RestoreBegin, RestoreChunk, RestoreCommit
+from vaylix_storage.commands import (
+    Command,
+    RestoreBegin,
+    RestoreChunk,
+    RestoreCommit,
+    RestoreTypedChunk,
+)
 from vaylix_storage.errors import EntryTooLargeError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.logical_backup._parser import check_document
@@ -21,7 +27,7 @@ CHUNK_BYTES: Final = 1024 * 1024
 # Bytes of a payload beside the only entry of its chunk, with a margin for what servers add.
 _OVERHEAD_BYTES: Final = 64 * 1024
 
-_Item: TypeAlias = tuple[bytes, bytes, int, int]
+_Item: TypeAlias = tuple[bytes, bytes, int, int, int]
 
 
 def restore_batches(
@@ -59,7 +65,11 @@ def batches_of(
         if chunk_count:
             yield commands
             commands = []
-        commands.append(RestoreChunk(restore_id, tuple(chunk)))
+        if any(item[4] for item in chunk):
+            commands.append(RestoreTypedChunk(restore_id, tuple(chunk)))
+        else:
+            # Every release can apply this one.
+            commands.append(RestoreChunk(restore_id, tuple([item[:4] for item in chunk])))
         chunk_count += 1
     commands.append(RestoreCommit(restore_id, chunk_count))
     yield commands
@@ -75,7 +85,7 @@ def _chunks(entries: Iterable[BackupEntry], now_ms: int) -> Iterator[list[_Item]
         if items and (len(items) >= CHUNK_ENTRIES_MAX or chunk_bytes + item_bytes > CHUNK_BYTES):
             yield items
             items, chunk_bytes = [], 0
-        items.append((entry.key, entry.value, entry.version, entry.expires_at_ms or 0))
+        items.append((entry.key, entry.value, entry.version, entry.expires_at_ms or 0, entry.kind))
         chunk_bytes += item_bytes
     if items:
         yield items

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_storage.keyspace._shard_iterator import ShardIterator, sorted_run
-from vaylix_storage.logical_backup._document import BackupEntry, DocumentWriter
+from vaylix_storage.logical_backup._document import BackupEntry, DocumentWriter, TypedBackupEntry
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -69,8 +69,11 @@ class SortedIterator:
         entries: list[BackupEntry] = []
         value_bytes = 0
         for key, entry in islice(self._merged, STEP_KEYS):
+            expires_at_ms = entry.expires_at_ms or None
             entries.append(
-                BackupEntry(key, entry.value, entry.expires_at_ms or None, entry.version)
+                TypedBackupEntry(key, entry.value, expires_at_ms, entry.version, entry.kind)
+                if entry.kind
+                else BackupEntry(key, entry.value, expires_at_ms, entry.version)
             )
             value_bytes += len(entry.value)
             if value_bytes >= STEP_BYTES:

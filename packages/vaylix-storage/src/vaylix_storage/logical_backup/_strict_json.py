@@ -115,6 +115,10 @@ class Fields:
             if name in known:
                 seen.add(name)
 
+    def has(self, name: str) -> bool:
+        """Return whether a field is given."""
+        return any(found == name for found, _ in self._object.pairs)
+
     def text(self, name: str) -> str:
         """Return a string."""
         value = self._find(name)

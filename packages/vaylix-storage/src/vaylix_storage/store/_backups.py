@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final, cast
 
+from vaylix_storage.errors import BackupFormatError
 from vaylix_storage.logical_backup import (
     BackupDirectory,
     BackupHeader,
@@ -54,6 +55,12 @@ def restore_backup(core: Core, lock: CallLock, vfs: Vfs, path: Path) -> int:
 
     def replace_all() -> int:
         now_ms = core.write_time()
+        for entry in document.entries:
+            if entry.kind and entry.is_live(now_ms):
+                raise BackupFormatError(
+                    f"the key {entry.key!r} is a hash, and a store holds only strings",
+                    remedy="restore the dump into a server, or take one without hashes",
+                )
         restore_id = os.urandom(_RESTORE_ID_BYTES)
         parts = list(restore_batches(document, now_ms=now_ms, restore_id=restore_id))
         keyspace = core.keyspace

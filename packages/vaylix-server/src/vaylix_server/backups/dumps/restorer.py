@@ -17,7 +17,7 @@ from vaylix_protocol import CountReply, ErrorCode, ErrorReply, Reply, error_repl
 from vaylix_server.limits.allocator import Trimmer
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
-from vaylix_storage.commands import RestoreCommit
+from vaylix_storage.commands import RestoreCommit, RestoreTypedChunk
 from vaylix_storage.errors import BackupFileError
 from vaylix_storage.internal import revision_advance
 from vaylix_storage.operations import OPERATIONS
@@ -94,10 +94,17 @@ class Restorer:
             self._abort = self._begin([abort], _SERVER)
 
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
-        """Return why the memory of this node does not suffice for a restore, None if it does.
+        """Return why the active version or the memory of this node forbids a restore, or None.
 
-        Raises BackupFileError if its disk does not, or that of another voter.
+        Raises BackupFileError if its disk does not suffice, or that of another voter.
         """
+        since, active = OPERATIONS[RestoreTypedChunk].since, self._machine.semantics_version
+        if dump.typed_count and active < since:
+            return ErrorCode.UNSUPPORTED_COMMAND.reply(
+                f"the hashes of this dump need state machine version {since}, and the cluster is "
+                f"at version {active}; no key was changed; finish upgrading all nodes, without "
+                "--state-machine-version-max, then try again"
+            )
         # The new keyspace is built beside the live one.
         refusal = await self.refuse_memory(dump.content_bytes, dump.live_count)
         if refusal is not None:

@@ -16,6 +16,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_protocol.exports import fields_of
 from vaylix_server.backups.dumps.transfers import PART_BYTES, Download, Transfers, Upload
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import BackupError, BackupVerificationError
@@ -47,15 +48,30 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.paths import DirectPath
     from vaylix_server.write.write_path import WritePath
-    from vaylix_storage.logical_backup import BackupDirectory, BackupFile
+    from vaylix_storage.logical_backup import BackupDirectory, BackupEntry, BackupFile
 
 
 _T = TypeVar("_T")
 # Of the frame that has to carry an inline dump.
 _REPLY_OVERHEAD_BYTES = 64
-# What no request can name, or no reply can carry: clients could neither read nor remove it.
-_LIMITS = EntryLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE_BYTES_MAX)
 _WITH_DUMP = (vtp.Restore, vtp.RestoreCheck, vtp.BackupVerify)
+
+
+class _ServedLimits(EntryLimits, frozen=True):
+    """Also checks the layout of a hash, which the storage does not know."""
+
+    def fault_of(self, entry: BackupEntry) -> str | None:
+        fault = EntryLimits.fault_of(self, entry)
+        if fault is None and entry.kind:
+            try:
+                fields_of(entry.value, entry.kind)
+            except ValueError as error:
+                return str(error)
+        return fault
+
+
+# What no request can name, or no reply can carry: clients could neither read nor remove it.
+_LIMITS = _ServedLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE_BYTES_MAX)
 
 
 class Backups:

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Final
 import click
 import msgspec
 
+from vaylix_protocol import hashes
+from vaylix_protocol.exports import encode_line, value_field
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.choice import candidates, choose, lifetimes
@@ -245,9 +247,7 @@ def export_command(
     count = 0
     for key, entry in _entries(restored.machine.keyspace, os.fsencode(prefix), restored.time_ms):
         expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-        expiry = {"expires_at_ms": expires_at_ms} if expires_at_ms else {}
-        name, value = _value_field(entry.value)
-        emit(msgspec.json.encode({"key": key.decode(), name: value, **expiry}))
+        emit(encode_line(key, entry.value, entry.kind, expires_at_ms))
         count += 1
     keys = "1 key" if count == 1 else f"{count} keys"
     click.echo(f"exported {keys} of {chosen.name} as of {time_text(restored.time_ms)}", err=True)
@@ -295,14 +295,6 @@ def _entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[
                 yield key, entry
 
 
-def _value_field(value: bytes) -> tuple[str, str | bytes]:
-    """Return the field of a value in an export. msgspec encodes bytes as base64."""
-    try:
-        return "value", value.decode()
-    except UnicodeDecodeError:
-        return "value_base64", value
-
-
 def _change_line(change: Change, *, has_value: bool) -> str:
     time_ms, kind, entry = change
     line = f"{time_text(time_ms)} {kind}"
@@ -310,10 +302,12 @@ def _change_line(change: Change, *, has_value: bool) -> str:
         line += f"; the state before is --to-time {time_text(time_ms - 1)}"
     elif entry is not None:
         line += f" revision={entry.revision} bytes={len(entry.value)}"
+        if entry.kind == hashes.KIND:
+            line += " type=hash"
         if entry.expires_at_ms:
             line += f" ttl_ms={entry.expires_at_ms - time_ms}"
         if has_value:
-            name, value = _value_field(entry.value)
+            name, value = value_field(entry.value, entry.kind)
             line += f" {name}={msgspec.json.encode(value).decode()}"
     return line
 

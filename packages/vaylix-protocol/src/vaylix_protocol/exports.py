@@ -1,0 +1,42 @@
+"""The lines of an export, which the client and `vaylix backup export` both write."""
+
+from __future__ import annotations
+
+import msgspec
+
+from vaylix_protocol import hashes
+
+__all__ = ["encode_line", "fields_of", "value_field"]
+
+
+def value_field(value: bytes, kind: int) -> tuple[str, object]:
+    """Return the name and the content of the field; msgspec encodes bytes in it as base64.
+
+    Raises ValueError for a malformed hash or an unknown kind.
+    """
+    if not kind:
+        try:
+            return "value", value.decode()
+        except UnicodeDecodeError:
+            return "value_base64", value
+    fields = fields_of(value, kind)
+    try:
+        return "hash", {name.decode(): text.decode() for name, text in fields.items()}
+    except UnicodeDecodeError:
+        return "hash_base64", fields
+
+
+def fields_of(value: bytes, kind: int) -> dict[bytes, bytes]:
+    """Return the fields of a value that is no string. Raises ValueError as `value_field` does."""
+    if kind != hashes.KIND:
+        raise ValueError(f"the value has the unknown kind {kind}; use a newer release")
+    return hashes.decode_hash(value)
+
+
+def encode_line(key: bytes, value: bytes, kind: int, expires_at_ms: int) -> bytes:
+    """Return a line without its end. Raises ValueError as `value_field` does."""
+    name, content = value_field(value, kind)
+    line = {"key": key.decode(), name: content}
+    if expires_at_ms:
+        line["expires_at_ms"] = expires_at_ms
+    return msgspec.json.encode(line)
