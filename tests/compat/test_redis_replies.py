@@ -31,7 +31,12 @@ def test_each_build_and_a_follower_reply_as_the_release(release, tmp_path):  # n
         with ExitStack() as stack:
             others = {name: await connect(stack, server) for name, server in servers.items()}
             await compare_servers(
-                seed, 80, await connect(stack, reference), others, with_messages=True
+                seed,
+                80,
+                await connect(stack, reference),
+                others,
+                with_messages=True,
+                with_hashes=False,
             )
 
     with (

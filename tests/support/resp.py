@@ -166,6 +166,9 @@ async def serve_valkey():
                 valkey.path,
                 "--save",
                 "",
+                # Otherwise a long value makes the order of a hash's fields random.
+                "--hash-max-listpack-value",
+                "10000",
             ),
             cwd=directory,
             stdout=subprocess.PIPE,

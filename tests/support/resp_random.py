@@ -58,6 +58,8 @@ TOLERANCES = {"TTL": 250, "EXPIRETIME": 250, "PTTL": 250_000, "PEXPIRETIME": 250
 KEY_WORDS = set(words_of([*KEYS, "EX", "NX"]))
 # What libraries put into transactions and scripts.
 FREQUENT = [b"GET", b"SET", b"INCR", b"INCRBY", b"EXPIRE", b"PEXPIRE", b"PTTL", b"DEL"]
+ON_HASHES = [name for name, command in COMMANDS.items() if command.group == "hash"]
+FIELDS = ["f", "g", "ab", "", b"\xff\r\n"]
 
 
 class Script(list):
@@ -71,8 +73,12 @@ class Script(list):
 class Commands:
     """Random commands, most of them valid."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, *, with_hashes=True):
         self.random = random.Random(seed)
+        self.mixes = [[name for name in COMMANDS if name not in ON_HASHES], FREQUENT]
+        if with_hashes:
+            self.mixes += [[*ON_HASHES, b"HSET", b"DEL", b"PEXPIRE", b"RENAME"], list(COMMANDS)]
+        self.with_hashes = with_hashes
         self.now = int(time.time())
         self.steps = iter(self.random.sample(range(1, 1_000_000), 100_000))
         self.names, self.keys, self.rare_share = list(COMMANDS), KEYS, 0.15
@@ -81,7 +87,7 @@ class Commands:
 
     def vary(self):
         """Choose the next mix. One odd command takes a whole transaction off its fast path."""
-        self.names = self.random.choice([list(COMMANDS), list(COMMANDS), FREQUENT])
+        self.names = self.random.choice(self.mixes)
         self.keys = self.random.choice([KEYS, KEYS[:3], KEYS[:1]])
         self.rare_share = self.random.choice([0.15, 0.02])
 
@@ -96,6 +102,17 @@ class Commands:
 
     def value(self):
         return [self.random.choice(self.often([TEXTS, INTEGERS], [FLOATS, ODD_INTEGERS]))]
+
+    def field(self):
+        return [self.random.choice(FIELDS)]
+
+    def decimal(self):
+        return [self.often(FLOATS, INTEGERS + ODD_INTEGERS)]
+
+    def scan_operands(self):
+        match = ["MATCH", self.random.choice(PATTERNS)]
+        options = self.options(lambda: match, "novalues", "COUNT 1000", "count 0", "COUNT x")
+        return [self.often([0], ["x", -1, 2**64]), *options]
 
     def integer(self):
         return [self.often(INTEGERS, ODD_INTEGERS)]
@@ -122,7 +139,7 @@ class Commands:
         return [word for one in chosen for word in (one() if callable(one) else one.split())]
 
     def operands(self, name):
-        key, value = self.key, self.value
+        key, field, value = self.key, self.field, self.value
         if name in ("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT"):
             unit = ("PX" if name.startswith("P") else "EX") + name.partition("EXPIRE")[2]
             return key() + self.time(unit) + self.options("", "", "NX", "xx", "GT", "LT")
@@ -140,7 +157,14 @@ class Commands:
             "GETRANGE": lambda: key() + self.index() + self.index(),
             "SETRANGE": lambda: key() + self.offset() + value(),
             "INCRBY DECRBY": lambda: key() + self.integer(),
-            "INCRBYFLOAT": lambda: [*key(), self.often(FLOATS, INTEGERS + ODD_INTEGERS)],
+            "INCRBYFLOAT": lambda: key() + self.decimal(),
+            "HSET HMSET": lambda: key() + self.some(lambda: field() + value()),
+            "HSETNX": lambda: key() + field() + value(),
+            "HGET HEXISTS HSTRLEN": lambda: key() + field(),
+            "HMGET HDEL": lambda: key() + self.some(field),
+            "HINCRBY": lambda: key() + field() + self.integer(),
+            "HINCRBYFLOAT": lambda: key() + field() + self.decimal(),
+            "HSCAN": lambda: key() + self.scan_operands(),
             "RENAME RENAMENX": lambda: key() + key(),
             "COPY": lambda: key() + key() + self.options("REPLACE", "replace", *DB_OPTIONS),
             "MOVE": lambda: [*key(), self.random.choice(DATABASES)],
@@ -247,7 +271,7 @@ class Commands:
         (number, first), *later = self._exchanges()
         loads, self.loads = self.loads, []
         database = self.random.choice(DATABASES)
-        return [(number, loads + first), *later, (1, contents(database))]
+        return [(number, loads + first), *later, (1, self.contents(database))]
 
     def _exchanges(self):
         kind = self.random.random()
@@ -264,6 +288,11 @@ class Commands:
         # One command only: a key that is changed and changed back may count as unchanged.
         watch, change = words_of(["WATCH", *self.some(self.key)]), self.on_keys()
         return [(0, [watch]), (self.random.randrange(2), [change]), (0, self.transaction())]
+
+    def contents(self, database):
+        names = ["GET", "PEXPIRETIME", *["HGETALL"] * self.with_hashes]
+        reads = [[name, key] for key in KEYS for name in names]
+        return [words_of(command) for command in (["SELECT", database], *reads)]
 
     def chunks(self, commands):
         """Return the bytes of commands, whole or cut at random places."""
@@ -303,11 +332,6 @@ def compare(commands, our_replies, their_replies, **options):
         queued = [*queued, command] if theirs == "QUEUED" else []
 
 
-def contents(database):
-    reads = [[name, key] for key in KEYS for name in ("GET", "PEXPIRETIME")]
-    return [words_of(command) for command in (["SELECT", database], *reads)]
-
-
 async def _replies(client, chunks, count):
     for chunk in chunks[:-1]:
         client.writer.write(chunk)
@@ -317,12 +341,12 @@ async def _replies(client, chunks, count):
     return [await client.receive() for _ in range(count)]
 
 
-async def compare_servers(seed, count, reference, others, *, with_messages=False):
+async def compare_servers(seed, count, reference, others, *, with_messages=False, with_hashes=True):
     """Send `count` random exchanges to all servers, then compare all their keys.
 
     A server is a pair of connections. `others` has them by name. Odd seeds speak RESP3.
     """
-    commands, servers = Commands(seed), [reference, *others.values()]
+    commands, servers = Commands(seed, with_hashes=with_hashes), [reference, *others.values()]
 
     async def exchange(number, sent):
         chunks = commands.chunks(sent)
@@ -347,4 +371,4 @@ async def compare_servers(seed, count, reference, others, *, with_messages=False
         for number, sent in commands.exchanges():
             await exchange(number, sent)
     for database in DATABASES:
-        await exchange(1, [*contents(database), [b"KEYS", b"*"]])
+        await exchange(1, [*commands.contents(database), [b"KEYS", b"*"]])

@@ -11,12 +11,11 @@ from support.resp_random import (
     SEED_COUNT,
     Commands,
     compare_servers,
-    contents,
     is_same,
 )
 from vaylix_resp._commands import Excerpt
 from vaylix_resp._commands.databases import stored_key, with_stored_keys
-from vaylix_resp._wire.values import Error, Status
+from vaylix_resp._wire.values import Error, Listing, Status
 
 
 async def scanned(client, pattern):
@@ -53,6 +52,8 @@ async def test_commands_transactions_scripts_and_pipelines_get_the_replies_of_va
 def as_received(value):
     if isinstance(value, Error):
         return Failure(value.text)
+    if isinstance(value, Listing):
+        return [each for part in value.parts for each in part]
     return value.text if isinstance(value, Status) else value
 
 
@@ -64,7 +65,7 @@ async def test_an_excerpt_gives_the_replies_of_valkey_with_the_same_messages():
     async with serve_valkey() as valkey:
         client = await valkey.connect()
         for _ in range(100):
-            sent = [commands.on_keys() for _ in range(100)] + contents(0)[1:]
+            sent = [commands.on_keys() for _ in range(100)] + commands.contents(0)[1:]
             for command, theirs in zip(sent, await client.ask_all(*sent), strict=True):
                 ours = as_received(evaluated(excerpt, with_stored_keys(0, command)))
                 assert is_same(command, ours, theirs), (command, ours, theirs)

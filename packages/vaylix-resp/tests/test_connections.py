@@ -119,7 +119,11 @@ async def test_what_is_missing_here_has_a_clear_error(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         for command, why in [
-            ("HSET h f v", "unknown command 'HSET'; Vaylix stores strings, and has no hashes"),
+            (
+                "LPOP l",
+                "unknown command 'LPOP'; Vaylix stores strings and hashes, and has no lists",
+            ),
+            ("HEXPIRE h 1 FIELDS 1 f", "has no expiry of fields"),
             ("subscribe news", "has no pub/sub"),
             (["a\r\nb"], "unknown command 'a  b'"),
             ("SELECT 16", "DB index is out of range; use 0 to 15"),
@@ -195,7 +199,7 @@ async def test_tools_get_true_answers(tmp_path):
         assert b"connected_clients:1\r\n" in (await client.ask("INFO")).content
         count, described, docs = await client.ask_all("COMMAND COUNT", "COMMAND", "COMMAND DOCS")
         assert count == len(described) == len(docs)
-        mset, unknown = await client.ask("COMMAND INFO mset hset")
+        mset, unknown = await client.ask("COMMAND INFO mset lpop")
         assert (mset[:6], unknown) == ([b"mset", -3, ["write", "denyoom"], 1, -1, 2], None)
         assert (await client.ask("ROLE"))[0] == b"master"
         assert all(part.isdigit() for part in await client.ask("TIME"))

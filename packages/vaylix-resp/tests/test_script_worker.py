@@ -371,6 +371,7 @@ def reply_with(*tokens):
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"x", -1),))),
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", None, 2**63),))),
         (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", bytes(101)),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"no hash", kind=1),))),
         (b"EVAL", CHECKED, Outcome(ONE, commands=((b"GET",),))),
         (b"EVAL", CHECKED, Outcome(ONE, commands=((b"GET", b"other"),))),
         (b"EVAL", CHECKED, Outcome(ONE, commands=((b"MGET", *[b"k"] * 20_000),))),

@@ -20,7 +20,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-__all__ = ["KIND", "Hash", "decode_hash", "encode_hash"]
+__all__ = ["KIND", "Hash", "checked_pages", "decode_hash", "encode_hash"]
 
 KIND: Final = 1
 """The kind of an entry whose value is a hash. That of a string is 0."""
@@ -47,21 +47,24 @@ def encode_hash(fields: dict[bytes, bytes]) -> bytes:
 
 def decode_hash(value: bytes) -> dict[bytes, bytes]:
     """Return the fields of a value; raises ValueError if it is malformed."""
-    fields: dict[bytes, bytes] = {}
+    return {name: each for page in checked_pages(value) for name, each in page.items()}
+
+
+def checked_pages(value: bytes) -> Iterator[dict[bytes, bytes]]:
+    """Do the same page by page, so that an event loop can serve others in between."""
     try:
-        starts, encoded = _DECODE_PAGED(value) if value.startswith(_PAGED) else ([0], [value])
-        pages = [_DECODE_PAGE(page) for page in encoded]
+        starts, pages = _DECODE_PAGED(value) if value.startswith(_PAGED) else ([0], [value])
+        if starts[:1] != [0] or len(starts) != len(pages):
+            raise ValueError("the value is not a hash: its pages do not match their starts")
+        for (start, end), page in zip(pairwise([*starts, 2**32]), pages, strict=True):
+            fields = _DECODE_PAGE(page)
+            if not fields or len(fields) != _field_count(page):
+                raise ValueError("the value is not a hash: a page is empty, or repeats a field")
+            if len(pages) > 1 and not all(start <= each < end for each in map(crc32, fields)):
+                raise ValueError("the value is not a hash: a field lies in the wrong page")
+            yield fields
     except msgspec.DecodeError as error:
         raise ValueError(f"the value is not a hash: {error}") from None
-    if starts[:1] != [0] or len(starts) != len(pages):
-        raise ValueError("the value is not a hash: its pages do not match their starts")
-    for (start, end), page in zip(pairwise([*starts, 2**32]), pages, strict=True):
-        if not page or not start <= min(map(crc32, page)) <= max(map(crc32, page)) < end:
-            raise ValueError("the value is not a hash: a page is empty, or has a misplaced field")
-        fields.update(page)
-    if len(fields) != sum(map(_field_count, encoded)):
-        raise ValueError("the value is not a hash: a field is repeated")
-    return fields
 
 
 class Hash:

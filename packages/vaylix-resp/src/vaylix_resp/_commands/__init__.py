@@ -1,24 +1,27 @@
-"""The string and key commands with Redis's meaning. Pure: the script worker imports it, too."""
+"""The commands on named keys, with Redis's meaning. Pure: the script worker imports it, too."""
 
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._direct import Direct, Shape, plain
-from vaylix_resp._commands._entries import Entries, Entry
+from vaylix_resp._commands._entries import TYPE_NAMES, Entries, Entry, content_of
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import parse_database
-from vaylix_resp._commands._numbers import parse_integer
+from vaylix_resp._commands._numbers import parse_cursor, parse_integer
 from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._commands._table import COMMANDS, DataCommand, find_command
 
 __all__ = [
     "COMMANDS",
     "DATABASE_COUNT",
+    "TYPE_NAMES",
     "DataCommand",
     "Direct",
     "Entries",
     "Entry",
     "Excerpt",
     "Shape",
+    "content_of",
     "find_command",
+    "parse_cursor",
     "parse_database",
     "parse_integer",
     "plain",

@@ -15,7 +15,8 @@ import vaylix_protocol as vtp
 from vaylix_protocol import port_commands as port
 from vaylix_resp._commands import _keys as keys
 from vaylix_resp._commands import _strings as strings
-from vaylix_resp._wire.values import OK, Status, Value
+from vaylix_resp._commands._entries import TYPE_NAMES
+from vaylix_resp._wire.values import OK, WRONG_TYPE, Error, Status, Value
 
 # Turns a reply that is no error into Redis's.
 Shape: TypeAlias = Callable[[vtp.Reply], Value]
@@ -63,7 +64,13 @@ def _existing_count(reply: vtp.Reply) -> Value:
 
 
 def _type(reply: vtp.Reply) -> Value:
-    return Status("string" if _existing_count(reply) else "none")
+    (item,) = _items(reply)
+    return Status("none" if item.value is None else TYPE_NAMES[item.kind])
+
+
+def _deleted_if_equal(reply: vtp.Reply) -> Value:
+    assert isinstance(reply, vtp.AtomicResult), reply
+    return Error(WRONG_TYPE) if any(item.kind for item in reply.items) else plain(reply)
 
 
 def _expiry(unit_ms: int, reply: vtp.Reply, *, is_relative: bool) -> Value:
@@ -145,7 +152,7 @@ def add(sign: int, arguments: Sequence[bytes]) -> Direct | None:
 def delete_if_equal(arguments: Sequence[bytes]) -> Direct | None:
     """DELIFEQ."""
     _, key, value = arguments
-    return vtp.Atomic((vtp.ValueGuard(key, value),), (vtp.Del((key,)),)), plain
+    return vtp.Atomic((vtp.ValueGuard(key, value),), (vtp.Del((key,)),)), _deleted_if_equal
 
 
 def count_existing(arguments: Sequence[bytes]) -> Direct | None:

@@ -2,18 +2,39 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._wire.values import error_of
+from vaylix_protocol.hashes import KIND, Hash
+from vaylix_resp._wire.values import WRONG_TYPE, Error, error_of
+
+# Redis's name for each kind of entry.
+TYPE_NAMES: Final = {0: "string", KIND: "hash"}
+_NO_FIELDS: Final = Hash()
+
+
+def content_of(value: bytes, kind: int) -> bytes | Hash:
+    """Return a stored value in the form that commands work on."""
+    return Hash(value) if kind == KIND else value
 
 
 class Entry:
-    """A value, and the Unix time at which it expires; 0 means never."""
+    """A string or a hash, and the Unix time at which it expires; 0 means never."""
 
-    __slots__ = ("expires_at_ms", "value")
+    __slots__ = ("content", "expires_at_ms", "kind", "size")
 
-    def __init__(self, value: bytes, expires_at_ms: int) -> None:
-        self.value = value
+    def __init__(self, content: bytes | Hash, expires_at_ms: int) -> None:
+        self.content = content
         self.expires_at_ms = expires_at_ms
+        self.kind: int = 0 if isinstance(content, bytes) else KIND
+        # An upper bound of `len(value)`, so that a hash is not encoded after each command.
+        self.size: int = len(content) if isinstance(content, bytes) else content.size
+
+    @property
+    def value(self) -> bytes:
+        """The stored form of the content."""
+        content = self.content
+        return content if isinstance(content, bytes) else content.value
 
 
 class Entries:
@@ -40,21 +61,37 @@ class Entries:
         return self.current[key]
 
     def value(self, key: bytes) -> bytes | None:
-        """Return the value of a key, None if it is absent."""
+        """Return the string of a key, None if it is absent; raises `Error` for a hash."""
         entry = self.get(key)
+        if entry is not None and entry.kind:
+            raise Error(WRONG_TYPE)
         return None if entry is None else entry.value
 
-    def put(self, key: bytes, value: bytes, expires_at_ms: int = 0) -> None:
-        """Write a value. With an expiry that has passed, the key is deleted."""
-        self.check_size(len(value))
-        self._replace(
-            key, None if 0 < expires_at_ms <= self.now_ms else Entry(value, expires_at_ms)
-        )
+    def hash(self, key: bytes) -> Hash:
+        """Return the hash of a key, an empty one if it is absent; raises `Error` for a string."""
+        entry = self.get(key)
+        content = _NO_FIELDS if entry is None else entry.content
+        if isinstance(content, bytes):
+            raise Error(WRONG_TYPE)
+        return content
 
-    def update(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, content: bytes | Hash, expires_at_ms: int = 0) -> None:
+        """Write a value. With an expiry that has passed, the key is deleted."""
+        entry = Entry(content, expires_at_ms)
+        if entry.size > self.value_bytes_max:
+            self.check_size(len(entry.value), entry.kind)
+        self._replace(key, None if 0 < expires_at_ms <= self.now_ms else entry)
+
+    def update(self, key: bytes, content: bytes | Hash) -> None:
         """Write a value and keep the expiry."""
         entry = self.get(key)
-        self.put(key, value, 0 if entry is None else entry.expires_at_ms)
+        self.put(key, content, 0 if entry is None else entry.expires_at_ms)
+
+    def set_fields(self, key: bytes, fields: dict[bytes, bytes]) -> int:
+        """Write fields of a hash and keep its expiry; return how many are new."""
+        updated, gained = self.hash(key).updated(fields)
+        self.update(key, updated)
+        return gained
 
     def delete(self, key: bytes) -> bool:
         """Delete a key; return whether it existed."""
@@ -70,7 +107,7 @@ class Entries:
         if expires_at_ms <= self.now_ms:
             self._replace(key, None)
         else:
-            self.current[key] = Entry(entry.value, expires_at_ms)
+            self.current[key] = Entry(entry.content, expires_at_ms)
             self.changed.add(key)
 
     def persist(self, key: bytes) -> bool:
@@ -78,25 +115,25 @@ class Entries:
         entry = self.get(key)
         if entry is None or not entry.expires_at_ms:
             return False
-        self.current[key] = Entry(entry.value, 0)
+        self.current[key] = Entry(entry.content, 0)
         self.changed.add(key)
         return True
 
-    def check_size(self, value_bytes: int) -> None:
+    def check_size(self, value_bytes: int, kind: int = 0) -> None:
         """Raise `Error` if a value of this size may not be stored."""
         if value_bytes > self.value_bytes_max:
             code = ErrorCode.QUOTA_EXCEEDED
             why = (
-                f"string exceeds maximum allowed size: it would have {value_bytes} bytes, and "
-                f"may have {self.value_bytes_max}; raise --max-value-bytes"
+                f"{TYPE_NAMES[kind]} exceeds maximum allowed size: it would have {value_bytes} "
+                f"bytes, and may have {self.value_bytes_max}; raise --max-value-bytes"
             )
             raise error_of(ErrorReply(code.code, code.title, why))
 
     def _replace(self, key: bytes, entry: Entry | None) -> None:
         if key in self.replaced and (previous := self.current[key]) is not None:
-            self.written_bytes -= len(previous.value)
+            self.written_bytes -= previous.size
         if entry is not None:
-            self.written_bytes += len(entry.value)
+            self.written_bytes += entry.size
         self.current[key] = entry
         self.replaced.add(key)
         self.changed.add(key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands._entries import Entries, Entry
+from vaylix_resp._commands._entries import Entries, Entry, content_of
 from vaylix_resp._wire.values import Error
 
 if TYPE_CHECKING:
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 # Compiled code need not look up a name that is final, and calls faster without keywords.
 _GUARD: Final[type[vtp.RevisionGuard]] = vtp.RevisionGuard
 _EXPIRE: Final[type[vtp.ExpireMs]] = vtp.ExpireMs
+_SET_TYPED: Final[type[vtp.SetTyped]] = vtp.SetTyped
 _IS_ABSOLUTE: Final = True
 
 
@@ -32,7 +33,9 @@ class Excerpt:
         current: dict[bytes, Entry | None] = {}
         for key, item in self._stored.items():
             value = item.value
-            current[key] = None if value is None else Entry(value, item.expires_at_ms)
+            current[key] = (
+                None if value is None else Entry(content_of(value, item.kind), item.expires_at_ms)
+            )
         self.entries = Entries(current, now_ms, value_bytes_max)
 
     @property
@@ -66,7 +69,7 @@ class Excerpt:
         return tuple(guards)
 
     def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
-        """Return the changes: DELs and MSETs of up to `keys_max` keys, and a command per expiry.
+        """Return the changes: DELs and MSETs of up to `keys_max` keys, then hashes and expiries.
 
         A key whose expiry is all that changed is not written, and so keeps revision and version.
         """
@@ -81,6 +84,9 @@ class Excerpt:
                     deleted.append(key)
                 continue
             if key in entries.replaced:
+                if entry.kind:
+                    parts.append(_SET_TYPED(key, entry.value, entry.kind, entry.expires_at_ms))
+                    continue
                 pairs.append((key, entry.value))
             if entry.expires_at_ms:
                 parts.append(_EXPIRE(key, entry.expires_at_ms, _IS_ABSOLUTE))

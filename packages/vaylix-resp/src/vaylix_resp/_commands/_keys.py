@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol.redis_keys import DATABASE_COUNT
+from vaylix_resp._commands._entries import TYPE_NAMES
 from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, parse_integer
 from vaylix_resp._commands._strings import invalid_expire_time
 from vaylix_resp._wire.values import OK, Error, Status
@@ -39,7 +40,8 @@ def count_existing(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 def type_of(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """TYPE key."""
-    return Status("none" if entries.get(arguments[1]) is None else "string")
+    entry = entries.get(arguments[1])
+    return Status("none" if entry is None else TYPE_NAMES[entry.kind])
 
 
 def rename(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -49,7 +51,7 @@ def rename(entries: Entries, arguments: Sequence[bytes]) -> Value:
     if entry is None:
         raise Error("ERR no such key")
     if source != destination:
-        entries.put(destination, entry.value, entry.expires_at_ms)
+        entries.put(destination, entry.content, entry.expires_at_ms)
         entries.delete(source)
     return OK
 
@@ -80,7 +82,7 @@ def copy(entries: Entries, arguments: Sequence[bytes]) -> Value:
     entry = entries.get(source)
     if entry is None or (not replaces and entries.get(destination) is not None):
         return 0
-    entries.put(destination, entry.value, entry.expires_at_ms)
+    entries.put(destination, entry.content, entry.expires_at_ms)
     return 1
 
 

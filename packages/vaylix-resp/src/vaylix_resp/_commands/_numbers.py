@@ -18,6 +18,7 @@ I64_MIN: Final = -(2**63)
 
 _ZERO: Final = 48
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_CURSOR: Final = re.compile(rb"[0-9]{1,20}")
 _DECIMAL: Final = re.compile(rb"([0-9]*+)\.?([0-9]*+)(?:e([+-]?[0-9]+))?")
 _HEXADECIMAL: Final = re.compile(rb"0x([0-9a-f]*+)\.?([0-9a-f]*+)(?:p([+-]?[0-9]+))?")
 _FLOAT_BYTES_MAX: Final = 5 * 1024 - 1
@@ -38,9 +39,22 @@ def parse_integer(text: bytes) -> int:
     raise Error("ERR value is not an integer or out of range")
 
 
-def add_floats(stored: bytes, increment: bytes) -> bytes:
+def parse_cursor(text: bytes) -> int:
+    """Return the cursor of SCAN or HSCAN; raises `Error`."""
+    if not _CURSOR.fullmatch(text) or int(text).bit_length() > 64:
+        raise Error("ERR invalid cursor")
+    return int(text)
+
+
+def add_integers(left: int, right: int) -> int:
+    """Return the sum; raise `Error` if it exceeds 64 bits."""
+    if not I64_MIN <= left + right <= I64_MAX:
+        raise Error("ERR increment or decrement would overflow")
+    return left + right
+
+
+def add_floats(left: Fraction | None, right: Fraction | None) -> bytes:
     """Return the sum with at most 17 decimals and no exponent; raise `Error` if there is none."""
-    left, right = _parse_float(stored), _parse_float(increment)
     total = None if left is None or right is None else _rounded(left + right)
     if total is None:
         raise Error("ERR increment would produce NaN or Infinity")
@@ -51,7 +65,7 @@ def add_floats(stored: bytes, increment: bytes) -> bytes:
     return (f"-{text}" if scaled < 0 else text).encode()
 
 
-def _parse_float(text: bytes) -> Fraction | None:
+def parse_float(text: bytes) -> Fraction | None:
     """Return what C's `strtold` reads; None for an infinity."""
     if len(text) > _FLOAT_BYTES_MAX:
         raise Error(_NOT_A_FLOAT)

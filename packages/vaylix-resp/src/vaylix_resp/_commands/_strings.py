@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, add_floats, parse_integer
+from vaylix_resp._commands._numbers import (
+    I64_MAX,
+    add_floats,
+    add_integers,
+    parse_float,
+    parse_integer,
+)
 from vaylix_resp._wire.values import OK, Error
 
 if TYPE_CHECKING:
@@ -72,8 +78,9 @@ def get(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 
 def get_many(entries: Entries, arguments: Sequence[bytes]) -> Value:
-    """MGET key [key ...]."""
-    return [entries.value(key) for key in arguments[1:]]
+    """MGET key [key ...]: a hash counts as absent."""
+    found = [entries.get(key) for key in arguments[1:]]
+    return [None if entry is None or entry.kind else entry.value for entry in found]
 
 
 def set_value(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -82,11 +89,12 @@ def set_value(entries: Entries, arguments: Sequence[bytes]) -> Value:
     options = parse_options(words, SET_OPTIONS)
     expires_at_ms = _expiry(entries, name, options)
     # A SET that does not read its key needs no guard, and so never conflicts.
-    previous = entries.value(key) if options.keys() - TIMES.keys() else None
+    entry = entries.get(key) if options.keys() - TIMES.keys() else None
+    previous = entries.value(key) if b"GET" in options or b"IFEQ" in options else None
     if b"IFEQ" in options:
         passes = previous == options[b"IFEQ"]
     else:
-        passes = (b"XX" if previous is None else b"NX") not in options
+        passes = (b"XX" if entry is None else b"NX") not in options
     if passes and b"KEEPTTL" in options:
         entries.update(key, value)
     elif passes:
@@ -209,9 +217,7 @@ def add(sign: int, entries: Entries, arguments: Sequence[bytes]) -> Value:
     """INCR and DECR key; INCRBY and DECRBY key amount."""
     key, delta = arguments[1], delta_of(sign, arguments)
     value = entries.value(key)
-    total = delta + (0 if value is None else parse_integer(value))
-    if not I64_MIN <= total <= I64_MAX:
-        raise Error("ERR increment or decrement would overflow")
+    total = add_integers(0 if value is None else parse_integer(value), delta)
     entries.update(key, b"%d" % total)
     return total
 
@@ -220,6 +226,6 @@ def add_float(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """INCRBYFLOAT key amount."""
     _, key, amount = arguments
     value = entries.value(key)
-    total = add_floats(b"0" if value is None else value, amount)
+    total = add_floats(parse_float(b"0" if value is None else value), parse_float(amount))
     entries.update(key, total)
     return total

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_protocol.port_commands import Append, StrLen
 from vaylix_resp._commands import _direct as direct
+from vaylix_resp._commands import _hashes as hashes
 from vaylix_resp._commands import _keys as keys
 from vaylix_resp._commands import _strings as strings
 from vaylix_resp._commands._direct import Translate, on_keys, positional
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from vaylix_resp._wire.values import Value
 
 _Needs: TypeAlias = "Callable[[Sequence[bytes]], tuple[vtp.Command, ...]]"
+_Evaluate: TypeAlias = "Callable[[Entries, Sequence[bytes]], Value]"
 _Keys: TypeAlias = "Callable[[Sequence[bytes]], Sequence[bytes]]"
 
 
@@ -50,6 +52,8 @@ class DataCommand:
     last_key: int = 1
     key_step: int = 1
     first_key: int = 1
+    # For COMMAND DOCS.
+    group: str = "string"
 
     @property
     def is_write(self) -> bool:
@@ -106,6 +110,10 @@ def _adds(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
 
 def _deletes(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
     return (vtp.Del(tuple(arguments[1:])),)
+
+
+def _deletes_fields(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
+    return (vtp.Del((arguments[1],)),)
 
 
 def _compares_and_deletes(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
@@ -183,6 +191,12 @@ def _expiry(name: str, unit_ms: int, *, is_relative: bool) -> DataCommand:
     return DataCommand(name, 2, _READ_FAST, evaluate, translate, _reads, _none)
 
 
+def _hash(
+    name: str, arity: int, flags: tuple[str, ...], evaluate: _Evaluate, needs: _Needs
+) -> DataCommand:
+    return DataCommand(name, arity, flags, evaluate, None, needs, _first, group="hash")
+
+
 # fmt: off
 _ALL: Final = (
     DataCommand("GET", 2, _READ_FAST, strings.get, positional(vtp.Get), _reads, _first),
@@ -237,6 +251,21 @@ _ALL: Final = (
     _expiry("PEXPIRETIME", 1, is_relative=False),
     DataCommand("PERSIST", 2, _WRITE_FAST, keys.persist, positional(vtp.Persist),
                 _expires, _none),
+    _hash("HSET", -4, _GROW_FAST, hashes.set_fields, _stores),
+    _hash("HMSET", -4, _GROW_FAST, hashes.set_many, _stores),
+    _hash("HSETNX", 4, _GROW_FAST, hashes.set_unless_exists, _stores),
+    _hash("HINCRBY", 4, _GROW_FAST, hashes.add, _adds),
+    _hash("HINCRBYFLOAT", 4, _GROW_FAST, hashes.add_float, _adds),
+    _hash("HDEL", -3, _WRITE_FAST, hashes.delete, _deletes_fields),
+    _hash("HGET", 3, _READ_FAST, hashes.get, _reads),
+    _hash("HMGET", -3, _READ_FAST, hashes.get_many, _reads),
+    _hash("HEXISTS", 3, _READ_FAST, hashes.exists, _reads),
+    _hash("HSTRLEN", 3, _READ_FAST, hashes.length, _reads),
+    _hash("HLEN", 2, _READ_FAST, hashes.count, _reads),
+    _hash("HGETALL", 2, _READ, hashes.get_all, _reads),
+    _hash("HKEYS", 2, _READ, partial(hashes.list_each, dict.keys), _reads),
+    _hash("HVALS", 2, _READ, partial(hashes.list_each, dict.values), _reads),
+    _hash("HSCAN", -3, _READ, hashes.scan, _reads),
 )
 # fmt: on
 # By name in upper case.

@@ -5,11 +5,14 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands.databases import PREFIXES, escaped, stored_key
+from vaylix_protocol.redis_keys import PREFIXES, escaped, stored_key
+from vaylix_resp._wire.values import Error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+# A pattern of this size compiles in a few milliseconds.
+_PATTERN_BYTES_MAX: Final = 4096
 _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE, _NOT, _RANGE = b"*?[]\\^-"
 _CONTINUATION_BYTES: Final = bytes(range(0x80, 0xC0))
 _UNFINISHED_CHARACTER: Final = re.compile(
@@ -65,6 +68,13 @@ class Pattern:
         ):
             first = b""
         return re.sub(rb"\*+", b"*", b"*".join([stored_key(database, first), *parts])).decode()
+
+
+def checked_pattern(text: bytes) -> Pattern:
+    """Return a client's pattern; raises `Error` if it is too long."""
+    if len(text) > _PATTERN_BYTES_MAX:
+        raise Error(f"ERR a pattern may have {_PATTERN_BYTES_MAX} bytes at most")
+    return Pattern(text)
 
 
 def _positions(text: bytes) -> Iterator[int | bytes | None]:

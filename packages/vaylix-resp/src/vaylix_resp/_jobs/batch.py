@@ -25,6 +25,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._commands import Excerpt
 from vaylix_resp._commands.sizes import over_quota
+from vaylix_resp._direct.translation import VALUE_ERRORS
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs.evaluation import Evaluation, FailedError, Turn, too_much_written
 from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES, Call, Script
@@ -58,8 +59,10 @@ _CONFLICTS_MAX: Final = 3
 SENT_STEPS_PER_TURN: Final = 64
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
 # Refusals that have changed nothing, and that may be due to a single job.
-_OF_SOME_JOB: Final = _TOO_LARGE | {ErrorCode.PERMISSION_DENIED.code}
-_OF_INCR: Final = frozenset((ErrorCode.NOT_AN_INTEGER.code, ErrorCode.NUMERIC_OVERFLOW.code))
+_OF_SOME_JOB: Final = _TOO_LARGE | {
+    ErrorCode.PERMISSION_DENIED.code,
+    ErrorCode.UNSUPPORTED_COMMAND.code,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -277,7 +280,7 @@ class _Attempts:
         try:
             reply = await self._submit(atomic)
         except FailedError as failure:
-            if not parts or failure.reply.code not in _OF_INCR:
+            if not parts or failure.reply.code not in VALUE_ERRORS:
                 raise
             self._is_unguarded, self._failed_keys = False, None
         else:
@@ -391,8 +394,8 @@ def _check(atomic: vtp.Atomic, size_bytes: int, limits: Limits) -> None:
         raise FailedError(over_quota(why))
     if len(atomic.commands) > limits.commands_max:
         why = (
-            f"the request needs {len(atomic.commands)} writes, one for each expiry, and may have "
-            f"{limits.commands_max}; send less, or raise --max-transaction-queue-len"
+            f"the request needs {len(atomic.commands)} writes, one for each expiry or hash, and "
+            f"may have {limits.commands_max}; send less, or raise --max-transaction-queue-len"
         )
         raise FailedError(over_quota(why))
     if size_bytes > _evaluation.WRITTEN_BYTES_MAX:
@@ -403,6 +406,8 @@ def _size_of(part: object) -> int:
     # `isinstance` is slow to say no for a class of msgspec.
     if type(part) is vtp.MSet:
         return sum([len(key) + len(value) + 8 for key, value in part.pairs])
+    if type(part) is vtp.SetTyped:
+        return len(part.key) + len(part.value) + 24
     if type(part) is vtp.Del:
         return sum([len(key) + 8 for key in part.keys])
     return len(cast("vtp.ExpireMs", part).key) + 16

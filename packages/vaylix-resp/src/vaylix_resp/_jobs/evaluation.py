@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_resp._commands.sizes import over_quota
 from vaylix_resp._jobs.job import ABANDONED, Call, Script, reply_bytes
-from vaylix_resp._wire.values import Error
+from vaylix_resp._wire.values import Error, Listing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
@@ -133,7 +133,11 @@ class Evaluation:
                 await self._run_scripts()
             if self.is_slow and not is_exec:
                 return
-            self._add(values, self._evaluate(step, values, skipped))
+            value = self._evaluate(step, values, skipped)
+            while isinstance(value, Listing) and value.encode_next():
+                if monotonic() >= self._turn.ends_at:
+                    await self._turn.end_if_over()
+            self._add(values, value)
             if monotonic() >= self._turn.ends_at:
                 await self._turn.end_if_over()
 

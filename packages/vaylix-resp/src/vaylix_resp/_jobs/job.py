@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from vaylix_resp._wire.values import Encoded, Error
+from vaylix_resp._wire.values import Encoded, Error, Listing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -161,6 +161,8 @@ def reply_bytes(value: Value) -> int:
         return len(value)
     if isinstance(value, list):
         return sum(map(reply_bytes, value)) + 8 * len(value)
+    if isinstance(value, Listing):
+        return value.size_bytes
     if isinstance(value, Encoded):
         return len(value.resp3)
     if isinstance(value, Error):

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import parse_integer, plain
-from vaylix_resp._commands.databases import PREFIXES, client_key, database_of
-from vaylix_resp._commands.patterns import Pattern
+from vaylix_protocol.port_commands import Stat
+from vaylix_resp._commands import TYPE_NAMES, parse_cursor, parse_integer, plain
+from vaylix_resp._commands.databases import PREFIXES, client_key, database_of, stored_key
+from vaylix_resp._commands.patterns import Pattern, checked_pattern
 from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
 from vaylix_resp._direct.translation import value_of
@@ -35,23 +35,18 @@ SCAN_PAGES_MAX = 64
 _PAGE_WORK_MAX: Final = 32 * 1024
 # A SCAN whose keys take this much asks for no further page.
 _FILLED_BYTES: Final = 1024 * 1024
-# A pattern of this size compiles in a few milliseconds.
-_PATTERN_BYTES_MAX: Final = 4096
 # What a key takes in a request beside its bytes, at most.
 _KEY_HEADER_BYTES: Final = 8
-_CURSOR: Final = re.compile(rb"[0-9]{1,20}")
-_CURSOR_MAX: Final = 2**64 - 1
 _TYPES: Final = (b"string", b"list", b"set", b"zset", b"hash", b"stream")
 _SYNTAX_ERROR: Final = "ERR syntax error"
 
 
 def scan(connection: Connection, arguments: list[bytes]) -> Exchange:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
-    if not _CURSOR.fullmatch(arguments[1]) or int(arguments[1]) > _CURSOR_MAX:
-        raise Error("ERR invalid cursor")
+    cursor = parse_cursor(arguments[1])
     if len(arguments) % 2:
         raise Error(_SYNTAX_ERROR)
-    text, count, kind = b"*", 10, b"string"
+    text, count, kind = b"*", 10, None
     for option, operand in zip(map(bytes.upper, arguments[2::2]), arguments[3::2], strict=True):
         if option == b"MATCH":
             text = operand
@@ -59,12 +54,31 @@ def scan(connection: Connection, arguments: list[bytes]) -> Exchange:
             kind = operand.lower()
         elif option != b"COUNT" or (count := parse_integer(operand)) < 1:
             raise Error(_SYNTAX_ERROR)
-    if kind not in _TYPES:
+    if kind is not None and kind not in _TYPES:
         raise Error(f"ERR unknown type name {quoted(kind)}")
-    cursor, keys = yield from _filled_page(
-        connection, int(arguments[1]), _pattern(connection, text), count
-    )
-    return [b"%d" % cursor, [*keys]] if kind == b"string" else [b"0", []]
+    cursor, keys = yield from _filled_page(connection, cursor, _pattern(connection, text), count)
+    if kind is not None:
+        if kind.decode() not in TYPE_NAMES.values():
+            return [b"0", []]
+        keys = yield from _of_type(connection, keys, kind.decode())
+    return [b"%d" % cursor, [*keys]]
+
+
+def _of_type(
+    connection: Connection, names: list[bytes], wanted: str
+) -> Generator[vtp.Command, vtp.Reply, list[bytes]]:
+    """Return those of a client's keys that have a type."""
+    # A cluster that lacks STAT has only strings.
+    if not connection.status.has_port_commands():
+        return names if wanted == "string" else []
+    stored = {stored_key(connection.database, name): name for name in names}
+    items: list[vtp.Item] = []
+    for batch in _batches(connection, list(stored)):
+        if isinstance(reply := (yield Stat(batch)), vtp.ErrorReply):
+            raise error_of(reply)
+        assert isinstance(reply, vtp.Items)
+        items += [item for item in reply.items if item.value is not None]
+    return [stored[item.key] for item in items if TYPE_NAMES[item.kind] == wanted]
 
 
 def keys(connection: Connection, arguments: list[bytes]) -> Exchange:
@@ -88,9 +102,7 @@ def _pattern(connection: Connection, text: bytes) -> Pattern:
     limit = connection.settings.max_key_bytes
     if len(text) > limit:
         raise error_of(too_large("bytes in a pattern", len(text), limit, "key-bytes"))
-    if len(text) > _PATTERN_BYTES_MAX:
-        raise Error(f"ERR a pattern may have {_PATTERN_BYTES_MAX} bytes at most")
-    return Pattern(text)
+    return checked_pattern(text)
 
 
 def _filled_page(

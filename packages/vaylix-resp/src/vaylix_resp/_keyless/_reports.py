@@ -66,12 +66,13 @@ def memory(connection: Connection, arguments: list[bytes]) -> Exchange:
     if len(key) > (limit := connection.settings.max_key_bytes):
         raise error_of(too_large("bytes in a key", len(key), limit, "key-bytes"))
     stored = stored_key(connection.database, key)
-    reply = yield vtp.Get(stored)
+    reply = yield vtp.Read((stored,))
     if isinstance(reply, vtp.ErrorReply):
         raise error_of(reply)
-    if not isinstance(reply, vtp.Value):
+    assert isinstance(reply, vtp.Items)
+    if (value := reply.items[0].value) is None:
         return None
-    return len(stored) + len(reply.data) + connection.status.key_overhead_bytes
+    return len(stored) + len(value) + connection.status.key_overhead_bytes
 
 
 def wait(connection: Connection, arguments: list[bytes]) -> Value:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from vaylix_resp._wire.values import Value
 
 _MISSING: Final = {
-    "hashes": b"HSET HSETNX HMSET HGET HMGET HGETALL HDEL HEXISTS HINCRBY HINCRBYFLOAT HKEYS HVALS "
-    b"HLEN HSTRLEN HSCAN HRANDFIELD HEXPIRE",
+    "expiry of fields": b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME "
+    b"HPEXPIRETIME HPERSIST HGETEX HSETEX",
     "lists": b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP BLPOP BRPOP LMPOP BLMPOP LLEN LRANGE LINDEX "
     b"LSET LREM LTRIM LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH",
     "sets": b"SADD SREM SMEMBERS SISMEMBER SMISMEMBER SCARD SPOP SRANDMEMBER SMOVE SSCAN SINTER "
@@ -35,7 +35,12 @@ _MISSING: Final = {
     "geospatial indexes": b"GEOADD GEOPOS GEODIST GEOSEARCH GEORADIUS",
     "pub/sub": b"PUBLISH SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE SPUBLISH SSUBSCRIBE PUBSUB",
 }
-_INSTEAD: Final = {b"RANDOMKEY": "SCAN", b"SWAPDB": "SELECT to change between databases"}
+_INSTEAD: Final = {
+    b"RANDOMKEY": "SCAN",
+    b"HRANDFIELD": "HKEYS",
+    b"HGETDEL": "HGET and HDEL within MULTI",
+    b"SWAPDB": "SELECT to change between databases",
+}
 _FEATURES: Final = {name: feature for feature, names in _MISSING.items() for name in names.split()}
 # Of a command that this package answers itself; it bounds the time that the command takes.
 _OPERANDS_MAX: Final = 1025
@@ -62,7 +67,7 @@ def known_name(name: bytes) -> str:
 def unknown_command(name: bytes) -> Error:
     """Return the error for a command that is in no table. Clients look for its first words."""
     feature = _FEATURES.get(name.upper())
-    why = "" if feature is None else f"; Vaylix stores strings, and has no {feature}"
+    why = "" if feature is None else f"; Vaylix stores strings and hashes, and has no {feature}"
     if name.upper() in _INSTEAD:
         why = f"; Vaylix does not have it, so use {_INSTEAD[name.upper()]}"
     return Error(f"ERR unknown command {quoted(name)}{why}")
@@ -116,8 +121,10 @@ def _information(command: DataCommand | KeylessCommand) -> Value:
 
 
 def _docs(command: DataCommand | KeylessCommand) -> Value:
-    group = "string" if isinstance(command, DataCommand) else command.group
-    return {b"summary": b"As %b in Redis." % command.name.encode(), b"group": group.encode()}
+    return {
+        b"summary": b"As %b in Redis." % command.name.encode(),
+        b"group": command.group.encode(),
+    }
 
 
 _ANYBODY: Final = ("fast", "no_auth")

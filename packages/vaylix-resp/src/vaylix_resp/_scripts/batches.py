@@ -56,9 +56,9 @@ def _new_value_bytes(excerpt: Excerpt, script: Script, sent: set[bytes]) -> int:
     size = 0
     for key in script.keys:
         entry = excerpt.entries.current[key]
-        if entry is not None and len(entry.value) > _SMALL_VALUE_BYTES_MAX and key not in sent:
+        if entry is not None and entry.size > _SMALL_VALUE_BYTES_MAX and key not in sent:
             sent.add(key)
-            size += len(entry.value)
+            size += entry.size
     return size
 
 
@@ -73,6 +73,7 @@ def message_of(excerpt: Excerpt, scripts: list[Script], seconds_max: float) -> B
     numbers: dict[bytes, int] = {}
     values: list[bytes | None] = []
     expiries: list[int] = []
+    kinds: list[int] = []
     operands: list[object] = []
     for script in scripts:
         source = sources.setdefault(script.source, len(sources))
@@ -83,6 +84,7 @@ def message_of(excerpt: Excerpt, scripts: list[Script], seconds_max: float) -> B
                 entry = excerpt.entries.get(key)
                 values.append(None if entry is None else entry.value)
                 expiries.append(0 if entry is None else entry.expires_at_ms)
+                kinds.append(0 if entry is None else entry.kind)
                 numbers[key] = number = len(values)
             operands.append(number)
         operands += script.arguments
@@ -94,6 +96,7 @@ def message_of(excerpt: Excerpt, scripts: list[Script], seconds_max: float) -> B
         keys=list(numbers),
         values=values,
         expiries=expiries,
+        kinds=kinds,
         sources=list(sources),
         operands=operands,
         call_count=len(scripts),

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_resp._commands import find_command
+from vaylix_protocol.hashes import checked_pages
+from vaylix_resp._commands import content_of, find_command
 from vaylix_resp._scripts.messages import command_words_max
 from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._wire.values import Error, error_of
@@ -35,6 +36,17 @@ def check_writes(excerpt: Excerpt, scripts: list[Script], outcome: Outcome) -> N
         unwritten.remove(key)
 
 
+async def check_hashes(outcome: Outcome, turn: Turn) -> None:
+    """Raise InvalidResultError for a malformed hash, since readers trust those that are stored."""
+    try:
+        for write in outcome.writes:
+            if write.kind and write.value is not None:
+                for _ in checked_pages(write.value):
+                    await turn.end_if_over()
+    except ValueError:
+        raise InvalidResultError from None
+
+
 async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Turn) -> Error | None:
     """Return why the user may not do what one script has done; may raise InvalidResultError."""
     if sum(map(len, outcome.commands)) > command_words_max(len(script.keys)):
@@ -53,7 +65,7 @@ def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
     for write in outcome.writes:
         key, value, expires_at_ms = write.key, write.value, write.expires_at_ms
         if value is not None:
-            entries.put(key, value, expires_at_ms)
+            entries.put(key, content_of(value, write.kind), expires_at_ms)
         elif write.is_deleted:
             entries.delete(key)
         elif not expires_at_ms:

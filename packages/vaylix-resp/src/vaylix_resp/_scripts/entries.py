@@ -1,19 +1,20 @@
 """The entries of a batch in the worker. They live in Lua tables, where `commands.lua` reaches them.
 
-An entry that Lua could not hold exactly or cheaply stays here, and its value in Lua is `true`.
+A hash, or a string that Lua could not hold exactly or cheaply, stays here, and is `true` in Lua.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from vaylix_resp._commands import Entries, Entry
+from vaylix_resp._commands import Entries, Entry, content_of
 from vaylix_resp._commands.databases import client_key, is_own_name
 from vaylix_resp._scripts.messages import Write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from vaylix_protocol.hashes import Hash
     from vaylix_resp._scripts.messages import Batch
 
 LUA_VALUE_BYTES_MAX: Final = 256
@@ -35,8 +36,9 @@ class LuaEntries:
         # The size of all values that commands of the table have written.
         self.written_bytes = 0
         values: list[bytes | bool] = []
-        for value, expiry in zip(batch.values, batch.expiries, strict=True):
-            values.append(self._for_lua(len(values) + 1, value, expiry))
+        for value, expiry, kind in zip(batch.values, batch.expiries, batch.kinds, strict=True):
+            content = None if value is None else content_of(value, kind)
+            values.append(self._for_lua(len(values) + 1, content, expiry))
         self._values, self._expiries = table(values), table(batch.expiries)
         self._changes = table([])
         seconds, ms = divmod(batch.now_ms, 1000)
@@ -58,7 +60,7 @@ class LuaEntries:
         self.written_bytes += entries.written_bytes
         for key in entries.changed:
             number, entry = numbers[key], entries.current[key]
-            value, expiry = (None, 0) if entry is None else (entry.value, entry.expires_at_ms)
+            value, expiry = (None, 0) if entry is None else (entry.content, entry.expires_at_ms)
             self._held.pop(number, None)
             self._values[number] = self._for_lua(number, value, expiry)
             self._expiries[number] = expiry
@@ -76,7 +78,7 @@ class LuaEntries:
                     writes.append(Write(key, is_deleted=True))
                 else:
                     value = entry.value if taken[at + 3] == NEW_VALUE else None
-                    writes.append(Write(key, value, entry.expires_at_ms))
+                    writes.append(Write(key, value, entry.expires_at_ms, kind=entry.kind))
         return writes
 
     def _entry(self, number: int, value: object, expiry: object) -> Entry | None:
@@ -85,10 +87,14 @@ class LuaEntries:
         assert isinstance(expiry, int)
         return Entry(value if isinstance(value, bytes) else str(value).encode(), expiry)
 
-    def _for_lua(self, number: int, value: bytes | None, expiry: int) -> bytes | bool:
+    def _for_lua(self, number: int, value: bytes | Hash | None, expiry: int) -> bytes | bool:
         if value is None:
             return False
-        if len(value) <= LUA_VALUE_BYTES_MAX and expiry <= _LUA_EXPIRY_MAX:
+        if (
+            isinstance(value, bytes)
+            and len(value) <= LUA_VALUE_BYTES_MAX
+            and expiry <= _LUA_EXPIRY_MAX
+        ):
             return value
         self._held[number] = Entry(value, expiry)
         return True

@@ -22,7 +22,7 @@ from vaylix_resp._scripts.messages import (
     Token,
     Tokens,
 )
-from vaylix_resp._wire.values import Error, Status, Value
+from vaylix_resp._wire.values import Error, Listing, Status, Value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 # Lua 5.1 does not collect garbage when memory runs out, so a script must not inherit much.
 _INHERITED_BYTES_MAX: Final = 8 * 1024**2
 _RESERVED_BYTES: Final = 1024**2
+# The header of a string, and its slots in an array and in the string table, which grow by doubling.
+_ELEMENT_BYTES: Final = 96
 _INTEGER_MIN: Final = -(2**63)
 
 
@@ -154,10 +156,17 @@ class Interpreter:
             return b"ok", value.text.encode()
         if isinstance(value, Error):
             return b"err", value.text.encode(errors="replace")
-        # No command for scripts has a deeper reply.
+        if isinstance(value, Listing):
+            strings: list[Value] = [each for part in value.parts for each in part]
+            return b"map" if value.is_map else b"plain", self._table(strings, {})
         assert isinstance(value, list)
-        self._check_memory(sum([len(part) for part in value if isinstance(part, bytes)]))
-        return b"array", self._lua.table_from(value, {b"n": len(value)})
+        return b"array", self._table(value, {b"n": len(value)})
+
+    def _table(self, values: list[Value], fields: dict[bytes, int]) -> object:
+        size = sum([len(each) for each in values if isinstance(each, bytes)])
+        elements = [self._table(each, {}) if isinstance(each, list) else each for each in values]
+        self._check_memory(size + _ELEMENT_BYTES * len(values))
+        return self._lua.table_from(elements, fields)
 
     def _check_memory(self, size: int) -> None:
         # If Lua ran out of memory within lupa, the worker would hang until its timer ends it.

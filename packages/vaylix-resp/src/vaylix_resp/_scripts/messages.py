@@ -12,6 +12,8 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
+from vaylix_protocol.hashes import KIND
+
 SECONDS_MAX: Final = 1.0
 MEMORY_BYTES_MAX: Final = 64 * 1024**2
 REPLY_BYTES_MAX: Final = 16 * 1024**2
@@ -45,6 +47,7 @@ class Batch(msgspec.Struct, array_like=True):
     keys: list[bytes]
     values: list[bytes | None]
     expiries: list[int]
+    kinds: list[int]
     sources: list[bytes]
     # For each call: the index of its source; whether it only reads; the counts of its keys and
     # arguments; the numbers of its keys, from 1; its arguments. One list is quickest for Lua.
@@ -63,6 +66,7 @@ class Write(msgspec.Struct, array_like=True, gc=False):
     # Unix time, or 0 for never.
     expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     is_deleted: bool = False
+    kind: Annotated[int, msgspec.Meta(ge=0, le=KIND)] = 0
 
 
 class Tokens(msgspec.Struct, gc=False):

@@ -14,7 +14,7 @@ import msgspec
 from vaylix_resp._jobs.evaluation import SLOW_SECONDS, Turn
 from vaylix_resp._scripts.batches import LOAD, message_of, replies_of, reply_without_run, take_batch
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
-from vaylix_resp._scripts.effects import apply_writes, check_writes, refusal_of
+from vaylix_resp._scripts.effects import apply_writes, check_hashes, check_writes, refusal_of
 from vaylix_resp._scripts.messages import Outcome
 from vaylix_resp._scripts.process import InvalidResultError, WorkerError, WorkerProcess
 from vaylix_resp._scripts.replies import reply_of
@@ -91,6 +91,7 @@ class Scripts:
         if len(outcome.replies) > len(batch):
             raise InvalidResultError
         check_writes(excerpt, batch[: len(outcome.replies)], outcome)
+        await check_hashes(outcome, self._turn)
         replies, others = replies_of(outcome)
         for position, tokens in others.items():
             replies[position] = await self._reply_of(batch[position], tokens)

@@ -41,6 +41,11 @@ local function to_lua(kind, value)
     end
     value.n = nil
     return value
+  elseif kind == "map" then
+    if version == 2 then return value end
+    local map = {}
+    for index = 1, #value, 2 do map[value[index]] = value[index + 1] end
+    return { map = map }
   elseif kind == "memory" then
     error(NO_MEMORY, 0)
   elseif kind == "violation" then

@@ -1,0 +1,177 @@
+"""What the comparison with Valkey cannot show of hashes: size, grants, upgrades and contention."""
+
+import asyncio
+
+import pytest
+
+from support.resp import NULL_ARRAY, login_with, serve_resp
+from vaylix_protocol.hashes import encode_hash
+
+FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
+FILL = ["HSET", "h", *(word for pair in FIELDS.items() for word in pair)]
+
+
+def in_script(command):
+    words = command.split()
+    return ["EVAL", "return redis.call(unpack(ARGV))", 1, words[1], *words]
+
+
+def as_dict(words):
+    return dict(zip(words[::2], words[1::2], strict=True))
+
+
+@pytest.mark.medium
+async def test_a_large_hash_is_listed_whole_in_both_protocols_in_scripts_and_after_a_restart(
+    tmp_path,
+):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask_all(FILL, "PEXPIREAT h 9000000000000") == [1000, 1]
+        assert await client.ask_all(in_script("HSET h x 1"), in_script("HDEL h x")) == [1, 1]
+        assert as_dict(await client.ask(in_script("HGETALL h"))) == FIELDS
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask_all("HLEN h", "PEXPIRETIME h") == [1000, 9000000000000]
+        assert as_dict(await client.ask("HGETALL h")) == FIELDS
+        assert dict(zip(*await client.ask_all("HKEYS h", "HVALS h"), strict=True)) == FIELDS
+        assert await client.ask("MEMORY USAGE h") > len(encode_hash(FIELDS))
+        replies = await client.ask_all(
+            "HELLO 3", "MULTI", "HGETALL h", ["HDEL", "h", *FIELDS], "TYPE h", "EXEC"
+        )
+        assert replies[-1] == [FIELDS, 1000, "none"]
+
+
+async def test_hscan_returns_each_lasting_field_while_others_come_and_go(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask(FILL)
+        cursor, found = 0, {}
+        while cursor != b"0":
+            cursor, page = await client.ask(["HSCAN", "h", cursor, "MATCH", "field:*"])
+            assert len(page) <= 2 * (10 + 128)
+            found |= as_dict(page)
+            new = [b"%b/%d" % (cursor, number) for number in range(200)]
+            await client.ask_all(["HDEL", "h", "none", *page[::2]], ["HSET", "h", *new])
+        assert found == FIELDS
+
+
+async def test_the_work_of_one_hscan_is_bounded(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all(["HSET", "h", *range(5000)], ["HSET", "long", "x" * 2**20, 1])
+        _, names = await client.ask("HSCAN h 0 COUNT 1000000 NOVALUES")
+        assert 2048 <= len(names) < 2048 + 128
+        assert await client.ask(["HSCAN", "long", 0, "MATCH", "y" * 32]) == [b"0", []]
+        assert "shorten it" in (await client.ask(["HSCAN", "long", 0, "MATCH", "y" * 33])).text
+
+
+@pytest.mark.medium
+async def test_other_clients_are_served_while_a_large_hash_is_listed(tmp_path, monkeypatch):
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        await client.ask(["HSET", "h", *range(40_000)])
+        # Each page then ends a turn, however fast the machine is.
+        monkeypatch.setattr("vaylix_resp._jobs.evaluation.TURN_SECONDS", 0.0)
+        client.send("HGETALL h")
+        head, served = asyncio.create_task(client.reader.readline()), 0
+        while not head.done():
+            served += await other.ask("PING") == "PONG"
+        assert head.result() == b"*40000\r\n"
+        assert served > 30
+
+
+@pytest.mark.medium
+async def test_a_hash_may_fill_the_limit_of_a_value_and_a_write_beyond_it_changes_nothing(tmp_path):
+    async with serve_resp(tmp_path, max_value_bytes=len(encode_hash(FIELDS))) as server:
+        client = await server.login()
+        assert await client.ask(FILL) == 1000
+        for command in ("HSET h field:1 x field:2 xx", "HINCRBY h field:9 1", "HSETNX h new 1"):
+            for refusal in await client.ask_all(command, in_script(command)):
+                assert "hash exceeds maximum allowed size" in refusal.text
+                assert "--max-value-bytes" in refusal.text
+        assert as_dict(await client.ask("HGETALL h")) == FIELDS
+
+
+async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, value = await server.login(), encode_hash({b"f": b"v"})
+        await client.ask_all(["SET", "s", value], "HSET h f v")
+        for refusal in await client.ask_all("HGET s f", "GET h", ["DELIFEQ", "h", value]):
+            assert refusal.word == "WRONGTYPE"
+        assert await client.ask_all("MGET s h", "HGET h f") == [[value, None], b"v"]
+
+
+async def test_scan_selects_by_type_within_a_database(tmp_path):
+    async with serve_resp(tmp_path, max_keys_per_batch=2) as server:
+        client = await server.login()
+        await client.ask_all("HSET other f v", "SELECT 3", "MSET a 1 b 2", ["HSET", b"\xff", 1, 2])
+        for kind, keys in {"hash": [b"\xff"], "STRING": [b"a", b"b"], "list": []}.items():
+            cursor, found = await client.ask(f"SCAN 0 COUNT 4096 TYPE {kind}")
+            assert (cursor, sorted(found)) == (b"0", keys)
+
+
+@pytest.mark.medium
+async def test_grants_apply_to_the_key_of_a_hash_and_not_to_its_fields(tmp_path):
+    reads = ["HGET {} f", "HMGET {} f g", "HEXISTS {} f", "HSTRLEN {} f", "HSCAN {} 0"]
+    reads += ["HLEN {}", "HGETALL {}", "HKEYS {}", "HVALS {}"]
+    writes = ["HSET {} f 1", "HMSET {} f 1", "HSETNX {} f 1", "HINCRBY {} f 1"]
+    writes += ["HINCRBYFLOAT {} f 1", "HDEL {} f g"]
+    async with serve_resp(tmp_path) as server:
+        client = await login_with(server, read="r*", write="w*")
+        for command in reads + writes:
+            allowed, denied = map(command.format, "rw" if command in reads else "wr")
+            replies = await client.ask_all(allowed, in_script(allowed), denied, in_script(denied))
+            words = [getattr(reply, "word", None) for reply in replies]
+            assert words == [None, None, "NOPERM", "NOPERM"], command
+
+
+@pytest.mark.medium
+async def test_before_version_9_only_the_requests_that_store_a_hash_are_refused(tmp_path):
+    async with serve_resp(tmp_path, state_machine_version_max=8) as server:
+        client = await server.login()
+        first, plain, scripted, last, *_, queued = await client.ask_all(
+            *("INCRBYFLOAT n 1", "HSET h f v", in_script("HSET h f v"), "INCRBYFLOAT n 1"),
+            *("MULTI", "INCR n", "HSET h f v", "EXEC"),
+        )
+        for refusal in (plain, scripted, queued):
+            assert refusal.text.endswith("[SRV-016]")
+            assert "a hash needs state machine version 9" in refusal.text
+            assert "finish upgrading" in refusal.text
+        assert [first, last, *await client.ask_all("GET n", "HGETALL h")] == [b"1", b"2", b"2", []]
+
+
+async def test_only_a_write_to_a_watched_hash_fails_the_transaction(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        for change, result in [
+            ("HSET h f 1", NULL_ARRAY),
+            ("HSETNX h f 2", [2]),
+            ("HDEL h none", [3]),
+            ("HSET h f 3", NULL_ARRAY),
+        ]:
+            await client.ask_all("WATCH h", "MULTI", "HINCRBY h f 1")
+            await other.ask(change)
+            assert await client.ask("EXEC") == result
+
+
+async def test_wrongtype_leaves_the_rest_of_a_transaction_of_many_counters_in_effect(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("HSET h f v")
+        counters = [f"INCR n{number}" for number in range(300)]
+        *_, results = await client.ask_all("MULTI", "GET h", "HSET g f v", *counters, "EXEC")
+        assert (results[0].word, results[1:]) == ("WRONGTYPE", [1] * 301)
+
+
+@pytest.mark.medium
+async def test_concurrent_commands_and_scripts_lose_no_field_and_no_increment(tmp_path):
+    async def work(client, name):
+        for number in range(15):
+            await client.ask(f"HSET h {name}{number} v")
+            await client.ask(in_script("HINCRBY h n 1"))
+            await client.ask_all("HINCRBY h n 1", f"EXPIRE h {1000 + number}")
+
+    async with serve_resp(tmp_path) as server:
+        clients = [await server.login() for _ in range(4)]
+        await asyncio.gather(*map(work, clients, "abcd"))
+        assert await clients[0].ask_all("HLEN h", "HGET h n") == [61, b"120"]
