@@ -24,6 +24,7 @@ from time import monotonic as real_time
 from typing import NamedTuple
 
 import pytest
+import redis
 
 from support.balancer import Balancer
 from support.client_kinds import KINDS
@@ -454,15 +455,23 @@ class Trial:
 
     def check_keys(self) -> None:
         """Compare each key that was ever written, on each node, with what its worker expects."""
-        names = list(self._keys)
+        hashes = [name for name in self._keys if name.endswith("/hash")]
+        for node, port in self._ports["resp"].items():
+            with redis.Redis(HOST, port, password=self._cluster.password) as client:
+                for name in hashes:
+                    self._check_key(node, name, client.hget(name, "n"))
+        names = list(self._keys.keys() - hashes)
         for node, first in itertools.product(NODES, range(0, len(names), READ_KEYS)):
             chunk = names[first : first + READ_KEYS]
             with self._cluster.admin(node) as client:
                 replies = client.ask_all([Read((name.encode(),)) for name in chunk])
             for name, reply in zip(chunk, replies, strict=True):
-                found, possible = number_of(reply.items[0].value), self._keys[name].possible
-                if found not in possible:
-                    self._violate("wrong result", f"{node} has {name} = {found}, not {possible}")
+                self._check_key(node, name, reply.items[0].value)
+
+    def _check_key(self, node: str, name: str, value: bytes | None) -> None:
+        found, possible = number_of(value), self._keys[name].possible
+        if found not in possible:
+            self._violate("wrong result", f"{node} has {name} = {found}, not {possible}")
 
     def summarize(self) -> None:
         for title, counts in self.counts.items():

@@ -257,10 +257,17 @@ class _PlainClient:
         return Failure("outcome unknown" if is_unknown else "refused", text, not is_unknown)
 
 
+def _redis_command(call: Call) -> list:
+    if not call.key.endswith("/hash"):
+        return [call.verb, *call.arguments]
+    return ["HINCRBY", call.key, "n", 1] if call.verb == "incr" else ["HGET", call.key, "n"]
+
+
 def _block_of(form: str, commands: list[list]) -> list[list]:
     """Return a transaction or a script that runs commands on one key."""
     key = commands[0][1]
-    calls = ", ".join(f"redis.call('{verb}', KEYS[1])" for verb, _ in commands)
+    calls = ", ".join(f"redis.call{tuple(command)}" for command in commands)
+    calls = calls.replace(repr(key), "KEYS[1]")
     script = ["EVAL", f"return {{{calls}}}", 1, key]
     if form in {"atomic", "script"}:
         return [script]
@@ -297,7 +304,7 @@ class RedisClient(_PlainClient):
         assert await self._wire.ask(["AUTH", USER, PASSWORD]) == "OK"
 
     async def _run(self, form: str, calls: list[Call]) -> list[int | Failure]:
-        commands = [[each.verb, *each.arguments] for each in calls]
+        commands = [_redis_command(each) for each in calls]
         if form in {"transactions", "scripts"}:
             blocks = [_block_of(form[:-1], [each]) for each in commands]
         elif form in {"single", "pipeline"}:

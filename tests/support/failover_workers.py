@@ -13,7 +13,7 @@ LARGE_BYTES = 100_000
 
 
 class Request(NamedTuple):
-    """Each call is a verb, and the key: the worker's counter or its register."""
+    """Each call is a verb, and the key: the worker's counter, register or hash."""
 
     name: str
     form: str
@@ -46,6 +46,15 @@ REQUESTS = (
     # Each call is a transaction or a script of its own.
     Request("pipeline of transactions", "transactions", ("incr counter", *_COUNT)),
     Request("pipeline of scripts", "scripts", ("incr counter", *_COUNT)),
+)
+# The Redis port also counts in a field of a hash.
+HASH_REQUESTS = tuple(
+    each._replace(
+        name=f"{each.name} on a hash",
+        calls=tuple(call.replace("counter", "hash") for call in each.calls),
+    )
+    for each in REQUESTS
+    if all(call.endswith("counter") for call in each.calls)
 )
 # A write that was given up shows if it overwrites the next one.
 OVERWRITES = (
@@ -90,6 +99,8 @@ class Worker:
         self._client = client
         self.chance = random.Random(seed)
         offered = OVERWRITES if client.gives_up else REQUESTS
+        if client.protocol == "resp":
+            offered += HASH_REQUESTS
         self._requests = [each for each in offered if each.form in forms]
         self._all_keys = keys
         self._keys: dict[str, Key] = {}
