@@ -6,6 +6,7 @@ import pytest
 
 from compat.released_data import Contents, archives, unpack
 from support.cockroach import until
+from support.released_engine import released_store, upgrade_beside_a_release  # noqa: F401
 from vaylix_server import Settings
 from vaylix_server.testing import serve_in_memory
 
@@ -36,3 +37,9 @@ async def test_every_key_and_user_is_there_and_tombstones_are_swept(archive, coc
         await contents.check_revisions(client)
         await contents.check_once_records(client)
         await contents.check_versions(client)
+
+
+async def test_running_servers_use_an_upgrade(cockroach, released_store, tmp_path):  # noqa: F811
+    await upgrade_beside_a_release(
+        cockroach.url(cockroach.new_database()), released_store, tmp_path
+    )

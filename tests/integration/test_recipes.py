@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from inspect import signature
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -319,3 +320,10 @@ def test_holders_and_waiters_outlast_a_leader_that_stops_answering(tmp_path):
             leader.kill()
             while cluster.nodes:
                 cluster.nodes.popitem()[1].kill()
+
+
+def on_any_server():
+    """Return the tests that take `url`, and their other fixture, for a module with its own URL."""
+    tests = {name: each for name, each in globals().items() if name.startswith("test_")}
+    chosen = {name: each for name, each in tests.items() if "url" in signature(each).parameters}
+    return chosen | {"recipes": recipes}

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from vaylix_client import connect
-from vaylix_client.errors import ClientError, ConflictError
+from vaylix_client.errors import ConflictError
 from vaylix_server import Settings
 from vaylix_server.app.server import compose
 
@@ -108,11 +108,3 @@ async def test_a_watch_outlasts_a_restart_of_the_database(
                 await asyncio.sleep(0.05)
             await two.set("flag", "on")
             assert (await following).value == b"on"
-
-
-async def test_the_error_of_a_prefix_watch_names_the_engine(
-    postgres: Postgres, tmp_path: Path
-) -> None:
-    async with four_clients(postgres, tmp_path) as (client, *_):
-        with pytest.raises(ClientError, match="data engine postgres; an engine has no prefixes"):
-            await anext(client.watch_prefix("config/"))

@@ -6,7 +6,10 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
-from support.released_engine import released_store  # noqa: F401  # A fixture.
+from support.released_engine import (
+    released_store,  # noqa: F401  # A fixture.
+    upgrade_beside_a_release,
+)
 from vaylix_server.cli.command import root_command
 
 pytestmark = pytest.mark.medium
@@ -54,3 +57,7 @@ def test_the_command_needs_an_engine():
     result = CliRunner().invoke(root_command(), ["engine", "upgrade"])
     assert result.exit_code == 2
     assert "no data engine is set" in result.output
+
+
+async def test_running_servers_use_an_upgrade(url, released_store, tmp_path):  # noqa: F811
+    await upgrade_beside_a_release(url, released_store, tmp_path)

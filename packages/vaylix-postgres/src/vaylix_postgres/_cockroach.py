@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
 from vaylix_postgres._connection import Statement, StatementError
 from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, Row, number_of
+from vaylix_postgres._prefixes import COCKROACH_PREFIXES
 from vaylix_postgres._shared import shared_upgrade
 from vaylix_postgres._upgrades import Upgrade, creation_statements
 from vaylix_storage import position_of
@@ -127,6 +128,7 @@ class Cockroach(Dialect):
     read_values = _SELECT % (b"value", _NAMED)
     read_no_values = _SELECT % (b"''::BYTES", _NAMED)
     read_some_values = _SELECT % (_SOME_VALUES, _NAMED)
+    prefixes = COCKROACH_PREFIXES
     upgrades = _UPGRADES
     writers = Statement(_WRITERS)
 

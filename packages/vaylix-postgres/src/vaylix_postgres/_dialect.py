@@ -32,6 +32,22 @@ class Row(NamedTuple):
     revision: int
 
 
+class PrefixQueries(NamedTuple):
+    """The SQL for prefixes. Plain bytes take the parameters of `_prefixes.in_range`."""
+
+    # Follows BEGIN.
+    settings: tuple[Statement, ...]
+    now: Statement
+    # A digest of 52 bits, and the number of live keys.
+    tag: bytes
+    # Live keys in order, each with the size of its value.
+    sizes: bytes
+    # The number of rows, from the index alone.
+    row_count: bytes
+    # Like `Dialect.scan`, from the position in a fourth parameter on.
+    scan: bytes
+
+
 class Dialect(ABC):
     """The statements for one kind of database. Queries return a key and the columns of `Row`."""
 
@@ -47,6 +63,7 @@ class Dialect(ABC):
     read_values: ClassVar[bytes]
     read_no_values: ClassVar[bytes]
     read_some_values: ClassVar[bytes]
+    prefixes: ClassVar[PrefixQueries]
     upgrades: ClassVar[tuple[Upgrade, ...]]
     # Selects the quoted names of the roles that may write entries.
     writers: ClassVar[Statement]

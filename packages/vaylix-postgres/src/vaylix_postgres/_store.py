@@ -24,16 +24,20 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import psycopg
 
+from vaylix_postgres._arrays import bigint
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
-from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, view_of
+from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, number_of, view_of
 from vaylix_postgres._pool import Pool
+from vaylix_postgres._prefixes import in_range, keys_within, tag_of
 from vaylix_postgres._shared import SharedQuery, known_revision_of, swap_statement
 from vaylix_postgres._upgrades import apply_upgrade
 from vaylix_postgres._url import conninfo_of
+from vaylix_protocol import PREFIX_KEYS_MAX, Tag
 from vaylix_server.interfaces import (
     EngineKeys,
     EngineUnavailableError,
     OutcomeUnknownError,
+    PrefixPage,
     SharedRow,
     TrackedChange,
 )
@@ -65,6 +69,7 @@ class PostgresStore:
     """An `EngineStore`. Its connection pool grows to the number of concurrent calls."""
 
     accepts_engine_keys = True
+    reads_prefixes = True
     stores_revisions = True
     shares_users = True
     upgrades_schema = True
@@ -147,6 +152,51 @@ class PostgresStore:
             await self._run(self._pool.detect_features)
         return await self._run(attempt)
 
+    async def read_prefix(
+        self, prefix: bytes, start: bytes, count: int, bytes_max: int
+    ) -> PrefixPage:
+        """Return a page and the tag from one snapshot. Only the values that fit are fetched."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> PrefixPage:
+            queries = dialect.prefixes
+            *_, tag, sizes, now = await connection.run(
+                *self._begin_prefixes(dialect),
+                Statement(queries.tag, in_range(prefix)),
+                Statement(queries.sizes, in_range(prefix, start, count + 1)),
+                queries.now,
+            )
+            keys = keys_within(sizes, count, bytes_max)
+            found, _ = await connection.run(dialect.read(keys), COMMIT)
+            view = view_of(dialect.rows_of(found), now, (), None)
+            return PrefixPage(view, has_more=len(keys) < sizes.ntuples, tag=tag_of(tag))
+
+        return await self._run(attempt)
+
+    async def prefix_tags(self, prefixes: Sequence[bytes]) -> list[Tag | None]:
+        """Return the tag of each prefix."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> list[Tag | None]:
+            begin = self._begin_prefixes(dialect)
+            queries = [Statement(dialect.prefixes.tag, in_range(prefix)) for prefix in prefixes]
+            results = await connection.run(*begin, *queries, COMMIT)
+            return [tag_of(result) for result in results[len(begin) : -1]]
+
+        return await self._run(attempt)
+
+    async def scan_prefix(self, prefix: bytes, position: int, count: int) -> EngineView | None:
+        """Scan the keys of a prefix; None if they are too many to sort for each page."""
+
+        async def attempt(connection: Connection, dialect: Dialect) -> EngineView | None:
+            counting = Statement(dialect.prefixes.row_count, in_range(prefix))
+            *_, rows, _ = await connection.run(*self._begin_prefixes(dialect), counting, COMMIT)
+            if number_of(rows, 0, 0) > PREFIX_KEYS_MAX:
+                return None
+            parameters = (*in_range(prefix, count=count), bigint(position))
+            query = Statement(dialect.prefixes.scan, parameters)
+            return await self._query(lambda _: query, None, connection, dialect)
+
+        return await self._run(attempt)
+
     async def tend(self) -> int:
         """Run maintenance: probe that writes work, and remove some expired entries.
 
@@ -175,6 +225,9 @@ class PostgresStore:
     async def close(self) -> None:
         """Close all connections."""
         await self._pool.close()
+
+    def _begin_prefixes(self, dialect: Dialect) -> tuple[Statement, ...]:
+        return (*dialect.begin_read, *self._priority(dialect), *dialect.prefixes.settings)
 
     def _priority(self, dialect: Dialect) -> tuple[Statement, ...]:
         return dialect.raise_priority if time.monotonic() < self._priority_until else ()

@@ -1,7 +1,8 @@
 """Functions that only vaylix-server needs. They are not public, and any release may change them."""
 
 from vaylix_storage._text import as_utf8
-from vaylix_storage.keyspace._results import TypedItem
+from vaylix_storage.keyspace._excerpt import sparse_prefix
+from vaylix_storage.keyspace._results import TypedItem, item_bytes, make_item
 from vaylix_storage.keyspace._scan import restricted_page
 from vaylix_storage.keyspace._table import SHARD_COUNT, revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
@@ -12,8 +13,11 @@ __all__ = [
     "TypedItem",
     "advance_past",
     "as_utf8",
+    "item_bytes",
+    "make_item",
     "restricted_page",
     "revision_advance",
     "revision_before",
+    "sparse_prefix",
     "with_revision",
 ]

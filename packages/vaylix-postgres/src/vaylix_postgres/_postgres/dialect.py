@@ -17,6 +17,7 @@ from vaylix_postgres._dialect import COMMIT, Dialect
 from vaylix_postgres._postgres import revisions
 from vaylix_postgres._postgres.schema import UPGRADES, ensure_schema
 from vaylix_postgres._postgres.sweep import SWEEP
+from vaylix_postgres._prefixes import POSTGRES_PREFIXES
 from vaylix_storage import Entry, position_of
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ class Postgres(Dialect):
     read_values = _SELECT % (b"value", _NAMED)
     read_no_values = _SELECT % (b"''::bytea", _NAMED)
     read_some_values = _READ_SOME_VALUES
+    prefixes = POSTGRES_PREFIXES
     upgrades = UPGRADES
     writers = Statement(revisions.WRITERS)
 

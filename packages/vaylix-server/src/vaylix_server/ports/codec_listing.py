@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorReply
+from vaylix_server.commands.handlers.engine import refuse_changes
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.waits.listing import listing_of
 
@@ -54,6 +55,8 @@ class CodecListing:
             reply = confirmation
         elif isinstance(action, ErrorReply):
             reply = action
+        elif services.engine is not None:
+            reply = refuse_changes(caller)
         elif not services.index.is_ready_for(self._command.prefix):
             services.index.when_ready(self.start)
             return

@@ -5,7 +5,7 @@
         asyncio.run(check(EngineUnderTest(engine=MY_ENGINE, url=empty_database_url())))
 
 Each check needs an empty database, and raises AssertionError naming the violated rule. Those of
-revisions pass for a store that does not declare them.
+revisions and prefixes pass for a store that does not declare them.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from vaylix_replication.testing.simulation.linearizability import Interval, is_l
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import EngineKeys, SharedRow, ValuesTooLargeError
 from vaylix_server.settings import Settings
+from vaylix_server.testing import _engine_prefixes as prefixes
 from vaylix_server.testing import _engine_revisions as revisions
 from vaylix_server.testing._memory import serve_in_memory
 from vaylix_server.write.engine.path import declares
@@ -34,7 +35,13 @@ from vaylix_storage.testing import random_command
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from vaylix_server.interfaces import DataEngine, EngineStore, EngineView, SharingStore
+    from vaylix_server.interfaces import (
+        DataEngine,
+        EngineStore,
+        EngineView,
+        PrefixStore,
+        SharingStore,
+    )
     from vaylix_server.testing._memory import WireClient
 
 
@@ -281,6 +288,20 @@ async def check_revisions_outlast_a_sweep(tested: EngineUnderTest) -> None:
     await _check_revisions(tested, partial(revisions.revisions_outlast, partial(_sweep, tested)))
 
 
+async def check_reads_pages_of_prefixes(tested: EngineUnderTest) -> None:
+    """Return the live keys of a prefix within the bounds of a page."""
+    async with _two_stores(tested) as (writer, reader):
+        if declares(reader, "reads_prefixes"):
+            await prefixes.pages_keep_their_bounds(writer, cast("PrefixStore", reader))
+
+
+async def check_tags_follow_prefixes(tested: EngineUnderTest) -> None:
+    """Change the tag of a prefix whenever one of its keys changes, in any order of revisions."""
+    async with _two_stores(tested) as (writer, reader):
+        if declares(reader, "reads_prefixes"):
+            await prefixes.tags_follow_changes(writer, cast("PrefixStore", reader))
+
+
 async def _sweep(tested: EngineUnderTest) -> None:
     store = tested.engine.open(tested.url)
     try:
@@ -395,4 +416,6 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_revisions_follow_commits,
     check_revisions_outlast_a_sweep,
     check_shares_one_row,
+    check_reads_pages_of_prefixes,
+    check_tags_follow_prefixes,
 )

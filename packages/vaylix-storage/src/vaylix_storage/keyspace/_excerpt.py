@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage.keyspace._glob import Glob
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.keyspace._operations import keys_of
 from vaylix_storage.keyspace._position import position_of
@@ -114,6 +115,15 @@ def fetch_count(command: c.Scan, before: int) -> int:
         return _FILTERED_KEYS
     wanted = PAGE_KEYS_DEFAULT if command.count is None else command.count
     return min(max(wanted, 1), VISITS_MAX) + 1
+
+
+def sparse_prefix(command: c.Scan, entries: Mapping[bytes, Entry], fetched: int) -> bytes:
+    """Return the literal prefix of a SCAN if more keys follow and few of these have it, or b""."""
+    if command.pattern is None or len(entries) < fetched:
+        return b""
+    prefix = Glob(command.pattern).prefix
+    found = len([key for key in entries if key.startswith(prefix)])
+    return prefix if found < min(command.count or PAGE_KEYS_DEFAULT, fetched // 4) else b""
 
 
 def scan_position(command: c.Scan) -> int:

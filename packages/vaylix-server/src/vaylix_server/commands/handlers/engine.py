@@ -1,4 +1,4 @@
-"""What differs where another database keeps the keys: SCAN asks it, and some commands are refused.
+"""What differs where another database keeps the keys: some commands ask it, and some are refused.
 
 A refused command would have to read, count or remove every key of a database that may be larger
 than any machine. The reply says how an operator does that there.
@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec
 from vaylix_protocol import ErrorCode, ErrorReply, Opcode, Reply, error_reply
 from vaylix_server.access import may_apply
 from vaylix_server.commands.actions import Action, Start
-from vaylix_server.commands.translate import readable_page, reply_of
+from vaylix_server.commands.kinds import without_kinds
+from vaylix_server.commands.translate import bounded_page, readable_page, reply_of
 from vaylix_storage import commands as log
 
 if TYPE_CHECKING:
@@ -49,7 +50,13 @@ def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., ErrorReply]:
 
 refuse_count: Final = _refusing(lambda engine: engine.how_to_count)
 refuse_list: Final = _refusing(lambda _: "use SCAN, then MGET")
-refuse_prefix: Final = _refusing(lambda _: "name the keys instead of a prefix; SCAN finds them")
+_refuse_before_upgrade: Final = _refusing(
+    lambda _: (
+        "its tables lack the index for prefixes; run `vaylix engine upgrade`, or name the keys"
+    )
+)
+_refuse_changes: Final = _refusing(lambda _: "use READ PREFIX")
+_refuse_prefix: Final = _refusing(lambda _: "name the keys instead of a prefix; SCAN finds them")
 refuse_clear: Final = _refusing(lambda engine: engine.how_to_clear)
 refuse_save: Final = _refusing(lambda _: "it keeps all keys itself")
 refuse_backup: Final = _refusing(
@@ -87,8 +94,9 @@ def serves(engine: Engine, extension: Opcode) -> bool:
         return engine.path.stores_kinds
     if extension in _NEED_REVISIONS:
         return engine.path.stores_revisions
+    if extension is Opcode.READ_PREFIX:
+        return engine.reads_prefixes
     return extension not in {
-        Opcode.READ_PREFIX,
         Opcode.READ_CHANGES,
         Opcode.DUMP_DOWNLOAD,
         Opcode.DUMP_UPLOAD,
@@ -114,17 +122,56 @@ def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
     if caller.transaction is not None:
         return _unsupported(f"not in a transaction with --data-engine {engine.record.name}")
 
-    admitted_rights = caller.rights
-
     async def fetch() -> Reply:
         page = await engine.scan(command)
         if isinstance(page, ErrorReply):
             return page
-        caller.refresh_rights()
-        if caller.rights is None:
-            return error_reply(ErrorCode.AUTH_REQUIRED)
-        if caller.rights is not admitted_rights and not may_apply(command, caller.rights):
-            return caller.denial()
-        return reply_of(command, readable_page(command, page, caller.readable))
+        return _lost_right(caller, command) or reply_of(
+            command, readable_page(command, page, caller.readable)
+        )
 
     return Start(lambda answer: services.tasks.start(fetch(), answer))
+
+
+def prefix_refusal(caller: Caller) -> ErrorReply | None:
+    """Return why the engine reads no prefix, None if it does."""
+    engine = caller.services.engine
+    assert engine is not None
+    if engine.prefixes is None:
+        return _refuse_prefix(caller)
+    return None if engine.reads_prefixes else _refuse_before_upgrade(caller)
+
+
+def refuse_changes(caller: Caller, *_request: object) -> ErrorReply:
+    """Refuse a read of what has changed below a prefix, which no engine knows."""
+    return prefix_refusal(caller) or _refuse_changes(caller)
+
+
+def read_prefix(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
+    """Ask the data engine for a page that fits the client's frame."""
+    assert isinstance(command, log.ReadPrefix)
+    bounded = bounded_page(command, caller.reply_bytes_max)
+    return prefix_refusal(caller) or Start(
+        lambda answer: caller.services.tasks.start(fetch_page(caller, bounded), answer)
+    )
+
+
+async def fetch_page(caller: Caller, command: log.Command) -> Reply:
+    """Return the reply to a READ PREFIX that is admitted and bounded."""
+    engine = caller.services.engine
+    assert engine is not None
+    assert engine.prefixes is not None
+    assert isinstance(command, log.ReadPrefix)
+    page = await engine.prefixes.page(command)
+    if isinstance(page, ErrorReply):
+        return page
+    reply = _lost_right(caller, command) or reply_of(command, page)
+    return reply if caller.knows_kinds else without_kinds(command, reply)
+
+
+def _lost_right(caller: Caller, command: log.Command) -> ErrorReply | None:
+    """Check the rights again after a query, which may have brought newer users."""
+    caller.refresh_rights()
+    if caller.rights is None:
+        return error_reply(ErrorCode.AUTH_REQUIRED)
+    return None if may_apply(command, caller.rights) else caller.denial()

@@ -26,7 +26,7 @@ def handle(caller: Caller, request: vtp.Request, admitted_rights: Rights | None 
     refusal = refusal or caller.path.role_refusal()
     if refusal is None and any(selector.is_prefix for selector in command.selectors):
         has_engine = services.engine is not None
-        refusal = engine.refuse_prefix(caller) if has_engine else services.index.refusal()
+        refusal = engine.prefix_refusal(caller) if has_engine else services.index.refusal()
     refusal = refusal or services.waits.refusal(command)
     return refusal or Poll(partial(services.waits.start, unmasked(command), find_refusal))
 

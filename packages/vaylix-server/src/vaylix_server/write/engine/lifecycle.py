@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode
 from vaylix_server.errors import SettingsError, StartupError
@@ -17,21 +17,24 @@ from vaylix_server.interfaces import (
     EngineStore,
     EngineUnavailableError,
     OutcomeUnknownError,
+    PrefixStore,
     SharingStore,
 )
 from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.engine.clock import EngineClock
-from vaylix_server.write.engine.path import EnginePath, declares, reason_of
+from vaylix_server.write.engine.path import EnginePath, declares, needs_upgrade, reason_of
+from vaylix_server.write.engine.prefixes import EnginePrefixes
 from vaylix_server.write.engine.shared_users import SharedUsers, UsersMismatchError
 from vaylix_storage import Excerpt, fetch_count, scan_position
+from vaylix_storage.internal import sparse_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState, UserCommand
-    from vaylix_server.interfaces import DataEngine
+    from vaylix_server.interfaces import DataEngine, EngineView
     from vaylix_server.settings import Settings
     from vaylix_server.state.maintenance import SetMaintenance
     from vaylix_server.telemetry.event_log import EventLog
@@ -68,6 +71,9 @@ def open_store(record: DataEngine, settings: Settings, log: EventLog | None = No
         raise SettingsError(f"invalid value *** for --data-engine-url: {error}") from None
     essential = ("read", "transact", "tend", "close")
     check_members(store, EngineStore, f"--data-engine {record.name}", essential, log)
+    if declares(store, "reads_prefixes"):
+        queries = ("read_prefix", "prefix_tags", "scan_prefix")
+        check_members(store, PrefixStore, f"--data-engine {record.name}", queries, log)
     if declares(store, "shares_users"):
         members = ("read_shared", "swap_shared")
         check_members(store, SharingStore, f"--data-engine {record.name}", members, log)
@@ -111,6 +117,14 @@ class Engine:
         )
         # None if the store cannot keep users.
         self.shared = self.path.shared = shared
+        self.prefixes: EnginePrefixes | None = None
+        if self.path.stores_revisions and declares(store, "reads_prefixes"):
+            self.prefixes = EnginePrefixes(
+                cast("PrefixStore", store),
+                self.path,
+                refresh_users=self._refresh_users,
+                on_trouble=self._report,
+            )
         self._excerpt = Excerpt()
         self._scans = asyncio.Semaphore(_SCANS_MAX)
         self._trouble = asyncio.Event()
@@ -121,6 +135,11 @@ class Engine:
     def shares_users(self) -> bool:
         """Whether the engine keeps users and cluster maintenance."""
         return self.shared is not None and self.shared.is_on
+
+    @property
+    def reads_prefixes(self) -> bool:
+        """Whether the store can read prefixes, and its schema needs no upgrade for that."""
+        return self.prefixes is not None and not needs_upgrade(self._store, "prefixes")
 
     async def start(self) -> None:
         """Try the engine once; if it is unavailable, start anyway and retry periodically."""
@@ -171,9 +190,7 @@ class Engine:
 
     async def scan(self, command: Scan) -> ScanPage | ErrorReply:
         """Return a page of keys, behind all that was submitted so far."""
-        applied = asyncio.Event()
-        self.path.when_applied(applied.set)
-        await applied.wait()
+        await self.path.wait_applied()
         try:
             return await self.path.in_time(self._fetch_page(command))
         except _EXPECTED as error:
@@ -206,11 +223,20 @@ class Engine:
             fetched = fetch_count(command, fetched)
             async with self._scans:
                 asked_ms = self.path.loop_ms()
-                view = await self._store.scan(scan_position(command), fetched)
+                view = await self._scan(command, fetched)
                 await self._refresh_users()
             now_ms = self.path.time_of(view, asked_ms)
             page = self._excerpt.scan(command, view.entries, fetched, now_ms)
         return page
+
+    async def _scan(self, command: Scan, count: int) -> EngineView:
+        """Use the index only for a sparse prefix: each page has to sort all its keys."""
+        position = scan_position(command)
+        view = await self._store.scan(position, count)
+        if self.reads_prefixes and (prefix := sparse_prefix(command, view.entries, count)):
+            store = cast("PrefixStore", self._store)
+            return await store.scan_prefix(prefix, position, count) or view
+        return view
 
     async def _refresh_users(self) -> None:
         """Make the users at least as new as the data of a query that has just returned."""
