@@ -40,7 +40,7 @@ def service(tmp_path):
     with ClusterProcesses(tmp_path, "--listen=resp=127.0.0.1:0") as cluster:
         ports = {name: node.address_of("resp")[1] for name, node in cluster.nodes.items()}
         with closing(Balancer(ports)) as balancer:
-            for name in ports:
+            for name in ports.keys() - {cluster.wait_for_leader()}:
                 cluster.wait_until_current(name)
             yield Service(cluster, balancer)
 
