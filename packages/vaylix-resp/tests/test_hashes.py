@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from support.resp import NULL_ARRAY, login_with, serve_resp
-from vaylix_protocol.hashes import encode_hash
+from vaylix_protocol import Ok, SetTyped
+from vaylix_protocol.hashes import KIND, Hash, encode_hash
 
 FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
 FILL = ["HSET", "h", *(word for pair in FIELDS.items() for word in pair)]
@@ -99,6 +100,15 @@ async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
         for refusal in await client.ask_all("HGET s f", "GET h", ["DELIFEQ", "h", value]):
             assert refusal.word == "WRONGTYPE"
         assert await client.ask_all("MGET s h", "HGET h f") == [[value, None], b"v"]
+
+
+async def test_a_hash_that_has_grown_field_by_field_can_be_stored_over_vtp2(tmp_path):
+    grown = Hash()
+    for name, value in FIELDS.items():
+        grown, _ = grown.updated({name: value})
+    async with serve_resp(tmp_path) as server:
+        assert await (await server.memory.login()).ask(SetTyped(b"h", grown.value, KIND)) == Ok()
+        assert as_dict(await (await server.login()).ask("HGETALL h")) == FIELDS
 
 
 async def test_scan_selects_by_type_within_a_database(tmp_path):

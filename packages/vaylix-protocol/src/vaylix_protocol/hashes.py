@@ -58,8 +58,9 @@ def checked_pages(value: bytes) -> Iterator[dict[bytes, bytes]]:
             raise ValueError("the value is not a hash: its pages do not match their starts")
         for (start, end), page in zip(pairwise([*starts, 2**32]), pages, strict=True):
             fields = _DECODE_PAGE(page)
-            if not fields or len(fields) != _field_count(page):
-                raise ValueError("the value is not a hash: a page is empty, or repeats a field")
+            # The decoder alone would accept a field that occurs twice.
+            if not fields or _ENCODE(fields) != page:
+                raise ValueError("the value is not a hash: a page is empty, or not canonical")
             if len(pages) > 1 and not all(start <= each < end for each in map(crc32, fields)):
                 raise ValueError("the value is not a hash: a field lies in the wrong page")
             yield fields

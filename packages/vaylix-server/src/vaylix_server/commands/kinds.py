@@ -34,8 +34,7 @@ def refuse_values(writes: Sequence[log.SetTyped], *, is_trusted: bool) -> vtp.Er
 
 def _is_hash(value: bytes) -> bool:
     try:
-        # The decoder alone would accept a field that occurs twice.
-        return hashes.encode_hash(hashes.decode_hash(value)) == value
+        return all(hashes.checked_pages(value))
     except ValueError:
         return False
 
