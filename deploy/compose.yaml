@@ -3,8 +3,8 @@
 # Any node serves any request. Containers on the network of this file need only vaylix://vaylix,
 # a name of all three. On this machine any one port will do; this URL survives the loss of a node:
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
-# Redis clients use redis://vaylix:PASSWORD@vaylix:6379 there, and on this machine one of the ports
-# 6380 to 6382, which leave 6379 to a Redis:
+# Redis clients name one node, since each has its own script cache: redis://vaylix:PASSWORD@a:6379
+# there, and on this machine one of the ports 6380 to 6382, which leave 6379 to a Redis:
 #   redis-cli -p 6380 -a PASSWORD
 # compose.backup.yaml adds a continuous backup.
 x-node: &node

@@ -27,6 +27,21 @@ spec:
     - {name: vtp, port: 9173}
     - {name: redis, port: 6379}
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: vaylix-redis
+  labels: {app: vaylix}
+spec:
+  # Each node has its own script cache, so a Redis client stays at one node. The Service `vaylix`
+  # has no affinity, since Vaylix's own clients reconnect to reach another node.
+  sessionAffinity: ClientIP
+  sessionAffinityConfig:
+    clientIP: {timeoutSeconds: 86400}
+  selector: {app: vaylix}
+  ports:
+    - {name: redis, port: 6379}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

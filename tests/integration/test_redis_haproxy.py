@@ -63,6 +63,10 @@ def test_haproxy_keeps_the_nodes_during_an_election_and_removes_one_without_a_ma
         )
         return stack.enter_context(client)
 
+    def assert_one_script_cache(client, number):
+        digest = client.script_load(f"return {number}")
+        assert [connect(numbers[6]).evalsha(digest, 0) for _ in NODES] == [number] * len(NODES)
+
     with ExitStack() as stack:
         processes = {name: start(name) for name in NODES}
         leader = stack.enter_context(cluster).wait_for_leader()
@@ -82,6 +86,7 @@ def test_haproxy_keeps_the_nodes_during_an_election_and_removes_one_without_a_ma
         client = connect(numbers[6])
         assert client.set("key", "value")
         assert (client.wait(1, 0), client.waitaof(1, 1, 0)) == (1, [1, 1])
+        assert_one_script_cache(client, 1)
 
         processes[leader].kill()
         second = cluster.wait_for_leader(but=leader)
@@ -89,6 +94,7 @@ def test_haproxy_keeps_the_nodes_during_an_election_and_removes_one_without_a_ma
         messages = lines_until(haproxy, f"redis/{leader} is DOWN")
         cluster.wait_until_current(last)
         assert connect(numbers[6]).get("key") == b"value"
+        assert_one_script_cache(connect(numbers[6]), 2)
 
         alone = connect(resp_ports[last])
         processes[second].kill()
@@ -103,3 +109,10 @@ def test_haproxy_keeps_the_nodes_during_an_election_and_removes_one_without_a_ma
         start(leader)
         lines_until(haproxy, f"redis/{last} is UP")
         assert alone.role()[0] == b"master"
+
+        # The client does not return to its first node, while older connections stay at another.
+        client = connect(numbers[6])
+        assert client.ping()
+        start(second)
+        lines_until(haproxy, f"redis/{second} is UP")
+        assert_one_script_cache(client, 3)
