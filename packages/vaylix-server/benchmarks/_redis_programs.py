@@ -1,4 +1,4 @@
-"""What Redis libraries send for locks and rate limits, as programs for kvload, and their checks.
+"""What Redis libraries send for locks, limits and sessions, as checked programs for kvload.
 
 The scripts are read from the libraries. Those for Node.js and Go are installed for that.
 """
@@ -37,7 +37,7 @@ BATCH_KEYS = 100
 
 
 class Request(NamedTuple):
-    """KEY, TOKEN and SHA in `words` are filled in. A client waits for the replies after a step."""
+    """KEY, OTHER, TOKEN and SHA in `words` are filled in. A client waits after each step."""
 
     words: str
     # How the usual reply begins.
@@ -63,11 +63,13 @@ def _sum_of_hours(client: redis.Redis, keys: list[str]) -> int:
 
 @dataclass(frozen=True)
 class Program:
-    """`count` reads from keys how often the program has run on them; a lock has none."""
+    """`count` reads from keys how often the program has run on them, if they show that."""
 
     requests: tuple[Request, ...]
     count: Callable[[redis.Redis, list[str]], int] | None = _sum_of_values
     script: Callable[[], str] | None = None
+    # Sent for each key before a run.
+    setup: str = ""
 
 
 def _run(*command: str, directory: str) -> str:
@@ -138,6 +140,32 @@ PROGRAMS = {
     ),
 }
 SCRIPTS = [name for name, program in PROGRAMS.items() if program.script]
+SESSIONS = {
+    "session": Program(
+        (
+            Request("HGETALL KEY", b"*20\r\n"),
+            Request("HSET KEY field0 TOKEN", b":0\r\n", ends_step=False),
+            Request(f"PEXPIRE KEY {1000 * HOUR}", b":1\r\n"),
+        ),
+        count=None,
+        setup="HSET KEY" + "".join(f" field{number} {number:032}" for number in range(10)),
+    ),
+    "limiter and session": Program(
+        (
+            *PROGRAMS["limits"].requests,
+            Request("GET OTHER", b"$64\r\n"),
+            Request(f"SETEX OTHER {HOUR} {'v' * 64}", b"+OK"),
+        ),
+        script=_script_of_limits,
+        setup=f"SET OTHER {'v' * 64}",
+    ),
+}
+PROGRAMS |= SESSIONS
+
+
+def _words(text: str, key: str, **others: str) -> list[str]:
+    filled = {"KEY": key, "OTHER": f"other:{key}", **others}
+    return [filled.get(word, word) for word in text.split()]
 
 
 def _encode(program: Program, keys: list[str]) -> bytes:
@@ -150,9 +178,8 @@ def _encode(program: Program, keys: list[str]) -> bytes:
     parts = [struct.pack(">II", PROGRAM_COUNT, len(program.requests))]
     parts += [struct.pack(">I", each.ends_step) + text(each.usual) for each in program.requests]
     for number in range(PROGRAM_COUNT):
-        filled = {"KEY": keys[number % len(keys)], "TOKEN": f"{number:032}", "SHA": sha}
         for request in program.requests:
-            words = [filled.get(word, word) for word in request.words.split()]
+            words = _words(request.words, keys[number % len(keys)], TOKEN=f"{number:032}", SHA=sha)
             bulks = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
             parts.append(text(f"*{len(words)}\r\n{bulks}".encode()))
     return b"".join(parts)
@@ -173,6 +200,11 @@ def run_program(
     ) as client:
         if program.script:
             client.script_load(program.script())
+        if program.setup:
+            pipeline = client.pipeline(transaction=False)
+            for key in keys:
+                pipeline.pipeline_execute_command(*_words(program.setup, key))
+            pipeline.execute()
         count = program.count or _sum_of_lengths
         before = sum(count(client, batch) for batch in batches)
         run = put_load(
@@ -181,6 +213,8 @@ def run_program(
         counted = sum(count(client, batch) for batch in batches) - before
     if program.count:
         is_right = {*run.usual_replies, counted} == {run.requests // len(program.requests)}
+    elif program.setup:
+        is_right = sum(run.usual_replies) == run.requests
     else:
         # Each lock that was acquired was released, and none is left.
         acquired, released = run.usual_replies

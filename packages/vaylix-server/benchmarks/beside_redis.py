@@ -27,7 +27,7 @@ from _load import (
     workplace,
     wrapper_of,
 )
-from _redis_programs import PROGRAMS, SCRIPTS, run_program
+from _redis_programs import PROGRAMS, SCRIPTS, SESSIONS, run_program
 
 from vaylix_server.testing import ClusterProcesses
 
@@ -47,7 +47,8 @@ class Row(NamedTuple):
 
     @property
     def is_in_mean(self) -> bool:
-        return self.value_bytes == 64 and self.protocol == "vtp2" and self.workload not in SCRIPTS
+        is_apart = self.workload in SCRIPTS or self.workload in SESSIONS
+        return self.value_bytes == 64 and self.protocol == "vtp2" and not is_apart
 
 
 ROWS = (
@@ -85,6 +86,8 @@ RESP_ROWS = (
     Row("INCR + EXPIRE NX", "window"),
     *(Row(f"{name}: script on many keys", name) for name in SCRIPTS),
     *(Row(f"{name}: script on one key", name, keys=1) for name in SCRIPTS),
+    Row("session in a hash: HGETALL, HSET + PEXPIRE", "session"),
+    Row("session and limiter: EVALSHA, GET, SETEX", "limiter and session"),
 )
 FOLLOWER_ROWS = (
     Row("INCR through a follower", "counter"),
@@ -210,7 +213,7 @@ class Table:
             texts = {column: f"{figure:.2f}" for column, figure in (found | used).items()}
             for each, result in zip(self._names, results, strict=False):
                 texts[f"{each}/s"] = f"{result.rate:,.0f}".replace(",", " ")
-            cells += [texts[column] for column in self._columns]
+            cells += [texts.get(column, "") for column in self._columns]
             ratios.append(found)
         _print_row(name, *cells)
         return ratios
@@ -245,7 +248,9 @@ def compare_servers(rows: list[Row], options: argparse.Namespace) -> None:
                     for server in servers:
                         run_once(binary, server, filling, "50x64" if is_large else "8x4", 0)
                 filled = row.fill
-                shapes = [measure(binary, servers, row, shape, options) for shape in options.shape]
+                # A baseline may have no hashes.
+                able = servers[:2] if row.workload == "session" else servers
+                shapes = [measure(binary, able, row, shape, options) for shape in options.shape]
                 ratios[row] = table.add(row.name, shapes)
     scripts = [row for row in rows if row.workload in SCRIPTS]
     counted = table.add_mean("scripts, geometric mean", [ratios[row] for row in scripts])
