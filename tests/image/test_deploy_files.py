@@ -13,6 +13,7 @@ from vaylix_server.settings import Settings, settings_from_text, variable_of
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))
 OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes/vaylix.yaml").read_text(encoding="utf-8")))
+SERVICES = {one["metadata"]["name"]: one["spec"] for one in OBJECTS if one["kind"] == "Service"}
 
 
 def test_kubernetes_takes_an_image_that_is_in_no_registry():
@@ -45,10 +46,9 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
 
 
 def test_applications_reach_ready_nodes_and_nodes_reach_all():
-    services = {one["metadata"]["name"]: one["spec"] for one in OBJECTS if one["kind"] == "Service"}
-    assert services["vaylix"]["selector"] == services["vaylix-nodes"]["selector"]
-    assert "publishNotReadyAddresses" not in services["vaylix"]
-    assert services["vaylix-nodes"]["publishNotReadyAddresses"]
+    assert SERVICES["vaylix"]["selector"] == SERVICES["vaylix-nodes"]["selector"]
+    assert "publishNotReadyAddresses" not in SERVICES["vaylix"]
+    assert SERVICES["vaylix-nodes"]["publishNotReadyAddresses"]
     for service in COMPOSE["services"].values():
         assert service["networks"]["default"]["aliases"] == ["vaylix"]
 
@@ -57,10 +57,14 @@ def test_every_node_listens_on_the_redis_port_that_is_published():
     assert {nodes["VAYLIX_LISTEN"] for nodes in variables_of_each_node()} == {"resp=0.0.0.0:6379"}
     published = [port for service in COMPOSE["services"].values() for port in service["ports"]]
     assert len({port for port in published if port.endswith(":6379")}) == 3
-    (service,) = (
-        one for one in OBJECTS if one["kind"] == "Service" and "clusterIP" not in one["spec"]
-    )
-    assert {"name": "redis", "port": 6379} in service["spec"]["ports"]
+    for name in ("vaylix", "vaylix-redis"):
+        assert {"name": "redis", "port": 6379} in SERVICES[name]["ports"]
+
+
+def test_only_redis_clients_stay_at_one_node():
+    assert SERVICES["vaylix-redis"]["sessionAffinity"] == "ClientIP"
+    assert SERVICES["vaylix-redis"]["selector"] == SERVICES["vaylix"]["selector"]
+    assert "sessionAffinity" not in SERVICES["vaylix"]
 
 
 def test_an_election_takes_no_pod_out_of_the_service():

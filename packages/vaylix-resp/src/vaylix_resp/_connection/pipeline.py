@@ -1,4 +1,4 @@
-"""Gathers consecutive evaluated commands and scripts of a connection, so that they share a sync.
+"""Gathers an evaluated command or script and the commands behind it, so that they share a sync.
 
 They take effect in order, and each has its own reply, refusal and audit record. The service may
 answer only the first of them, as when their replies are large. The others then wait behind a new
@@ -10,15 +10,17 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import COMMANDS
 from vaylix_resp._commands.sizes import explained
-from vaylix_resp._jobs.job import Fixed, Job
+from vaylix_resp._direct.translation import direct
+from vaylix_resp._jobs.job import ENTRY_BYTES, Call, Fixed, Job, Script
 from vaylix_resp._wire.values import Error, encode
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from vaylix_resp._commands import Direct
+    from vaylix_resp._direct.outstanding import Outstanding
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._jobs.service import Jobs
     from vaylix_resp._keyless import Connection
@@ -30,26 +32,31 @@ STEPS_MAX = 256
 BYTES_MAX = 256 * 1024
 # Each script may keep the worker from other clients for a second.
 SCRIPTS_MAX = 16
+# Direct commands in a row. For more of them, the native path saves more time than its sync costs.
+DIRECT_COMMANDS_MAX = 32
 # The server's accounting costs as much as a short script.
 _UNREPORTED_BYTES_MAX: Final = 8 * 1024
 
 
 class Pipeline:
-    """The commands of one connection outside of MULTI that are not answered yet."""
+    """The commands of one connection that are not answered yet."""
 
-    def __init__(self, connection: Connection, service: Jobs) -> None:
+    def __init__(self, connection: Connection, outstanding: Outstanding, service: Jobs) -> None:
+        self._outstanding = outstanding
         self._connection = connection
         self._service = service
         self._keys_max: int = service.shared_keys_max
         self._job: Job | None = None
-        self._script_count = 0
+        # Of a first step that is a transaction. Later ones have a step for each QUEUED.
+        self._queued_count = 0
+        self._direct_count = 0
         # The rate limit admits one command at a time.
         self._gathers = not connection.settings.requests_per_second
 
     @property
     def memory_bytes(self) -> int:
         """About how much memory its commands take; 0 if that is little beside the connection."""
-        size = 0 if self._job is None else self._job.memory_bytes
+        size = 0 if self._job is None else self._job.memory_bytes + ENTRY_BYTES * self._queued_count
         return size if size > _UNREPORTED_BYTES_MAX else 0
 
     @property
@@ -59,39 +66,52 @@ class Pipeline:
         return (
             job is not None
             and self._gathers
-            and len(job.steps) < STEPS_MAX
+            and len(job.steps) + self._queued_count < STEPS_MAX
             and job.size_bytes < BYTES_MAX
-            and self._script_count < SCRIPTS_MAX
         )
-
-    @property
-    def has_script(self) -> bool:
-        """Whether a script is among its commands."""
-        return self._script_count > 0
 
     def begin(self, step: Step) -> Pause:
         """Return the event that carries out a step, and all that are added before it begins."""
         self._job = job = Job()
         job.add(step)
-        self._script_count = int(job.has_script)
+        self._queued_count = len(step.steps) if isinstance(step, Job) else 0
+        self._direct_count = 0
         return Pause(partial(self._submit, job, job.steps), needs_data=True)
 
-    def add(self, step: Step, *, is_script: bool = False) -> bool:
-        """Append a step, unless its keys are too many; return whether it was appended."""
+    def add(self, step: Step) -> bool:
+        """Append a step, unless it would exceed a bound; return whether it was appended."""
         job = self._job
         assert job is not None
-        key_count = 0 if isinstance(step, Fixed) else len(step.keys)
-        if job.key_count + key_count > self._keys_max:
-            return False
+        if not isinstance(step, Fixed):
+            script_count = len(step.scripts) if isinstance(step, Job) else int(type(step) is Script)
+            if (
+                job.key_count + len(step.keys) > self._keys_max
+                or len(job.scripts) + script_count > SCRIPTS_MAX
+                or self._is_long_direct_run(step)
+            ):
+                return False
         job.add(step)
-        self._script_count += is_script
         return True
+
+    def _is_long_direct_run(self, step: Call | Script | Job) -> bool:
+        """Count a step; return whether the server should carry it out, and those behind it."""
+        if isinstance(step, Job) and not step.has_script:
+            return [self._is_long_direct_run(call) for call in step.calls][-1]
+        if not isinstance(step, Call) or step.command.direct is None:
+            self._direct_count = 0
+            return False
+        self._direct_count += 1
+        return self._direct_count > DIRECT_COMMANDS_MAX and self._direct(step) is not None
+
+    def _direct(self, call: Call) -> Direct | None:
+        return direct(call.arguments, has_port_commands=self._connection.status.has_port_commands())
 
     def _submit(
         self, job: Job, steps: list[Step], resume: Callable[[Sequence[CodecEvent]], None]
     ) -> None:
         """Submit a job with the first of the unanswered `steps`."""
-        self._service.submit(self._connection.client, job, partial(self._answer, steps, resume))
+        done = partial(self._answer, steps, resume)
+        self._service.submit(self._connection.client, job.unwrapped(), done)
 
     def _answer(
         self,
@@ -105,7 +125,12 @@ class Pipeline:
                 reply = self._explained(reply, steps[index])  # noqa: PLW2901
             encoded.append(encode(reply, version))
         events: list[CodecEvent] = [Answer(b"".join(encoded))]
-        if rest := steps[len(replies) :]:
+        rest = steps[len(replies) :]
+        # So a direct command is never refused for a limit of evaluations.
+        while rest and isinstance(call := rest[0], Call) and (found := self._direct(call)):
+            events.append(self._outstanding.request(call.arguments, found))
+            del rest[0]
+        if rest:
             begin = partial(self._submit, Job(rest[: 2 * len(replies)]), rest)
             events.append(Pause(begin, needs_data=True))
         else:
@@ -113,6 +138,6 @@ class Pipeline:
         resume(events)
 
     def _explained(self, error: Error, step: Step) -> Value:
-        if isinstance(step, Fixed) or step.name.encode() not in COMMANDS:
+        if not isinstance(step, Call):
             return error
         return explained(error, step.arguments, self._connection.settings)

@@ -26,8 +26,8 @@ from vaylix_resp._keyless import (
     known_name,
     unknown_command,
 )
-from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, command_step, script_step
-from vaylix_resp._wire.values import OK, Error, encode, error_of
+from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
+from vaylix_resp._wire.values import OK, QUEUED, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
 if TYPE_CHECKING:
@@ -47,10 +47,8 @@ Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
 
 # A longer command is not worth preparing twice, which happens if it does not fit.
 _JOINING_WORDS_MAX: Final = 256
-_SMALL_BYTES_MAX: Final = 1024
-# Locks send these between their scripts. As direct commands each would need a sync of its own.
-# Counters are not among them: they stay direct, so that they never conflict.
-_BETWEEN_SCRIPTS: Final = frozenset((b"GET", b"SET", b"DEL", b"EXPIRE", b"PEXPIRE"))
+_MULTI: Final = Fixed("MULTI", OK)
+_QUEUED: Final = Fixed("", QUEUED)
 _NOT_LOGGED_IN: Final = vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED)
 
 
@@ -67,10 +65,9 @@ class Router:
         self._scripts = scripts
         self._arguments_max = arguments_max(connection.settings)
         self._size_max = connection.settings.max_request_payload_bytes
-        # A command of this size cannot exceed the limit of values.
-        self._small_size_max = min(_SMALL_BYTES_MAX, connection.settings.max_value_bytes)
+        self._value_bytes_max: int = connection.settings.max_value_bytes
         self._keys_max: int = connection.settings.max_keys_per_batch
-        self.pipeline = Pipeline(connection, jobs)
+        self.pipeline = Pipeline(connection, outstanding, jobs)
         self._step_of = partial(_step_of, connection, scripts)
         self.transaction = Transaction(connection, jobs, self._step_of)
         # A SELECT within MULTI acts as it is queued, and is undone unless EXEC runs.
@@ -99,28 +96,41 @@ class Router:
     def join(self, words: list[bytes]) -> bool:
         """Add a command to the open pipeline. If that returns False, `route` it after the `Pause`.
 
-        Evaluated commands and scripts join, and behind a script a few direct commands. `route`
-        words all errors.
+        Commands on named keys, scripts and transactions of them join. `route` words all errors.
         """
-        size, name, pipeline = payload_bytes(words), words[0].upper(), self.pipeline
-        if len(words) > _JOINING_WORDS_MAX or size > self._size_max:
-            return False
+        pipeline, transaction = self.pipeline, self.transaction
+        if len(words) == 1:
+            return self._join_transaction(words[0].upper())
         try:
-            arguments = with_stored_keys(self._connection.database, words)
-            if name in EVALS:
-                return pipeline.add(self._script_step(arguments), is_script=True)
-            command = find_command(arguments)
+            step = self._joining_step(words)
         except Error:
             return False
+        if step is not None and transaction.is_open:
+            return transaction.try_queue(step) and pipeline.add(_QUEUED)
+        return step is not None and pipeline.add(step)
+
+    def _joining_step(self, words: list[bytes]) -> Step | None:
+        size = payload_bytes(words)
+        if len(words) > _JOINING_WORDS_MAX or size > self._size_max:
+            return None
+        arguments = with_stored_keys(self._connection.database, words)
+        command = find_command(arguments)
         if command is None:
+            return self._script_step(arguments) if words[0].upper() in EVALS else None
+        # The server's refusal of a large value differs from that of an evaluated command.
+        may_be_refused = command.direct is not None and size > self._value_bytes_max
+        return None if may_be_refused else Call(command, arguments)
+
+    def _join_transaction(self, name: bytes) -> bool:
+        transaction = self.transaction
+        if name == b"MULTI" and transaction.is_idle:
+            transaction.is_open, self._database_at_multi = True, self._connection.database
+            return self.pipeline.add(_MULTI)
+        job = transaction.unconditional_job if name == b"EXEC" else None
+        if job is None or not self.pipeline.add(job):
             return False
-        if pipeline.has_script and name in _BETWEEN_SCRIPTS and size <= self._small_size_max:
-            keys = command.keys(arguments)
-            if len(keys) == 1:
-                step = command_step(self._scripts, words, keys[0], is_write=command.is_write)
-                return pipeline.add(step)
-        # A port command joins, too: on its own it would need a sync, and so would the rest.
-        return direct(arguments) is None and pipeline.add(Call(command, arguments))
+        transaction.reset()
+        return True
 
     def _route(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent]:
         size, size_max = payload_bytes(arguments), self._size_max
@@ -136,8 +146,7 @@ class Router:
                 self.transaction.reset()
             _check_without_login(arguments)
         if self.transaction.takes(name):
-            outcome = self._in_transaction(arguments)
-            return [self._later(outcome) if callable(outcome) else self._answer(outcome)]
+            return [self._route_transaction(name, arguments)]
         if name in EVALS:
             return [self.pipeline.begin(self._script_step(arguments))]
         keyless = find_keyless(arguments)
@@ -165,6 +174,15 @@ class Router:
             # Otherwise the record of the next MULTI would precede those of this transaction.
             events.append(Pause(lambda resume: resume([Answer(b"")])))
         return events
+
+    def _route_transaction(self, name: bytes, arguments: list[bytes]) -> CodecEvent:
+        is_exec = name == b"EXEC" and len(arguments) == 1
+        job = self.transaction.unconditional_job if is_exec else None
+        if job is not None and self._connection.database == self._database_at_multi:
+            self.transaction.reset()
+            return self.pipeline.begin(job)
+        outcome = self._in_transaction(arguments)
+        return self._later(outcome) if callable(outcome) else self._answer(outcome)
 
     def _in_transaction(self, arguments: list[bytes]) -> Value | Deferred:
         connection, was_open = self._connection, self.transaction.is_open

@@ -94,6 +94,20 @@ class Transaction:
         self.reset()
         return found
 
+    @property
+    def unconditional_job(self) -> Job | None:
+        """The queued commands, if they name keys and EXEC would run them without a WATCH."""
+        job = self._job
+        is_plain = self.is_open and not (self._is_aborted or self._has_watch_failed or job.watched)
+        return job if is_plain and job.keys else None
+
+    def try_queue(self, step: Step) -> bool:
+        """Queue a step, unless it is refused: nothing changes then, and `handle` words that."""
+        if refusal_of(self._client, step) is not None or self._excess(step) is not None:
+            return False
+        self._job.add(step)
+        return True
+
     def takes(self, name: bytes) -> bool:
         """Return whether a command, by its name in upper case, is one for `handle` now."""
         return name in TRANSACTION_COMMANDS or (self.is_open and name not in _NEVER_QUEUED)

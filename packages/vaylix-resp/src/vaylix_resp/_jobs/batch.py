@@ -28,7 +28,7 @@ from vaylix_resp._commands.sizes import over_quota
 from vaylix_resp._direct.translation import VALUE_ERRORS
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs.evaluation import Evaluation, FailedError, Turn, too_much_written
-from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES, Call, Script
+from vaylix_resp._jobs.job import ABANDONED, ENTRY_BYTES, Call
 from vaylix_resp._jobs.pending import allows_all
 from vaylix_resp._jobs.unguarded import unguarded_calls
 from vaylix_resp._wire.values import error_of
@@ -159,8 +159,9 @@ class _Attempts:
         if not self._jobs:
             return []
         parts: dict[Call, DirectPart] = {}
-        if self._is_unguarded and self._failed_keys is not None:
-            parts = unguarded_calls([pending.job for pending in self._jobs], self._failed_keys)
+        if self._failed_keys is not None:
+            jobs = [pending.job for pending in self._jobs]
+            parts = unguarded_calls(jobs, self._failed_keys, is_last_resort=self._is_unguarded)
         excerpt, read_bytes = await self._read(parts)
         self._leave_expiring(excerpt)
 
@@ -179,7 +180,7 @@ class _Attempts:
         if results is not None:
             await self._turn.work_through(_fill_in(evaluation, parts, results))
             return [self._jobs[index].succeed(values) for index, values in enumerate(replies)]
-        if evaluation.is_slow:
+        if evaluation.is_slow and self._conflict is not None:
             self._jobs, self._conflict = self._jobs[: len(self._jobs) // 2], None
         return []
 
@@ -205,9 +206,8 @@ class _Attempts:
         for pending in live:
             if not is_allowed:
                 yield from pending.authorize()
-            for step in pending.job.steps:
-                if isinstance(step, Script):
-                    step.needs_checks = not is_allowed
+            for script in pending.job.scripts:
+                script.needs_checks = not is_allowed
         self._jobs = [pending for pending in live if not pending.is_answered]
 
     async def _read(self, skipped: dict[Call, DirectPart]) -> tuple[Excerpt, int]:
@@ -256,8 +256,8 @@ class _Attempts:
         """Answer jobs that would take effect without one of their scripts; return whether any."""
         has_dropped = False
         for pending, values in zip(self._jobs, replies, strict=True):
-            is_partial = values and (pending.job.is_exec or len(values) > 1)
-            if is_partial and any(value is ABANDONED for value in values or ()):
+            is_lone_script = values == [ABANDONED] and not pending.job.is_exec
+            if not is_lone_script and _has_abandoned(values):
                 await self._turn.work_through(pending.fail(ABANDONED))
                 has_dropped = True
         return has_dropped
@@ -348,6 +348,10 @@ def _resolve(future: asyncio.Future[vtp.Reply], reply: vtp.Reply) -> None:
         future.set_result(reply)
 
 
+def _has_abandoned(reply: Value) -> bool:
+    return reply is ABANDONED or (isinstance(reply, list) and any(map(_has_abandoned, reply)))
+
+
 def _returns_data(part: vtp.AtomicPart) -> bool:
     if isinstance(part, vtp.Set):
         return part.return_previous
@@ -364,14 +368,14 @@ def _keys_of(
     for pending in jobs:
         if pending.job.watched:
             read_keys.update(pending.job.watched)
-        for step in pending.job.steps:
-            if isinstance(step, Script):
-                for key in step.keys:
-                    value_keys.add(key)
-            elif isinstance(step, Call) and step not in skipped:
-                overwrites = step.command.overwrites(step.arguments)
-                (written_keys if overwrites else read_keys).update(step.keys)
-                value_keys.update(step.command.value_keys(step.arguments))
+        for script in pending.job.scripts:
+            for key in script.keys:
+                value_keys.add(key)
+        for call in pending.job.calls:
+            if call not in skipped and not value_keys.issuperset(call.keys):
+                overwrites = call.command.overwrites(call.arguments)
+                (written_keys if overwrites else read_keys).update(call.keys)
+                value_keys.update(call.command.value_keys(call.arguments))
     read_keys |= value_keys
     return value_keys, read_keys, written_keys - read_keys
 

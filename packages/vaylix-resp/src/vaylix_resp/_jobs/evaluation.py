@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol.port_commands import EXEC_EACH_REPLY_BYTES_MAX
 from vaylix_resp._commands.sizes import over_quota
-from vaylix_resp._jobs.job import ABANDONED, Call, Script, reply_bytes
+from vaylix_resp._direct.translation import as_if_direct
+from vaylix_resp._jobs.job import ABANDONED, Call, Fixed, Job, Script, reply_bytes
 from vaylix_resp._wire.values import Error, Listing
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import ErrorReply
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._jobs.job import Fixed
+    from vaylix_resp._jobs.job import Step
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import Client
@@ -65,6 +66,9 @@ class Evaluation:
     """One pass over the jobs of a batch. `cover` gets the size of its writes and replies.
 
     It ends when its scripts have become slow, so that the jobs so far need not wait for the rest.
+
+    Steps are gathered in groups whose scripts share a message to the worker. So a script runs
+    ahead of the commands before it in its group, or begins a new group if they share a key.
     """
 
     def __init__(self, excerpt: Excerpt, turn: Turn, cover: Callable[[int], None]) -> None:
@@ -78,9 +82,11 @@ class Evaluation:
         self.skipped: list[tuple[Call, list[Value], int]] = []
         # The keys of calls that have failed.
         self.failed_keys: set[bytes] = set()
-        # Consecutive scripts go to their runner together; beside them the lists for their replies.
+        # The group: each step with the list for its reply, and the scripts among them.
+        self._group: list[tuple[Client, Step, list[Value]]] = []
         self._scripts: list[tuple[Client, Script]] = []
-        self._lists: list[list[Value]] = []
+        # The keys of the commands behind its first script.
+        self._overtaken_keys: set[bytes] = set()
 
     async def run(self, jobs: list[Pending], skipped: Container[Call]) -> list[list[Value] | None]:
         """Return the replies to the steps of the first jobs; None where a watched key has changed.
@@ -88,58 +94,84 @@ class Evaluation:
         The last job may lack some, unless it is a transaction. Raises FailedError beyond a limit.
         """
         replies: list[list[Value] | None] = []
+        script_keys = {key for each in jobs for script in each.job.scripts for key in script.keys}
         for pending in jobs:
-            job = pending.job
-            if job.is_exec and self._scripts:
-                await self._run_scripts()
+            client, job = pending.client, pending.job
+            if job.is_exec:
+                await self._run_group(skipped)
             if self.is_slow:
                 break
-            if job.watched and not all(map(self._excerpt.holds, job.watched.values())):
-                replies.append(None)
+            if job.is_exec:
+                is_unchanged = all(map(self._excerpt.holds, job.watched.values()))
+                replies.append(await self._run_exec(client, job, skipped) if is_unchanged else None)
                 continue
             values: list[Value] = []
             replies.append(values)
-            if job.is_exec or not self._defers_all(pending, values):
-                await self._run_steps(pending, values, skipped)
-        await self._run_scripts()
+            for step in job.steps:
+                if self._ends_group(step):
+                    await self._run_group(skipped)
+                self._gather(client, step, values, script_keys)
+        await self._run_group(skipped)
         while replies[-1] == [] and jobs[len(replies) - 1].job.steps:
             replies.pop()
         return replies
 
-    def _defers_all(self, pending: Pending, values: list[Value]) -> bool:
-        """Let a job of nothing but scripts wait for `_run_scripts`; return whether it is one."""
-        scripts = [step for step in pending.job.steps if isinstance(step, Script)]
-        if len(scripts) < len(pending.job.steps):
-            return False
-        for script in scripts:
-            self._defer(pending.client, script, values)
-        return True
+    def _ends_group(self, step: Step) -> bool:
+        if isinstance(step, Script):
+            return bool(self._overtaken_keys) and not self._overtaken_keys.isdisjoint(step.keys)
+        return isinstance(step, Job) and step.has_script
 
-    def _defer(self, client: Client, script: Script, values: list[Value]) -> None:
-        self._scripts.append((client, script))
-        self._lists.append(values)
-
-    async def _run_steps(
-        self, pending: Pending, values: list[Value], skipped: Container[Call]
+    def _gather(
+        self, client: Client, step: Step, values: list[Value], script_keys: set[bytes]
     ) -> None:
-        is_exec = pending.job.is_exec
-        for step in pending.job.steps:
-            if isinstance(step, Script):
-                self._defer(pending.client, step, values)
-                if is_exec:
-                    await self._run_scripts()
-                continue
-            if self._scripts:
-                await self._run_scripts()
-            if self.is_slow and not is_exec:
+        if self._scripts and isinstance(step, Call):
+            # A lock sends commands on the key of its script. Each would end a group.
+            key, last = step.keys[0], self._scripts[-1][1]
+            if key in script_keys and key not in self._overtaken_keys and not last.needs_checks:
+                step = last.runner.script_of(step) or step
+        if isinstance(step, Script):
+            self._scripts.append((client, step))
+        elif self._scripts and not isinstance(step, Fixed):
+            self._overtaken_keys.update(step.keys)
+        self._group.append((client, step, values))
+
+    async def _run_group(self, skipped: Container[Call]) -> None:
+        """Evaluate the gathered steps; drop those behind the last script of a slow batch."""
+        group, scripts, self._group, self._scripts = self._group, self._scripts, [], []
+        self._overtaken_keys.clear()
+        # Of scripts that have run, the next one last.
+        results: list[Value] = []
+        for client, step, values in group:
+            if self.is_slow and not results:
                 return
-            value = self._evaluate(step, values, skipped)
-            while isinstance(value, Listing) and value.encode_next():
-                if monotonic() >= self._turn.ends_at:
-                    await self._turn.end_if_over()
+            if isinstance(step, Script):
+                if not results:
+                    results = (await self._run_scripts(scripts))[::-1]
+                    scripts = scripts[len(results) :]
+                self._add(values, results.pop())
+            elif isinstance(step, Job):
+                values.append(await self._run_exec(client, step, skipped))
+            else:
+                value = self._evaluate(step, values, skipped)
+                if isinstance(value, Error) and isinstance(step, Call):
+                    value = as_if_direct(step.arguments, value)
+                if not self._encode_in_turn(value):
+                    await self._encode_later(value)
+                self._add(values, value)
+
+    async def _run_exec(self, client: Client, job: Job, skipped: Container[Call]) -> list[Value]:
+        """Return the replies to all steps of a transaction, however slow they are."""
+        values: list[Value] = []
+        for step in job.steps:
+            assert not isinstance(step, Job)
+            if isinstance(step, Script):
+                (value,) = await self._run_scripts([(client, step)])
+            else:
+                value = self._evaluate(step, values, skipped)
+            if not self._encode_in_turn(value):
+                await self._encode_later(value)
             self._add(values, value)
-            if monotonic() >= self._turn.ends_at:
-                await self._turn.end_if_over()
+        return values
 
     def _evaluate(self, step: Call | Fixed, values: list[Value], skipped: Container[Call]) -> Value:
         if not isinstance(step, Call):
@@ -152,22 +184,29 @@ class Evaluation:
             self.failed_keys.update(step.keys)
         return value
 
-    async def _run_scripts(self) -> None:
-        """Run the scripts that wait; drop those behind a slow one."""
-        scripts, lists, self._scripts, self._lists = self._scripts, self._lists, [], []
-        while scripts:
+    async def _run_scripts(self, scripts: list[tuple[Client, Script]]) -> list[Value]:
+        """Return the replies to the first scripts, at least one."""
+        results: list[Value] = []
+        while not results:
             results = await scripts[0][1].runner.run(self._excerpt, scripts)
-            self._turn.begin()
-            for index, result in enumerate(results):
-                self.has_abandoned |= result is ABANDONED
-                self._add(lists[index], result)
-            if results:
-                last = scripts[len(results) - 1][1]
-                self._script_seconds += last.seconds
-                last.seconds, self.is_slow = 0.0, self._script_seconds >= SLOW_SECONDS
-                if self.is_slow:
-                    return
-            scripts, lists = scripts[len(results) :], lists[len(results) :]
+        self._turn.begin()
+        self.has_abandoned |= any(result is ABANDONED for result in results)
+        last = scripts[len(results) - 1][1]
+        self._script_seconds += last.seconds
+        last.seconds, self.is_slow = 0.0, self._script_seconds >= SLOW_SECONDS
+        return results
+
+    def _encode_in_turn(self, value: Value) -> bool:
+        """Encode a `Listing` while the turn lasts; return whether the turn has time left."""
+        while monotonic() < self._turn.ends_at:
+            if not (isinstance(value, Listing) and value.encode_next()):
+                return True
+        return False
+
+    async def _encode_later(self, value: Value) -> None:
+        await self._turn.end_if_over()
+        while isinstance(value, Listing) and value.encode_next():
+            await self._turn.end_if_over()
 
     def _add(self, values: list[Value], value: Value) -> None:
         """Add a reply. Checking the sizes only at the end could take gigabytes."""

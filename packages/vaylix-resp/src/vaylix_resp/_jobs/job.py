@@ -41,6 +41,7 @@ class Call:
 class Fixed:
     """A command whose reply does not depend on keys, such as PING within MULTI."""
 
+    # Empty for the QUEUED of a command, which is audited with its transaction.
     name: str
     value: Value
 
@@ -83,20 +84,30 @@ class ScriptRunner(Protocol):
         `excerpt`. After a conflict they come again with another excerpt. Calls may overlap.
         """
 
+    def script_of(self, call: Call) -> Script | None:
+        """Return a script that has the same reply and effect as an authorized call, if any."""
 
-Step: TypeAlias = Call | Fixed | Script
+
+Step: TypeAlias = "Call | Fixed | Script | Job"
 
 
 class Job:
-    """MULTI to EXEC if `is_exec`; otherwise consecutive commands, each with a reply of its own."""
+    """MULTI to EXEC if `is_exec`; otherwise consecutive commands, each with a reply of its own.
+
+    A transaction without WATCH may be a step among such commands.
+    """
+
+    name: Final = "EXEC"
 
     __slots__ = (
         "_word_count",
+        "calls",
         "has_script",
         "is_exec",
         "key_count",
         "keys",
         "may_write",
+        "scripts",
         "size_bytes",
         "steps",
         "watched",
@@ -105,6 +116,9 @@ class Job:
     def __init__(self, steps: Iterable[Step] = (), *, is_exec: bool = False) -> None:
         self.is_exec = is_exec
         self.steps: list[Step] = []
+        # These two include the steps of transactions among `steps`.
+        self.calls: list[Call] = []
+        self.scripts: list[Script] = []
         self.watched: dict[bytes, vtp.RevisionGuard] = {}
         # `key_count` counts a key as often as commands name it.
         self.size_bytes = self.key_count = self._word_count = 0
@@ -131,11 +145,27 @@ class Job:
                 self.keys.add(key)
             self.may_write |= not step.is_read_only
             self.has_script = True
+            self.scripts.append(step)
         elif isinstance(step, Call):
             self._word_count += len(step.arguments)
             self.key_count += len(step.keys)
             self.keys.update(step.keys)
             self.may_write |= step.command.is_write
+            self.calls.append(step)
+        elif isinstance(step, Job):
+            assert not step.watched
+            self._word_count += step._word_count  # noqa: SLF001
+            self.key_count += step.key_count
+            self.keys |= step.keys
+            self.may_write |= step.may_write
+            self.has_script |= step.has_script
+            self.calls += step.calls
+            self.scripts += step.scripts
+
+    def unwrapped(self) -> Job:
+        """Return the transaction that is its only step, and has the same reply; or else itself."""
+        first = self.steps[0]
+        return first if isinstance(first, Job) and len(self.steps) == 1 else self
 
     def watch(self, guard: vtp.RevisionGuard) -> None:
         """Let the transaction depend on a guard, unless its key is watched already."""
@@ -148,9 +178,9 @@ def size_of(step: Step) -> int:
     """Return about how many bytes a step holds."""
     if isinstance(step, Call):
         return _bytes_in(step.arguments)
-    if isinstance(step, Script):
-        return step.size_bytes
-    return reply_bytes(step.value)
+    if isinstance(step, Fixed):
+        return reply_bytes(step.value)
+    return step.size_bytes
 
 
 def reply_bytes(value: Value) -> int:

@@ -44,11 +44,11 @@ class Pending:
         for index, step in enumerate(job.steps):
             refusal = refusal_of(self.client, step)
             if refusal is not None and job.is_exec:
-                text = f"EXECABORT Transaction discarded because of: {error_of(refusal).text}"
-                yield from self.fail(Error(text, refusal))
+                yield from self.fail(_aborted(refusal))
                 return
             if refusal is not None:
-                refused[index] = Fixed(step.name, error_of(refusal))
+                error = _aborted(refusal) if isinstance(step, Job) else error_of(refusal)
+                refused[index] = Fixed(step.name, error)
             yield
         if refused:
             self.job = Job([refused.get(index, step) for index, step in enumerate(job.steps)])
@@ -58,7 +58,7 @@ class Pending:
         steps = self.job.steps
         if self.job.is_exec or len(steps) == 1:
             return False
-        self.job = Job(steps[: len(steps) // 2])
+        self.job = Job(steps[: len(steps) // 2]).unwrapped()
         return True
 
     def fail(self, error: Error) -> Iterator[None]:
@@ -84,7 +84,13 @@ class Pending:
             return
         record, steps = self.client.record, self.job.steps
         for index, value in enumerate(values):
-            record(steps[index].name, audited(value))
+            step = steps[index]
+            if isinstance(step, Job):
+                results = value if isinstance(value, list) else [value] * len(step.steps)
+                for queued, result in zip(step.steps, results, strict=True):
+                    record(queued.name, audited(result))
+            if step.name:
+                record(step.name, audited(value))
             yield
         self._answer([values] if self.job.is_exec else values, None)
 
@@ -93,6 +99,10 @@ class Pending:
             self.client.record("EXEC", refusal)
         self.is_answered = True
         self._done(replies)
+
+
+def _aborted(refusal: ErrorReply) -> Error:
+    return Error(f"EXECABORT Transaction discarded because of: {error_of(refusal).text}", refusal)
 
 
 def audited(value: Value) -> ErrorReply | None:
@@ -110,6 +120,10 @@ def refusal_of(client: Client, step: Step) -> ErrorReply | None:
         # Without a key, the login, the rate limit and the audit log still count.
         keys = tuple(dict.fromkeys(step.keys))
         return _keys_refusal(client, keys) if keys else client.refusal(vtp.Ping())
+    elif isinstance(step, Job):
+        for queued in step.steps:
+            if (refusal := refusal_of(client, queued)) is not None:
+                return refusal
     return None
 
 

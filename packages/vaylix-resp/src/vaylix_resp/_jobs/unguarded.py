@@ -1,8 +1,10 @@
-"""The last resort of a transaction whose guards are too many, or have failed.
+"""Lets direct commands be commands of the ATOMIC, so that their keys are neither read nor guarded.
 
-Its direct commands then become commands of the ATOMIC, so that their keys are neither read nor
-guarded. Without this, a transaction that cannot be one log command, as with WATCH or a data engine,
-could depend on no more than `GUARDS_MAX` counters, and could starve on a busy one.
+Those of a pipeline then cause no conflict, as if they had come alone.
+
+For a transaction that is a job of its own, this is the last resort when its guards are too many or
+have failed. Without it, one with WATCH or on a data engine could depend on no more than
+`GUARDS_MAX` counters, and could starve on a busy one.
 """
 
 from __future__ import annotations
@@ -10,30 +12,34 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_resp._direct.translation import direct_part
-from vaylix_resp._jobs.job import Call
 
 if TYPE_CHECKING:
     from vaylix_resp._direct.translation import DirectPart
-    from vaylix_resp._jobs.job import Job
+    from vaylix_resp._jobs.job import Call, Job
 
 
-def unguarded_calls(jobs: list[Job], failed_keys: set[bytes]) -> dict[Call, DirectPart]:
+def unguarded_calls(
+    jobs: list[Job], failed_keys: set[bytes], *, is_last_resort: bool
+) -> dict[Call, DirectPart]:
     """Return the calls that the server can carry out, each as its part of the ATOMIC.
 
     They share no key with the other steps, so the order of the two kinds does not matter. Calls on
     `failed_keys` are none of them: a failing INCR would undo the whole ATOMIC.
     """
-    parts: dict[Call, DirectPart] = {}
-    keys = failed_keys.copy()
+    candidates: list[Call] = []
     for job in jobs:
-        if job.has_script:
-            return {}
-        keys.update(job.watched)
-        for call in [step for step in job.steps if isinstance(step, Call)]:
-            if job.is_exec and (part := direct_part(call.arguments)) is not None:
-                parts[call] = part
-            else:
-                keys.update(call.keys)
+        if is_last_resort if job.is_exec else len(job.steps) > 1:
+            candidates += [call for call in job.calls if call.command.direct is not None]
+    if not candidates:
+        return {}
+    keys = failed_keys | _evaluated_keys(jobs, set(candidates))
+    parts: dict[Call, DirectPart] = {}
+    for call in candidates:
+        part = direct_part(call.arguments) if keys.isdisjoint(call.keys) else None
+        if part is None:
+            keys.update(call.keys)
+        else:
+            parts[call] = part
     for call in list(parts):
         if not keys.isdisjoint(call.keys):
             keys.update(call.keys)
@@ -42,3 +48,15 @@ def unguarded_calls(jobs: list[Job], failed_keys: set[bytes]) -> dict[Call, Dire
     # need an ATOMIC only for themselves.
     is_apart = all(keys.isdisjoint(call.keys) for call in parts)
     return parts if is_apart and any(call.command.is_write for call in parts) else {}
+
+
+def _evaluated_keys(jobs: list[Job], candidates: set[Call]) -> set[bytes]:
+    keys: set[bytes] = set()
+    for job in jobs:
+        keys.update(job.watched)
+        for script in job.scripts:
+            keys.update(script.keys)
+        for call in job.calls:
+            if call not in candidates:
+                keys.update(call.keys)
+    return keys

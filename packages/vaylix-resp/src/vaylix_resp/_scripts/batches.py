@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from vaylix_resp._jobs.job import ABANDONED
+from vaylix_resp._jobs.job import ABANDONED, Script
+from vaylix_resp._scripts.entries import name_of
 from vaylix_resp._scripts.messages import CALLS_MAX, Batch, Tokens
 from vaylix_resp._wire.values import OK
 
 if TYPE_CHECKING:
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._jobs.job import Script
+    from vaylix_resp._jobs.job import Call, ScriptRunner
     from vaylix_resp._scripts.messages import Outcome
     from vaylix_resp._wire.values import Error, Value
     from vaylix_server.wire_protocols import Client
@@ -20,6 +21,28 @@ LOAD: Final = "SCRIPT"
 # Of sources, keys, values and arguments. A larger script has a batch to itself.
 BATCH_BYTES_MAX: Final = 256 * 1024
 _SMALL_VALUE_BYTES_MAX: Final = 1024
+_COMMAND: Final = b"return redis.pcall(unpack(ARGV))"
+_COMMAND_BYTES_MAX: Final = 1024
+# Lua passes on the replies of these unchanged. It would round that of a large counter.
+_OF_LOCKS: Final = frozenset(("GET", "SET", "DEL", "EXPIRE", "PEXPIRE"))
+
+
+def command_script(runner: ScriptRunner, call: Call) -> Script | None:
+    """See `ScriptRunner.script_of`."""
+    if call.name not in _OF_LOCKS or len(call.keys) > 1:
+        return None
+    words = call.arguments.copy()
+    key, words[1] = words[1], name_of(words[1])
+    script = Script(
+        name=call.name,
+        runner=runner,
+        source=_COMMAND,
+        keys=[key],
+        arguments=words,
+        is_read_only=not call.command.is_write,
+    )
+    script.needs_checks = False
+    return script if script.size_bytes <= _COMMAND_BYTES_MAX else None
 
 
 def reply_without_run(client: Client, script: Script) -> Error | None:

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
 # The least number of arguments, with the name.
 SCRIPT_COMMANDS: Final = {b"EVAL": 3, b"EVALSHA": 3, b"EVAL_RO": 3, b"EVALSHA_RO": 3, b"SCRIPT": 2}
-_COMMAND: Final = b"return redis.pcall(unpack(ARGV))"
 _FLAGS: Final = {
     b"no-writes",
     b"allow-oom",
@@ -48,18 +47,6 @@ def script_step(scripts: Scripts, arguments: list[bytes], keys_max: int) -> Scri
         return _evaluate(scripts, name.decode(), arguments, keys_max)
     except Error as error:
         return Fixed(name.decode(), error.with_traceback(None))
-
-
-def command_step(scripts: Scripts, words: list[bytes], key: bytes, *, is_write: bool) -> Script:
-    """Return a command on one stored key as a script, so that it shares a message with others."""
-    return Script(
-        name=words[0].upper().decode(),
-        runner=scripts,
-        source=_COMMAND,
-        keys=[key],
-        arguments=words,
-        is_read_only=not is_write,
-    )
 
 
 def _evaluate(scripts: Scripts, name: str, arguments: list[bytes], keys_max: int) -> Script:

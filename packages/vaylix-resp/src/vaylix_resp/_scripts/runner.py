@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_resp._jobs.evaluation import SLOW_SECONDS, Turn
-from vaylix_resp._scripts.batches import LOAD, message_of, replies_of, reply_without_run, take_batch
+from vaylix_resp._scripts.batches import (
+    LOAD,
+    command_script,
+    message_of,
+    replies_of,
+    reply_without_run,
+    take_batch,
+)
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
 from vaylix_resp._scripts.effects import apply_writes, check_hashes, check_writes, refusal_of
 from vaylix_resp._scripts.messages import Outcome
@@ -25,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._jobs.job import Script
+    from vaylix_resp._jobs.job import Call, Script
     from vaylix_resp._scripts.messages import Tokens
     from vaylix_server.wire_protocols import Client
 
@@ -71,6 +78,10 @@ class Scripts:
                 raise
         finally:
             self._turns.release_soon()
+
+    def script_of(self, call: Call) -> Script | None:
+        """See `ScriptRunner`."""
+        return command_script(self, call)
 
     async def stop(self) -> None:
         """End the worker, if there is one."""
