@@ -117,7 +117,9 @@ async def test_a_pipeline_has_the_replies_and_audit_records_of_single_commands(
             else:
                 replies = await client.ask_all(*commands)
         events = [json.loads(line) for line in path.read_text().splitlines()]
-        records = [(e["opcode"], e["error_code"] or "") for e in events if e["event_type"] == "command"]
+        records = [
+            (e["opcode"], e["error_code"] or "") for e in events if e["event_type"] == "command"
+        ]
         outcomes.append((replies, sorted(records)))
     assert outcomes[0][0] == outcomes[1][0]
     assert outcomes[0][1] == outcomes[1][1]

@@ -29,6 +29,7 @@ _TIME: Final = re.compile(rb"[1-9][0-9]{0,14}")
 # pass the memory limit by far between two of its checks.
 _OFFSET: Final = re.compile(rb"0|[1-9][0-9]{0,2}")
 _UNITS: Final = {b"EX": vtp.TimeUnit.SECONDS, b"PX": vtp.TimeUnit.MILLISECONDS}
+_NO_CONDITION: Final = vtp.SetCondition.NONE
 _CONDITIONS: Final = {b"NX": vtp.SetCondition.NX, b"XX": vtp.SetCondition.XX}
 _EXPIRE_CONDITIONS: Final = {each.name.encode(): each for each in port.ExpireCondition}
 
@@ -115,7 +116,10 @@ def set_value(arguments: Sequence[bytes]) -> Direct | None:
 
 def set_expiring(unit: bytes, arguments: Sequence[bytes]) -> Direct | None:
     """SETEX and PSETEX."""
-    return set_value((b"SET", arguments[1], arguments[3], unit, arguments[2]))
+    expiration = _expiration(unit, arguments[2])
+    if expiration is None:
+        return None
+    return vtp.Set(arguments[1], arguments[3], _NO_CONDITION, expiration), plain
 
 
 def get_and_set(arguments: Sequence[bytes]) -> Direct | None:

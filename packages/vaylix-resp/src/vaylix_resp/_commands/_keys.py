@@ -99,7 +99,7 @@ def expire(
 ) -> Value:
     """EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT key time [NX | XX | GT | LT]."""
     name, key, time, *words = arguments
-    conditions = _conditions(words)
+    conditions = _conditions(words) if words else None
     time_ms = parse_integer(time) * unit_ms
     expires_at_ms = time_ms + (entries.now_ms if is_relative else 0)
     if time_ms < I64_MIN or expires_at_ms > I64_MAX:
@@ -107,17 +107,19 @@ def expire(
     entry = entries.get(key)
     if entry is None:
         return 0
-    # A key without an expiry lives longer than any with one.
-    if not entry.expires_at_ms:
-        failing = {b"XX", b"GT"}
-    elif expires_at_ms == entry.expires_at_ms:
-        failing = {b"NX", b"GT", b"LT"}
-    else:
-        failing = {b"NX", b"GT" if expires_at_ms < entry.expires_at_ms else b"LT"}
-    if conditions & failing:
+    if conditions and conditions & _failing_conditions(entry.expires_at_ms, expires_at_ms):
         return 0
     entries.expire(key, expires_at_ms)
     return 1
+
+
+def _failing_conditions(old_ms: int, new_ms: int) -> set[bytes]:
+    # A key without an expiry lives longer than any with one.
+    if not old_ms:
+        return {b"XX", b"GT"}
+    if new_ms == old_ms:
+        return {b"NX", b"GT", b"LT"}
+    return {b"NX", b"GT" if new_ms < old_ms else b"LT"}
 
 
 def _conditions(words: Sequence[bytes]) -> set[bytes]:

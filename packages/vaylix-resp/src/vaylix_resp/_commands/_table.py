@@ -60,10 +60,12 @@ class DataCommand:
         """Whether it may change a key."""
         return "write" in self.flags
 
-    def keys(self, arguments: Sequence[bytes]) -> Sequence[bytes]:
+    def keys(self, arguments: Sequence[bytes]) -> list[bytes]:
         """Return the keys that the arguments name."""
+        if self.last_key == 1:
+            return [arguments[1]]
         end = None if self.last_key < 0 else self.last_key + 1
-        return arguments[self.first_key : end : self.key_step]
+        return list(arguments[self.first_key : end : self.key_step])
 
     def has_arity(self, arguments: Sequence[bytes]) -> bool:
         """Return whether it takes that number of arguments."""

@@ -32,6 +32,7 @@ __all__ = [
 # These bound the time for one command. No list of the protocol is longer than the first.
 _KEYS_MAX: Final = 65_535
 _ESCAPES_MAX: Final = 512 * 1024
+_ON_ONE_KEY: Final = frozenset(name for name, each in COMMANDS.items() if each.last_key == 1)
 EVALS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"))
 
 
@@ -42,9 +43,7 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     the stored key of its destination. Raises `Error` for more keys than it can map quickly.
     """
     name = arguments[0].upper()
-    # The usual script.
-    is_one_key = not database and len(arguments) > 3 and arguments[2] == b"1" and name in EVALS
-    if is_one_key and is_own_name(arguments[3]):
+    if not database and (at := _sole_key_position(name, arguments)) and is_own_name(arguments[at]):
         return arguments
     if name in (b"COPY", b"MOVE") and len(arguments) > 2:
         return _with_destination(database, name, arguments)
@@ -61,6 +60,13 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     stored = arguments.copy()
     stored[positions] = [prefixed(database, escaped(key) if escapes else key) for key in keys]
     return stored
+
+
+def _sole_key_position(name: bytes, arguments: list[bytes]) -> int:
+    """Return the position of the key of a usual command or script, which has one; or else 0."""
+    if name in _ON_ONE_KEY:
+        return 1 if len(arguments) > 1 else 0
+    return 3 if len(arguments) > 3 and arguments[2] == b"1" and name in EVALS else 0
 
 
 def is_own_name(key: bytes) -> bool:

@@ -50,6 +50,8 @@ Replies: TypeAlias = "list[Iterator[None]]"
 _RETURNED_BYTES_FIRST: Final = 32 * 1024
 _RETURNED_BYTES_FACTOR: Final = 8
 _RETURNED_BYTES_MAX: Final = 16 * 1024 * 1024
+# A batch with more keys begins with the second size, or usual sessions would be read twice.
+_SMALL_BATCH_KEYS_MAX: Final = 50
 # The result of a write within an ATOMIC takes no more, apart from values.
 _RESULT_BYTES: Final = 32
 # A generous estimate of how many steps a millisecond between READ and ATOMIC covers.
@@ -130,7 +132,10 @@ class _Attempts:
         self._limits = limits
         self._allowance = allowance
         self._turn = Turn()
-        self._returned_bytes_max = _RETURNED_BYTES_FIRST
+        is_large = sum([len(pending.job.keys) for pending in jobs]) > _SMALL_BATCH_KEYS_MAX
+        self._returned_bytes_max = _RETURNED_BYTES_FIRST * (
+            _RETURNED_BYTES_FACTOR if is_large else 1
+        )
         self._conflict: vtp.AtomicResult | None = None
         self._conflict_count = 0
         # From the READ of the last attempt to its conflict.

@@ -6,7 +6,6 @@ The time of all requests that are answered together counts for each of them.
 from __future__ import annotations
 
 import time
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.commands.audited import name_of
@@ -71,7 +70,11 @@ class Latency:
         """Record commands that the plugin of a wire protocol has answered together."""
         histograms, seconds = self._metrics.histograms, _monotonic() - started
         if histograms is not None:
-            for name, count in Counter(names).items():
+            # A `Counter` takes two microseconds to create, and most calls have one name.
+            counts: dict[str, int] = {}
+            for name in names:
+                counts[name] = counts.get(name, 0) + 1
+            for name, count in counts.items():
                 histograms.of_command(name).observe(seconds, count)
         if 0 < self._slow_seconds <= seconds:
             self._note_slow(names[-1], seconds, len(names))
