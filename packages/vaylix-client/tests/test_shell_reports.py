@@ -50,6 +50,11 @@ def test_the_members_are_a_table_with_the_warning_below():
     ]
 
 
+def test_the_initial_members_of_a_new_cluster_are_a_table():
+    fields = {"initial_member.a.address": "h:1", "initial_member.a.state": "missing"}
+    assert shown(ShowCluster(), fields)[-1].split() == ["a", "h:1", "missing"]
+
+
 def test_health_counts_the_extensions_unless_a_table_is_asked_for():
     fields = {"status": "ready", "extensions": "read,wait", "reason": "a\nb"}
     assert shown(Health(), fields) == [

@@ -19,7 +19,7 @@ def name_of(kind):
 
 
 def test_every_opcode_has_one_exported_class():
-    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF5)]
+    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF6)]
     for opcode, kind in vtp.COMMAND_TYPES.items():
         assert kind.opcode is opcode
         assert kind.reply_kind is kind.spec.reply
@@ -68,7 +68,13 @@ def test_only_commands_of_nodes_and_programs_and_one_variant_have_no_syntax():
     for_programs = {vtp.Wait, vtp.Atomic, vtp.ReadChanges, vtp.Recover, vtp.RecoverAfter}
     for_programs |= {vtp.SetTyped}
     for_programs |= {vtp.DumpDownload, vtp.DumpUpload}
-    assert untyped == {*peers, *for_programs, vtp.OpenPeerStream, vtp.MaintenanceOnFor}
+    assert untyped == {
+        *peers,
+        *for_programs,
+        vtp.OpenPeerStream,
+        vtp.MaintenanceOnFor,
+        vtp.ShowSlow,
+    }
 
 
 @pytest.mark.parametrize("kind", TYPED, ids=name_of)

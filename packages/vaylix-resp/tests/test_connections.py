@@ -58,6 +58,38 @@ async def test_hello_changes_the_version_of_later_replies_only_if_it_succeeds(tm
         assert (hello[b"proto"], hello[b"id"]) == (3, await client.ask("CLIENT ID"))
 
 
+async def test_client_list_has_names_and_counts_and_is_for_administrators(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        admin, other = await server.login(), await server.login()
+        await other.ask_all("HELLO 2 SETNAME a=b%", "GET k", "MULTI", "INCR n", "EXEC", "COPY n m")
+        listed = await admin.ask("CLIENT LIST ID 2 9")
+        assert re.fullmatch(
+            rb"id=2 addr=\S+ name=a=b% .* cmd=copy user=vaylix tot-cmds=7\n", listed
+        )
+        await other.ask("RESET")
+        assert (await admin.ask("client list type normal")).count(b" name= ") == 2
+        assert await admin.ask("CLIENT LIST TYPE pubsub") == b""
+        wrong = ("CLIENT LIST ID", "CLIENT LIST TYPE x", "SLOWLOG GET -2", "SLOWLOG RESET")
+        assert words(await admin.ask_all(*wrong)) == ["ERR"] * 4
+        await create_user(server, "ann", ("read", "*"))
+        asked = ("CLIENT LIST", "SLOWLOG GET")
+        replies = await other.ask_all(*asked, f"AUTH ann {PASSWORD}", *asked)
+        assert words(replies) == ["NOAUTH", "NOAUTH", "OK", "NOPERM", "NOPERM"]
+
+
+@pytest.mark.medium
+async def test_the_slow_log_names_command_and_client_but_no_argument(tmp_path):
+    async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
+        client = await server.login()
+        await client.ask_all("CLIENT SETNAME web", ["EVAL", "for i=1,1e6 do end", "1", "secret"])
+        listed = await client.ask("SLOWLOG GET -1")
+        ((_, _, micros, _, _, name),) = (entry for entry in listed if entry[3] == [b"EVAL"])
+        assert micros >= 1000
+        assert name == b"web"
+        assert await client.ask("SLOWLOG LEN") >= len(listed)
+        assert await client.ask("SLOWLOG GET 0") == []
+
+
 async def test_default_is_the_administrator_unless_a_user_has_that_name(tmp_path):
     async with serve_resp(tmp_path) as server:
         assert await (await server.login("default")).ask("ACL WHOAMI") == b"vaylix"

@@ -410,7 +410,7 @@ async def test_a_command_is_unsupported_only_if_the_node_reports_so():
         async with open_console(settings) as driver:
             await driver.see("connected to 2 nodes")
             await driver.press("3")
-            await driver.see("0 backups; 2 nodes searched")
+            await driver.see("0 dumps; 2 nodes searched")
             await driver.press("1", "down", "5")
             await driver.see("node-2 does not support SHOW AUDIT")
 
@@ -582,7 +582,7 @@ async def test_clients_fit_80_columns_and_are_closed_at_their_node():
         await driver.press("down", "colon", *"show clients", "enter")
         await driver.see("5 connections at node-2, 4 not listed")
         lines = [" ".join(line.split()) for line in driver.screen.splitlines()]
-        assert "12 tim b 192.168.100.209:40112 118 min 3 s GET 20.0 KiB" in lines
+        assert "– – tim b – node-2 12 192.168.100.209:40112 GET –" in lines
         await driver.press("1", "0", "d")
         await driver.see("type 12 to confirm")
         await driver.press(*"12", "enter")

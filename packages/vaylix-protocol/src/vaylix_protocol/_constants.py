@@ -216,3 +216,4 @@ class Opcode(enum.IntEnum):
     DUMP_UPLOAD = 0xF2
     RECOVER_AFTER = 0xF3
     SET_TYPED = 0xF4
+    SHOW_SLOW = 0xF5

@@ -465,6 +465,9 @@ class ServerStatus:
         """Return the removals of a key that a read at `now_ms` has just found absent."""
         return Removals(0, 1, 1, 1, 1)
 
+    def name_client(self, client: Client, name: str) -> None:
+        """Let SHOW CLIENTS and SHOW SLOW list a connection under a name, which may be any text."""
+
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
         return False

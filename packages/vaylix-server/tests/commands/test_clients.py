@@ -1,4 +1,4 @@
-"""SHOW CLIENTS, CLOSE CLIENT, SHOW LOCKS, UNLOCK USER."""
+"""SHOW CLIENTS, SHOW SLOW, CLOSE CLIENT, SHOW LOCKS, UNLOCK USER."""
 
 from __future__ import annotations
 
@@ -6,13 +6,17 @@ import re
 from pathlib import Path
 
 import vaylix_protocol as vtp
+from support.local_cluster import until
 from vaylix_protocol import Ok, Value
+from vaylix_protocol.clients import NAME_LENGTH_MAX, client_fields
+from vaylix_server.app import housekeeping
 from vaylix_server.settings import Settings
+from vaylix_server.status.slow_log import SLOW_COMMANDS_MAX, SlowCommand
 from vaylix_server.testing import WireClient, serve_in_memory
 
 ENTRY = re.compile(
     r"user=(?P<user>.*) address=(?P<address>\S+) age=\d+\.\d idle=\d+\.\d "
-    r"last=(?P<last>\w+) waiting=(?P<waiting>\d+)"
+    r"last=(?P<last>\w+) waiting=(?P<waiting>\d+) port=vtp2 requests=\d+ rate=\d+\.\d name=\S*"
 )
 
 
@@ -45,6 +49,41 @@ async def test_each_client_is_shown_with_what_it_does(tmp_path: Path) -> None:
             "4": ("", "none"),
         }
         assert [int(row["waiting"]) > 0 for row in rows.values()] == [False, False, True, False]
+
+
+async def test_each_request_counts_for_its_client_and_the_rate_fades(tmp_path, monkeypatch):
+    monkeypatch.setattr(housekeeping, "RATE_SAMPLE_SECONDS", 0)
+    async with serve_in_memory(tmp_path) as server:
+        admin, busy = await server.login(), await server.login()
+        await busy.ask(vtp.Get(b"k"))
+        await busy.ask_all([vtp.Get(b"k"), vtp.Set(b"k", b"v"), vtp.Ping()] * 5)
+        await busy.ask_all([vtp.Multi(), vtp.Incr(b"n"), vtp.Exec()])
+
+        async def has_faded():
+            fields = client_fields((await entries(admin, vtp.ShowClients()))["2"])
+            assert fields["requests"] == "20"
+            return fields["rate"] == "0.0"
+
+        await until(has_faded)
+
+
+async def test_any_name_is_listed_as_one_bounded_word(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        admin = await server.login()
+        await server.handshake(
+            vtp.ConnectionSettings(client_name="\x1b[2J\n address=x" + "é" * 300)
+        )
+        fields = client_fields((await entries(admin, vtp.ShowClients()))["2"])
+    assert fields["name"].startswith("%1B[2J%0A%20address=x%C3%A9")
+    assert (len(fields["name"]), fields["address"]) == (NAME_LENGTH_MAX, "memory:0")
+
+
+async def test_only_the_newest_slow_commands_are_kept(tmp_path):
+    async with serve_in_memory(tmp_path, Settings(slow_command_threshold_ms=0)) as server:
+        for _ in range(SLOW_COMMANDS_MAX + 1):
+            server.server.services.slow_log.add(SlowCommand("", "h:1", "vtp2", "", 5, 1, "GET", 1))
+        listed = await entries(await server.login(), vtp.ShowSlow())
+    assert list(map(int, listed)) == list(range(SLOW_COMMANDS_MAX, 0, -1))
 
 
 async def test_a_client_can_be_closed_by_its_number(tmp_path: Path) -> None:

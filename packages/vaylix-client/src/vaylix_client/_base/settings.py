@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypedDict
 
 from vaylix_client.errors import configuration_error
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
+from vaylix_protocol.clients import NAME_LENGTH_MAX, listed_name
 
 if TYPE_CHECKING:
     import ssl as ssl_module
@@ -55,6 +56,8 @@ class ConnectOptions(TypedDict, total=False):
       for (and dropped) before the connection is given up; default 5.
     - `kinds`: whether items show the hashes of the Redis port, with their `kind`. By default a hash
       has the value `None`, and prefixes leave it out.
+    - `client_name`: what lists of clients and slow commands call this program; printable ASCII
+      without spaces.
     """
 
     user: str
@@ -72,6 +75,7 @@ class ConnectOptions(TypedDict, total=False):
     late_reply_seconds: float
     recover: bool
     kinds: bool
+    client_name: str
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,6 +116,7 @@ class Settings:
     kinds: bool = False
     # Whether a server is to accept what any of its ports accepts.
     asks_highest_limits: bool = False
+    client_name: str = "vaylix-client"
 
     @property
     def address(self) -> str:
@@ -140,6 +145,14 @@ class Settings:
         if self.retry_reads < 0:
             raise configuration_error("retry_reads must not be negative")
         _check_seconds("late_reply_seconds", self.late_reply_seconds)
+        name = self.client_name
+        if name != listed_name(str(name)):
+            raise configuration_error(
+                f"client_name must be at most {NAME_LENGTH_MAX} printable ASCII characters, "
+                "without spaces"
+            )
+        if name == "vaylix-peer":
+            raise configuration_error(f"client_name {name} is reserved for the nodes of a cluster")
 
 
 def _check_seconds(name: str, seconds: float, otherwise: str = "") -> None:
@@ -187,6 +200,7 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         socket_path=parsed.socket_path,
         other_hosts=parsed.other_hosts,
         is_default_password=password is None,
+        client_name=options.get("client_name") or Settings.client_name,
     )
 
 

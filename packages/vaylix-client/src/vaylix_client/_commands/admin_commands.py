@@ -55,6 +55,7 @@ from vaylix_protocol import (
     ShowLocks,
     ShowReplication,
     ShowRoles,
+    ShowSlow,
     ShowUsers,
     Snapshot,
     UnlockUser,
@@ -284,6 +285,12 @@ class AdminCommands:
     def show_clients() -> Call[dict[str, str]]:
         """Return the connections of the server by their numbers."""
         return call_of(ShowClients(), reply.text_entries)
+
+    @command
+    @staticmethod
+    def show_slow() -> Call[dict[str, str]]:
+        """Return the recent slow commands of this server by their numbers, the newest first."""
+        return call_of(ShowSlow(), reply.text_entries)
 
     @command
     @staticmethod

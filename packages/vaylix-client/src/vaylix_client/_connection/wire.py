@@ -58,7 +58,6 @@ Address: TypeAlias = tuple[
     tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes],
 ]
 
-_CLIENT_NAME = "vaylix-client"
 # How long a TLS context is reused at most: not every system keeps its roots in a file.
 _CONTEXT_SECONDS = 60
 # A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
@@ -108,7 +107,7 @@ def new_connection(settings: Settings) -> Connection:
     return Connection(
         Role.CLIENT,
         ConnectionSettings(
-            client_name=_CLIENT_NAME,
+            client_name=settings.client_name,
             client_version=_client_version(),
             auth_intent=settings.authenticate,
             capabilities=capabilities,

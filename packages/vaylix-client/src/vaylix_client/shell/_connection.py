@@ -312,17 +312,19 @@ class ShellConnection:
 
     def client(self) -> Client:
         """Return a client with the present login, which follows the leader among the servers."""
+        return Client(self.client_settings())
+
+    def client_settings(self) -> Settings:
+        """Return the present server and login, with the other servers behind it."""
         node, login = self._node, self._login
         others = [each for each in self._settings.connections if each.address != node.address]
-        return Client(
-            replace(
-                node,
-                other_hosts=tuple((each.host, each.port) for each in others),
-                authenticate=login is not None,
-                user=node.user if login is None else login.username,
-                password=node.password if login is None else login.password,
-                call_timeout_seconds=Settings.call_timeout_seconds,
-            )
+        return replace(
+            node,
+            other_hosts=tuple((each.host, each.port) for each in others),
+            authenticate=login is not None,
+            user=node.user if login is None else login.username,
+            password=node.password if login is None else login.password,
+            call_timeout_seconds=Settings.call_timeout_seconds,
         )
 
     def log_in_client(self) -> Client:

@@ -22,6 +22,8 @@ T = TypeVar("T")
 
 WATCH_OPERANDS: Final = "[--prefix] <key>"
 _DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
+_REPORTS: Final = ("clients", "slow", "backups")
+_REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
@@ -35,6 +37,7 @@ OVERVIEW: Final = f"""\
 Of vaylix-client itself:
   watch {WATCH_OPERANDS}
   {_DELETE_USAGE}
+  {_REPORT_USAGE}
   {_LOCK_USAGE}
   {_EXPORT_USAGE}
   {_IMPORT_USAGE}
@@ -53,6 +56,13 @@ watch {WATCH_OPERANDS}
     --prefix         all keys that begin with <key>
     --output <mode>  as for vaylix-client; jsonl gives one line for each state
   Example: watch --prefix config/""",
+    "report": f"""\
+{_REPORT_USAGE}
+  Ask all nodes of the cluster, and merge their replies. JSON output has further fields.
+    clients  the connections, by their requests per second
+    slow     the recent commands that took --slow-command-threshold-ms or longer
+    backups  the lag and the restorable times of the continuous backup, and the dumps
+  Example: vaylix-client --output json report clients""",
     "lock": f"""\
 {_LOCK_USAGE}
   Run a command while holding a lock, with its token in VAYLIX_LOCK_TOKEN. Not at the prompt.
@@ -107,6 +117,13 @@ class DeleteRequest:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ReportRequest:
+    """The arguments of `report`."""
+
+    topic: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class LockRequest:
     """The arguments of `lock`; times are seconds."""
 
@@ -141,7 +158,7 @@ class ImportRequest:
 
 
 # The commands that run within a session, on a client of their own.
-SessionRequest: TypeAlias = WatchRequest | DeleteRequest
+SessionRequest: TypeAlias = WatchRequest | ReportRequest | DeleteRequest
 
 
 def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
@@ -150,6 +167,8 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
     parse: Callable[[Sequence[str]], SessionRequest]
     if name == "watch" and may_watch:
         parse = parse_watch
+    elif name == "report":
+        parse = _parse_report
     elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
         parse = _parse_delete
     else:
@@ -182,6 +201,11 @@ def parse_watch(words: Sequence[str]) -> WatchRequest:
         click.Option(["--output"], type=click.Choice([mode.value for mode in OutputMode])),
     ]
     return _parse(WatchRequest, parameters, words, f"watch {WATCH_OPERANDS}")
+
+
+def _parse_report(words: Sequence[str]) -> ReportRequest:
+    topic = click.Argument(["topic"], type=click.Choice(_REPORTS, case_sensitive=False))
+    return _parse(ReportRequest, [topic], words, _REPORT_USAGE)
 
 
 def parse_lock(words: Sequence[str]) -> LockRequest:
@@ -231,9 +255,15 @@ def asks_for_help(words: Sequence[str]) -> bool:
 def own_completions(typed: str, *, is_topic: bool) -> list[str]:
     """Return what can stand at the end of a line at the prompt, or of a topic of `help`."""
     *before, last = typed.lower().lstrip().split(" ")
+    if before == ["report"]:
+        return [topic for topic in _REPORTS if topic.startswith(last)]
     if before:
         return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
-    return [name for name in (EXPLANATIONS if is_topic else ["watch"]) if name.startswith(last)]
+    return [
+        name
+        for name in (EXPLANATIONS if is_topic else ["report", "watch"])
+        if name.startswith(last)
+    ]
 
 
 def completion_script(words: Sequence[str]) -> str:
@@ -252,7 +282,9 @@ def complete_words(ctx: click.Context, _: click.Parameter, last: str) -> list[Co
         return [CompletionItem(last, type="file")]
     if before[:1] == ["help"]:
         del before[0]
-    own = _SHELLS if before == ["completion"] else () if before else EXPLANATIONS
+    own = {"": (*EXPLANATIONS,), "completion": _SHELLS, "report": _REPORTS}.get(
+        " ".join(before), ()
+    )
     words = [*completions(" ".join([*before, last])), *(w for w in own if w.startswith(last))]
     return [CompletionItem(word) for word in sorted(words)]
 

@@ -15,12 +15,14 @@ if TYPE_CHECKING:
 
 
 _MEMBER: Final = re.compile(r"member\.(.+)\.advertise_addr")
+_INITIAL_MEMBER: Final = re.compile(r"initial_member\.(.+)\.address")
 # Only the name of the user can hold spaces.
 _CLIENT: Final = re.compile(
     r"user=(.*) address=(\S*) age=(\S*) idle=(\S*) last=(\S*) waiting=(\S*)"
+    r"(?: port=(\S*) requests=\S* rate=(\S*) name=(\S*))?"
 )
 # The table of the members shows these, or the line below it.
-_IN_TABLE: Final = ("member", "leader_", "warning")
+_IN_TABLE: Final = ("member", "initial_member", "leader_", "warning")
 
 
 def format_report(command: Command, reply: Entries) -> str | None:
@@ -34,18 +36,28 @@ def format_report(command: Command, reply: Entries) -> str | None:
         return _clients(fields)
     if extensions := fields.pop("extensions", ""):
         fields["extensions"] = f"{len(extensions.split(','))} (--output table lists them)"
-    return _aligned(list(fields.items()))
+    return aligned(list(fields.items()))
+
+
+def member_addresses(fields: Mapping[str, str]) -> dict[str, str]:
+    """Return the members in a reply to SHOW CLUSTER, by name."""
+    return {found[1]: fields[key] for key in fields if (found := _MEMBER.fullmatch(key))}
 
 
 def _cluster(fields: Mapping[str, str]) -> str:
-    names = [found[1] for key in fields if (found := _MEMBER.fullmatch(key))]
-    if not names:
-        return _aligned(list(fields.items()))
-    header = ("MEMBER", "ADDRESS", "ROLE", "STATE", "LAG", "CONTACT", "VERSION")
-    parts = [
-        _aligned([pair for pair in fields.items() if not pair[0].startswith(_IN_TABLE)]),
-        _aligned([header, *(_member(fields, name) for name in names)]),
-    ]
+    rows: list[Sequence[str]]
+    if names := member_addresses(fields):
+        rows = [("MEMBER", "ADDRESS", "ROLE", "STATE", "LAG", "CONTACT", "VERSION")]
+        rows += [_member(fields, name) for name in names]
+    elif initial := list(filter(None, map(_INITIAL_MEMBER.fullmatch, fields))):
+        rows = [("INITIAL MEMBER", "ADDRESS", "STATE")]
+        rows += [
+            (key[1], fields[key[0]], fields[f"initial_member.{key[1]}.state"]) for key in initial
+        ]
+    else:
+        return aligned(list(fields.items()))
+    general = [pair for pair in fields.items() if not pair[0].startswith(_IN_TABLE)]
+    parts = [aligned(general), aligned(rows)]
     if fields.get("warning", "none") != "none":
         parts.append(f"WARNING: {fields['warning']}")
     return "\n\n".join(parts)
@@ -80,18 +92,21 @@ def _ago(milliseconds: str) -> str:
 
 def _clients(fields: dict[str, str]) -> str | None:
     more = fields.pop("more", None)
-    rows: list[Sequence[str]] = [("ID", "USER", "ADDRESS", "AGE", "IDLE", "LAST", "WAITING")]
+    rows: list[Sequence[str]] = [
+        ("ID", "USER", "ADDRESS", "AGE", "IDLE", "LAST", "WAITING", "PORT", "REQ/S", "NAME")
+    ]
     for number, text in fields.items():
         if (found := _CLIENT.fullmatch(text)) is None:
             return None
-        rows.append((number, *found.groups()))
-    return _aligned(rows) + ("" if more is None else f"\nand {more} more")
+        rows.append((number, *found.groups("")))
+    return aligned(rows) + ("" if more is None else f"\nand {more} more")
 
 
 def _text(data: bytes) -> str:
     return escape_controls(data.decode(errors="backslashreplace"))
 
 
-def _aligned(rows: Sequence[Sequence[str]]) -> str:
+def aligned(rows: Sequence[Sequence[str]]) -> str:
+    """Return rows as lines, with their cells in columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

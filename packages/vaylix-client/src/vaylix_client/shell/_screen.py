@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from contextlib import contextmanager, suppress
 from shutil import get_terminal_size
@@ -12,11 +13,11 @@ import click
 from vaylix_client.hints import remedy_for
 from vaylix_client.shell._reports import format_report
 from vaylix_client.shell._streams import StreamError, unwritable_output, whole_output
-from vaylix_protocol import Entries, ErrorReply, Value
+from vaylix_protocol import Entries, ErrorReply, ShowBackups, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
     from typing import TextIO
 
     from vaylix_client.errors import ClientError
@@ -91,6 +92,16 @@ class Screen:
             self.write(text)
         else:
             self.show(reply)
+        if self._shows_reports and isinstance(command, ShowBackups):
+            self.hint('"report backups" also shows the continuous backup, and all nodes')
+
+    def show_document(self, document: Mapping[str, object], text: str) -> None:
+        """Write a result of the shell's own: `document` in the JSON modes, else `text`."""
+        if self._output is OutputMode.JSONL:
+            text = json.dumps(document, separators=(",", ":"))
+        elif self._output is OutputMode.JSON:
+            text = json.dumps(document, indent=2)
+        self.write(text)
 
     @property
     def takes_long_values(self) -> bool:

@@ -89,6 +89,7 @@ from vaylix_protocol.commands._extensions import (
     ShowBackups,
     ShowClients,
     ShowLocks,
+    ShowSlow,
     UnlockUser,
 )
 from vaylix_protocol.commands._local import Exit, Help, InvalidPayload
@@ -218,6 +219,7 @@ __all__ = [
     "ShowLocks",
     "ShowReplication",
     "ShowRoles",
+    "ShowSlow",
     "ShowUsers",
     "Snapshot",
     "Ttl",
@@ -311,6 +313,7 @@ Command: TypeAlias = (
     | DumpUpload
     | UnlockUser
     | ShowClients
+    | ShowSlow
     | CloseClient
     | ShowAudit
     | ShowBackups

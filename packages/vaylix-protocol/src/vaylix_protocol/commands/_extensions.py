@@ -108,6 +108,21 @@ class ShowClients(CommandBase, frozen=True, gc=False):
     )
 
 
+class ShowSlow(CommandBase, frozen=True, gc=False):
+    """List the recent slow commands of the server by their numbers, the newest first."""
+
+    opcode: ClassVar[Opcode] = Opcode.SHOW_SLOW
+    spec: ClassVar[Spec] = Spec(
+        # The shell's `report slow` sends it to all nodes.
+        syntax=None,
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
+
+
 class CloseClient(CommandBase, frozen=True, gc=False):
     """Close a connection; the reply says whether there was one of that number."""
 

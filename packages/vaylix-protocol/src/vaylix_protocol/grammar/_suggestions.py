@@ -23,6 +23,7 @@ _HABITS: Final = {
     "q": "quit",
     "rm": "del <key>",
     "role": "show replication",
+    "slowlog": "report slow",
 }
 _OTHER_TYPES: Final = (
     "hdel hget hgetall hmget hmset hset llen lpop lpush lrange rpop rpush sadd smembers srem type "

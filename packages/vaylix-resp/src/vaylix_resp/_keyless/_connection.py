@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_protocol.clients import NAME_LENGTH_MAX
 from vaylix_resp._commands import parse_database, parse_integer, wrong_arity
 from vaylix_resp._keyless._model import REDIS_VERSION, quoted, unknown_subcommand
 from vaylix_resp._wire.values import OK, Error, Status, error_of
@@ -16,7 +17,6 @@ if TYPE_CHECKING:
 
 _DEFAULT_USER: Final = "default"
 _NAME: Final = re.compile(rb"[!-~]*")
-_NAME_BYTES_MAX: Final = 1024
 _HELLO_OPTION_WORDS_MAX: Final = 5
 _PONG: Final = Status("PONG")
 
@@ -45,7 +45,8 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
             "select the RESP protocol version at the same time [SRV-007]",
             vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED),
         )
-    connection.version, connection.name = version, name
+    connection.version = version
+    connection.rename(name)
     return {
         b"server": b"vaylix",
         b"version": REDIS_VERSION.encode(),
@@ -95,7 +96,8 @@ def reset(connection: Connection, _arguments: list[bytes]) -> Exchange:
     """RESET, which asks the server nothing, but must wait for earlier replies."""
     yield from ()
     connection.client.log_out()
-    connection.version, connection.name, connection.database = 2, None, 0
+    connection.version, connection.database = 2, 0
+    connection.rename(None)
     return Status("RESET")
 
 
@@ -118,19 +120,19 @@ def client(connection: Connection, arguments: list[bytes]) -> Value:
         case [b"GETNAME"]:
             return connection.name
         case [b"SETNAME", name]:
-            connection.name = _name(name)
+            connection.rename(_name(name))
             return OK
         case [b"SETINFO", attribute, text]:
             if attribute.upper() not in (b"LIB-NAME", b"LIB-VER"):
                 raise Error(f"ERR Unrecognized option {quoted(attribute)}")
             _name(text)
             return OK
-    raise unknown_subcommand(arguments, "CLIENT ID, GETNAME, SETNAME and SETINFO")
+    raise unknown_subcommand(arguments, "CLIENT ID, GETNAME, SETNAME, SETINFO and LIST")
 
 
 def _name(word: bytes) -> bytes | None:
-    if len(word) > _NAME_BYTES_MAX:
-        raise Error(f"ERR Client names may have {_NAME_BYTES_MAX} bytes at most")
+    if len(word) > NAME_LENGTH_MAX:
+        raise Error(f"ERR Client names may have {NAME_LENGTH_MAX} bytes at most")
     if not _NAME.fullmatch(word):
         raise Error("ERR Client names cannot contain spaces, newlines or special characters.")
     return word or None

@@ -32,6 +32,11 @@ class Connection:
     name: bytes | None = None
     database: int = 0
 
+    def rename(self, name: bytes | None) -> None:
+        """Take a checked name, also for the listings of the server."""
+        self.name = name
+        self.status.name_client(self.client, (name or b"").decode())
+
     @property
     def has_log(self) -> bool:
         """Whether writes reach a log on disk, which Redis calls the append-only file."""

@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands import COMMANDS, DataCommand, wrong_arity
+from vaylix_resp._keyless import _clients as clients
 from vaylix_resp._keyless import _connection as connection
 from vaylix_resp._keyless import _info as info
 from vaylix_resp._keyless import _keyspace as keyspace
@@ -55,7 +56,7 @@ def find_keyless(arguments: list[bytes]) -> KeylessCommand | None:
         raise wrong_arity(command.name)
     if len(arguments) - 1 > _OPERANDS_MAX and (command.answer or command.exchange):
         raise Error(f"ERR {command.name} takes {_OPERANDS_MAX} arguments at most")
-    return command
+    return _CLIENT_LIST if command.name == "CLIENT" and arguments[1].upper() == b"LIST" else command
 
 
 def known_name(name: bytes) -> str:
@@ -130,6 +131,8 @@ def _docs(command: DataCommand | KeylessCommand) -> Value:
 _ANYBODY: Final = ("fast", "no_auth")
 _FAST: Final = ("fast",)
 _SCRIPT: Final = ("noscript", "movablekeys")
+# Unlike the other subcommands, it asks the server.
+_CLIENT_LIST: Final = KeylessCommand("CLIENT", -2, "connection", exchange=clients.list_clients)
 _ALL: Final = (
     KeylessCommand("HELLO", -1, "connection", _ANYBODY, exchange=connection.hello),
     KeylessCommand("AUTH", -2, "connection", _ANYBODY, exchange=connection.auth),
@@ -147,6 +150,7 @@ _ALL: Final = (
     KeylessCommand("FLUSHDB", -1, "server", ("write",), exchange=keyspace.flush_database),
     KeylessCommand("FLUSHALL", -1, "server", ("write",), exchange=keyspace.flush_all),
     KeylessCommand("INFO", -1, "server", exchange=info.info),
+    KeylessCommand("SLOWLOG", -2, "server", exchange=clients.slow_log),
     KeylessCommand("MEMORY", -2, "server", ("readonly",), exchange=reports.memory),
     KeylessCommand("WAIT", 3, "generic", (), reports.wait),
     KeylessCommand("WAITAOF", 4, "generic", (), reports.wait_for_disks),

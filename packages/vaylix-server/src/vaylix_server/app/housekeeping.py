@@ -17,6 +17,8 @@ TICK_SECONDS = 0.1
 # While there are more expired keys to remove.
 BUSY_TICK_SECONDS = 0.005
 CLUSTER_TICK_SECONDS = 1.0
+# The rate of a client covers one to two of these periods.
+RATE_SAMPLE_SECONDS = 5.0
 # Removing so many takes about a millisecond.
 EXPIRED_KEYS_PER_TICK = 500
 
@@ -29,7 +31,7 @@ class Housekeeping:
         self._certificates = certificates
         self._sweep_interval = services.settings.expiration_sweep_interval_seconds
         self._next_sweep_at = services.loop.time() + (self._sweep_interval or 0)
-        self._next_cluster_tick_at = 0.0
+        self._next_cluster_tick_at = self._next_sample_at = 0.0
         self._handle: asyncio.TimerHandle | None = None
         self._trimmer = Trimmer()
         self._histograms = services.metrics.histograms
@@ -44,6 +46,7 @@ class Housekeeping:
         self._services.snapshotter.poll()
         self._services.backups.transfers.poll()
         self._tick_cluster()
+        self._sample_rates(self._services.loop.time())
         if self._services.memory.is_low:
             self._trimmer.trim_if_due(self._services.loop.time())
         self._services.memory.poll()
@@ -59,6 +62,12 @@ class Housekeeping:
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
+
+    def _sample_rates(self, now: float) -> None:
+        if now >= self._next_sample_at:
+            self._next_sample_at = now + RATE_SAMPLE_SECONDS
+            for client in self._services.clients.values():
+                client.sample_rate(now)
 
     def _tick_cluster(self) -> None:
         """Once a second, tick the node, and have a leader log the time if keys have expired.

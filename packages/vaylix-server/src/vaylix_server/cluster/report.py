@@ -340,7 +340,7 @@ class ClusterReport:
     def _view_pairs(self) -> _Pairs:
         view = self.view()
         if view is None:
-            return []
+            return [] if self._node is None or self.emptied() else self._node.forming()
         pairs: _Pairs = [("seen_by", view.observer), ("failure_tolerance", view.failure_tolerance)]
         for name, member in view.members.items():
             pairs += [

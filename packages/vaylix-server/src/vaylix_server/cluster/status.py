@@ -77,5 +77,7 @@ class ClusterStatus:
     silent_members: Callable[[], list[str]]
     # Cause and remedy, if the members know this node with another directory.
     emptied: Callable[[], str | None]
+    # See `forming_fields`.
+    forming: Callable[[], list[tuple[str, object]]]
     secret: _Secret
     peers: _Peers

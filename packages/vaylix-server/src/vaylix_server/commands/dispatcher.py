@@ -98,6 +98,7 @@ class Dispatcher:
         if self._services.settings.log_requests:
             self._log_request(NIL_REQUEST.bytes, name)
         self._services.metrics.requests += 1
+        self._caller.request_count += 1
         if self._bucket is not None:
             self._bucket.take(self._services.loop.time())
 
@@ -115,6 +116,7 @@ class Dispatcher:
         elif request.payload_bytes > self._caller.limits.request_bytes_max:
             return self._refuse_size(request.payload_bytes)
         services.metrics.requests += 1
+        self._caller.request_count += 1
         if services.settings.log_requests:
             name = request.name if isinstance(request, NamedRequest) else None
             self._log_request(request.request_id, name or type(request.command).__name__)

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.clients import Clients
     from vaylix_server.status.info import Diagnostics
+    from vaylix_server.status.slow_log import SlowLog
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
@@ -76,6 +77,7 @@ class Services:
     memory: MemoryLimit
     budget: Budget
     clients: Clients
+    slow_log: SlowLog
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
     # What this server is to the other nodes of a cluster; None if it is standalone.

@@ -141,13 +141,13 @@ class DataPath:
             metrics.fast_path_reads += count
             self.last_kind = KINDS[span.last_tag]
             self._latency.kind = requests.name or self.last_kind
-        metrics.requests += count
+        self._count(count)
         if not self._caller.speaks_vtp2 and (each_count := span.each_count):
             self._count_parts(each_count, span.each_part_count)
         # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):
             metrics.transactions_begun += transaction_count
-            metrics.requests += transaction_count + span.queued_count
+            self._count(transaction_count + span.queued_count)
             # MULTI and the queued commands count as answered at once.
             self._latency.kind = Exec
         if first + count >= requests.count:
@@ -155,9 +155,13 @@ class DataPath:
         requests.first, requests.offset = first + count, span.end
         return True
 
+    def _count(self, request_count: int) -> None:
+        self._metrics.requests += request_count
+        self._caller.request_count += request_count
+
     def _count_parts(self, multi_count: int, part_count: int) -> None:
         """Count the requests of `ExecEach` beside EXEC. The parts are measured with their run."""
-        self._metrics.requests += multi_count + part_count
+        self._count(multi_count + part_count)
         if self.run is not None:
             self._latency.deferred_count += part_count
             self._latency.kind = vtp.Multi
@@ -185,7 +189,7 @@ class DataPath:
         self._replies.put(frame)
         self._was_large = len(results) >= LARGE_BYTES
         self._metrics.fast_path_reads += 1
-        self._metrics.requests += 1
+        self._count(1)
         self.last_kind = KINDS[tag]
         self._latency.kind = requests.name or self.last_kind
         self._latency.note_answered(started, 1)

@@ -8,11 +8,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.commands.audited import name_of
+from vaylix_server.status.slow_log import SlowCommand
 
 if TYPE_CHECKING:
     from vaylix_server.commands.audited import RequestAudit
-    from vaylix_server.commands.services import Services
+    from vaylix_server.commands.caller import Caller
     from vaylix_server.write.run import Run
 
 
@@ -24,7 +26,9 @@ _monotonic: Final = time.monotonic
 class Latency:
     """Times are those of `time.monotonic`."""
 
-    def __init__(self, services: Services, audit: RequestAudit | None) -> None:
+    def __init__(self, caller: Caller, audit: RequestAudit | None) -> None:
+        services = caller.services
+        self._caller = caller
         self._metrics = services.metrics
         self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
         self._audit = audit
@@ -88,5 +92,10 @@ class Latency:
 
     def _note_slow(self, name: str, seconds: float, count: int) -> None:
         self._metrics.slow_commands += count
+        caller = self._caller
+        user, port = caller.username or "", caller.port_name
+        caller.services.slow_log.add(
+            SlowCommand(user, caller.peer, port, caller.name, wall_ms(), seconds, name, count)
+        )
         if self._audit is not None:
             self._audit.slow(name, seconds, count)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from vaylix_server.access import Permission
 from vaylix_server.wire_protocols import ServerStatus
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Selector
     from vaylix_server.commands.services import Services
+    from vaylix_server.ports.codec_client import CodecClient
     from vaylix_server.wire_protocols import Client, Removals
 
 
@@ -90,6 +91,10 @@ class LiveStatus(ServerStatus):
     def removals_of(self, key: bytes, now_ms: int) -> Removals:
         """See `ServerStatus`."""
         return self._services.removals.of_key(key, now_ms)
+
+    def name_client(self, client: Client, name: str) -> None:
+        """See `ServerStatus`."""
+        cast("CodecClient", client).rename(name)
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""

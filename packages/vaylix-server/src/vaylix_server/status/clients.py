@@ -17,13 +17,38 @@ class ClientStatus(NamedTuple):
     last_command: str
     # Size of the replies that the client has not read yet.
     waiting_bytes: int
+    # The name of the protocol.
+    port: str
+    request_count: int
+    requests_per_second: float
+    name: str
 
     def __str__(self) -> str:
         """Return the value of its entry; only the user name can hold spaces."""
         return (
             f"user={self.username} address={self.address} age={self.age_seconds:.1f} "
-            f"idle={self.idle_seconds:.1f} last={self.last_command} waiting={self.waiting_bytes}"
+            f"idle={self.idle_seconds:.1f} last={self.last_command} waiting={self.waiting_bytes} "
+            f"port={self.port} requests={self.request_count} rate={self.requests_per_second:.1f} "
+            f"name={self.name}"
         )
+
+
+class RequestRate:
+    """The rate of a counter since the sample before the last, so that requests need no clock."""
+
+    __slots__ = ("_newer", "_older")
+
+    def __init__(self, now: float) -> None:
+        self._older = self._newer = (now, 0)
+
+    def sample(self, now: float, count: int) -> None:
+        """Move the window on."""
+        self._older, self._newer = self._newer, (now, count)
+
+    def per_second(self, now: float, count: int) -> float:
+        """Return the rate over at least a second: the login of a new connection is no load."""
+        since, earlier_count = self._older
+        return (count - earlier_count) / max(1.0, now - since)
 
 
 class OpenConnection(Protocol):
@@ -31,6 +56,9 @@ class OpenConnection(Protocol):
 
     def status(self) -> ClientStatus:
         """Return its present state."""
+
+    def sample_rate(self, now: float) -> None:
+        """Take a sample for its `RequestRate`."""
 
     def end(self, reason: str) -> None:
         """Close it after the replies to all earlier requests; the reason is logged."""

@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     """Return sentences about the state of a node and the next steps."""
+    warning = cluster.forming.replication.get("warning", "none") if cluster.forming else "none"
+    if warning != "none":
+        return [*_of_node(cluster, node)[:2], f"{warning[:1].upper()}{warning[1:]}."]
     if cluster.is_quorum_lost and cluster.answering:
         return [*_of_node(cluster, node)[:2], "", *_recovery(cluster)]
     if not cluster.has_leader and any(cluster.find(name) is None for name in cluster.voters):

@@ -64,6 +64,21 @@ class ClusterFacts:
         return members_of({} if self._source is None else self._source.replication)
 
     @cached_property
+    def forming(self) -> NodeFacts | None:
+        """The best informed node while no cluster exists: the first by name coordinates."""
+        is_new = not self.members and all(node.phase == "bootstrap" for node in self.answering)
+        return min(self.answering, key=lambda node: node.name, default=None) if is_new else None
+
+    def initial_members(self, state: str) -> dict[str, str]:
+        """Return the addresses of those that are "present", "missing" or "unknown", by name."""
+        fields = {} if self.forming is None else self.forming.replication
+        return {
+            name: address
+            for name, address in _by_name(fields, "initial_member.", ".address").items()
+            if fields.get(f"initial_member.{name}.state") == state
+        }
+
+    @cached_property
     def voters(self) -> tuple[str, ...]:
         """The voting members; the polled nodes if there is no member list."""
         if self._source is None or not self.members:
@@ -329,7 +344,10 @@ class ClusterFacts:
 
 def members_of(replication: Mapping[str, str]) -> dict[str, str]:
     """Return the addresses of the members in a reply of SHOW REPLICATION."""
-    start, end = "member.", ".advertise_addr"
+    return _by_name(replication, "member.", ".advertise_addr")
+
+
+def _by_name(replication: Mapping[str, str], start: str, end: str) -> dict[str, str]:
     return {
         key[len(start) : -len(end)]: value
         for key, value in replication.items()

@@ -29,18 +29,6 @@ _PER_NODE: Final = (
 )
 
 
-def fields_of(text: str) -> dict[str, str]:
-    """Return the fields of `name=value name=value`."""
-    pairs = (part.partition("=") for part in text.split(" "))
-    return {name: value for name, sign, value in pairs if sign}
-
-
-def client_fields(text: str) -> dict[str, str]:
-    """Return the fields of a connection in SHOW CLIENTS, whose user name may hold any text."""
-    user, separator, rest = text.rpartition(" address=")
-    return {"user": user.removeprefix("user="), **fields_of(separator + rest)}
-
-
 @dataclass(frozen=True, slots=True)
 class AuditLine:
     """A record of the audit log."""

@@ -48,6 +48,8 @@ def summary(cluster: ClusterFacts) -> str:
         return f"{len(cluster.nodes)} polled, none answers"
     if not cluster.is_cluster:
         return " · ".join(sorted({node.role for node in cluster.answering}))
+    if cluster.forming is not None:
+        return "no leader · no members yet"
     parts = ["no leader" if cluster.leader_name is None else f"leader {cluster.leader_name}"]
     if cluster.refusal is None:
         term = max(node.term for node in cluster.answering)
@@ -114,6 +116,26 @@ def _unreachable(cluster: ClusterFacts) -> Verdict | None:
         node = cluster.nodes[0]
         headline = f"{node.name} does not answer: {node.failure or 'timed out'}"
     return Verdict(Grade.BAD, headline, last + following)
+
+
+def _forming(cluster: ClusterFacts) -> Verdict | None:
+    node = cluster.forming
+    if node is None or node.has_failed:
+        return None
+    if "emptied" in node.health:
+        return Verdict(
+            Grade.BAD, f"{node.name} has lost its data directory", node.health["emptied"]
+        )
+    missing = cluster.initial_members("missing")
+    awaited = missing or cluster.initial_members("unknown")
+    if not awaited:
+        headline = f"NO CLUSTER YET: {node.name} waits for its initial members, or to be joined"
+        return Verdict(Grade.BAD, headline, "This server does not report for whom; see its log.")
+    return Verdict(
+        Grade.BAD,
+        f"NO CLUSTER YET: waiting for {join_names(list(awaited), 'and' if missing else 'or')}",
+        f"All must run: check {join_names(list(awaited.values()))}. Enter shows more.",
+    )
 
 
 def _quorum_lost(cluster: ClusterFacts) -> Verdict | None:
@@ -356,6 +378,7 @@ _RULES: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
     _login_refused,
     _connecting,
     _unreachable,
+    _forming,
     _quorum_lost,
     _election,
     _disk,

@@ -68,6 +68,7 @@ class Access:
     async def connect(self, address: str, *, call_timeout_seconds: float | None) -> Client:
         """Return a client that is logged in; raise any `ClientError`."""
         options = {
+            "client_name": "vaylix-tui",
             **self.options,
             "authenticate": False,
             "connect_timeout_seconds": _CONNECT_SECONDS,

@@ -168,7 +168,8 @@ class Fleet:
             return False
         known = {node.name for node in cluster.nodes}
         before = len(self._watchers)
-        for name, advertised in cluster.members.items():
+        # Not the missing initial members: one with another password would end all logins.
+        for name, advertised in (cluster.members or cluster.initial_members("present")).items():
             address = self._address_overrides.get(name, advertised)
             if address in self._watchers:
                 self._watchers[address].member = name

@@ -1,16 +1,14 @@
-"""The backups screen: write, verify and restore the backups of all nodes."""
+"""The backups screen: the state of the continuous backup, and the dumps of all nodes."""
 
 from __future__ import annotations
 
-import asyncio
 import time
 from typing import TYPE_CHECKING, ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
-from vaylix_tui.facts.listings import fields_of
-from vaylix_tui.facts.node import as_number
-from vaylix_tui.facts.text import Grade, counted, join_names, number, size
+from vaylix_client.reports import DumpRow, backups_report, dump_rows
+from vaylix_tui.facts.text import Grade, counted, number, size
 from vaylix_tui.facts.user_input import required
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
@@ -69,34 +67,26 @@ class BackupsScreen(TableScreen):
         self._listed: dict[tuple[str, str], str] = {}
 
     async def load(self) -> None:
-        """List the backups of all nodes, the newest first."""
-        found: list[tuple[int, Row]] = []
-        cluster = self.console.fleet.cluster
-        nodes = cluster.answering
-        answers = await asyncio.gather(*(self.ask(node, Client.show_backups()) for node in nodes))
-        if all(listed is None for listed in answers):
+        """Describe the continuous backup, and list the dumps of all nodes, the newest first."""
+        addresses = {node.name: node.address for node in self.console.fleet.cluster.nodes}
+        replies = await self._ask_all(Client.show_backups())
+        if not any(reply.health for reply in replies):
             return
-        self._listed, asked = {}, []
-        for node, listed in zip(nodes, answers, strict=True):
-            asked += [] if listed is None else [node]
-            for name, text in (listed or {}).items():
-                self._listed[node.address, name] = text
-                found.append(_row(node, name, fields_of(text)))
-        found.sort(key=lambda each: -each[0])
-        width = max(len(node.name) for node in asked)
-        self.rows.columns = (
-            self.columns[0],
-            Column("NODE", min(max(4, width), 21)),
-            *self.columns[2:],
-        )
-        self.rows.fill(row for _, row in found)
-        self.rows.empty_text = "No backups; press n to write one."
-        addresses = {node.address for node in asked}
-        others = [each.name for each in cluster.nodes if each.address not in addresses]
-        self.caption(
-            f"{counted(len(found), 'backup')}; {counted(len(asked), 'node')} searched",
-            f"Those at {join_names(others)} cannot be listed." if others else "",
-        )
+        self._listed = {
+            (addresses[reply.node], name): text
+            for reply in replies
+            for name, text in reply.entries.items()
+        }
+        width = min(max(4, *map(len, addresses)), 21)
+        self.rows.columns = (self.columns[0], Column("NODE", width), *self.columns[2:])
+        self.rows.fill(_row(addresses[dump.node], dump) for dump in dump_rows(replies))
+        searched = [reply for reply in replies if not reply.failure]
+        can_write = any("data_engine" not in reply.health for reply in searched)
+        self.rows.empty_text = "No dumps; press n to write one." if can_write else ""
+        report = backups_report(replies)
+        title, *lines = report.summary.split("\n")
+        dumps = f"{counted(len(self._listed), 'dump')}; {counted(len(searched), 'node')} searched"
+        self.caption(title, "\n".join((*lines, *report.notes, dumps)))
 
     @property
     def _chosen(self) -> tuple[NodeFacts, str] | None:
@@ -183,19 +173,18 @@ class BackupsScreen(TableScreen):
             console.report(text, Grade.WARNING)
 
 
-def _row(node: NodeFacts, name: str, fields: dict[str, str]) -> tuple[int, Row]:
-    written = as_number(fields.get("created_at_ms"))
-    manifest = fields.get("manifest", "unknown")
+def _row(address: str, dump: DumpRow) -> Row:
+    written, manifest = dump.time_ms, dump.manifest
     grade = {"fits": Grade.GOOD, "differs": Grade.BAD}.get(manifest, Grade.WARNING)
     when = "–"
     if written is not None:
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(written / 1000))
     cells = (
-        name,
-        node.name,
+        dump.file,
+        dump.node,
         when,
-        number(as_number(fields.get("entries"))),
+        number(dump.keys),
         (f"{grade.sign} {manifest}", GRADES[grade]),
-        size(as_number(fields.get("bytes")) or 0),
+        size(dump.size_bytes or 0),
     )
-    return written or 0, Row(f"{node.address} {name}", cells)
+    return Row(f"{address} {dump.file}", cells)

@@ -1,111 +1,107 @@
-"""The clients screen, which lists and closes the connections of a node."""
+"""The clients screen: the connections of all nodes, or their recent slow commands."""
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
-from vaylix_tui.facts.listings import client_fields
-from vaylix_tui.facts.node import as_number
-from vaylix_tui.facts.text import counted, duration, number, size
+from vaylix_client.reports import ClientRow, SlowRow, clients_report, slow_report
+from vaylix_tui.facts.text import duration, milliseconds, number, rate, size
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from vaylix_tui.facts.cluster import ClusterFacts
-    from vaylix_tui.facts.node import NodeFacts
+    from collections.abc import Iterator, Sequence
 
 
-# The three figures, the gaps and the margins.
-_FIXED_WIDTH: Final = 36
-
-
-def _columns(screen_width: int, id_width: int = 2, address_width: int = 7) -> tuple[Column, ...]:
-    """Return columns in which user and command share the space that the others leave."""
-    shared = min(64, max(16, screen_width - _FIXED_WIDTH - id_width - address_width))
-    return (
-        Column("ID", id_width),
-        Column("USER", shared // 2),
-        Column("ADDRESS", address_width),
-        Column("AGE", 7, is_right=True),
-        Column("IDLE", 7, is_right=True),
-        Column("LAST", shared - shared // 2),
-        Column("UNREAD", 8, is_right=True),
-    )
+# A narrow terminal drops columns from the right.
+_CLIENTS: Final = "REQ/S NAME USER PORT NODE ID ADDRESS LAST REQUESTS AGE IDLE UNREAD"
+_SLOW: Final = "TIME TOOK COMMAND BATCH NAME NODE USER PORT ADDRESS"
+_FIGURES: Final = frozenset(("REQ/S", "REQUESTS", "AGE", "IDLE", "UNREAD", "TOOK", "BATCH"))
 
 
 class ClientsScreen(TableScreen):
-    """Shows the oldest connection first."""
+    """Shows the busiest connection first, or the newest slow command."""
 
     title_text = "Clients"
     extension = "show_clients"
     acts: ClassVar = (
-        Action("enter", "Client", "Show all fields of the connection", "open"),
+        Action("enter", "Details", "Show all fields of the row", "open"),
+        Action("s", "Slow/clients", "Switch between slow commands and connections", "switch"),
         Action("d", "Close", "Close the connection", "close", "admin", changes=True),
     )
-    columns: ClassVar = _columns(80)
+    columns: ClassVar = ()
 
     def __init__(self) -> None:
         super().__init__()
-        self._clients: dict[str, dict[str, str]] = {}
-        self._widths: tuple[int, ...] = ()
-        # Each node numbers its connections, so a row is valid only at the node that listed it.
-        self._listed_by: NodeFacts | None = None
+        self._shows_slow = False
+        self._listed: dict[str, ClientRow | SlowRow] = {}
 
     async def load(self) -> None:
-        """List the connections of the selected node."""
-        node = self.node
-        listed = await self.ask(node, Client.show_clients())
-        if node is None or listed is None:
-            self.rows.fill(())
+        """List the connections or the slow commands of all nodes."""
+        shows_slow = self._shows_slow
+        replies = await self._ask_all(Client.show_slow() if shows_slow else Client.show_clients())
+        if shows_slow != self._shows_slow:
             return
-        more = as_number(listed.pop("more", None)) or 0
-        self._listed_by = node
-        self._clients = {key: client_fields(text) for key, text in listed.items()}
-        self.rows.fill(_row(key, fields) for key, fields in self._clients.items())
-        addresses = (fields.get("address", "") for fields in self._clients.values())
-        self._widths = (max(map(len, ("ID", *listed))), max(map(len, ("ADDRESS", *addresses))))
-        self.show_facts(self.console.fleet.cluster)
-        omitted = f", {number(more)} not listed" if more else ""
-        self.caption(
-            f"{counted(len(listed) + more, 'connection')} at {node.name}{omitted}",
-            "r refreshes. For another node, select it on screen 1.",
-        )
+        report = slow_report(replies) if shows_slow else clients_report(replies)
+        self._listed = {f"{each.id} at {each.node}": each for each in report.rows}
+        cells = [tuple(cell or "–" for cell in _cells(each)) for each in report.rows]
+        self.rows.columns = tuple(self._columns(_SLOW if shows_slow else _CLIENTS, cells))
+        self.rows.fill(map(Row, self._listed, cells))
+        hint = "Rates cover the last 5 to 10 s."
+        if shows_slow:
+            hint = "A command is slow from --slow-command-threshold-ms on."
+        self.caption(report.summary, "\n".join(report.notes) or f"{hint} r refreshes.")
 
-    def show_facts(self, cluster: ClusterFacts) -> None:
-        """Fit the columns to the terminal."""
-        super().show_facts(cluster)
-        self.rows.columns = _columns(self.app.size.width, *self._widths)
+    def _columns(self, titles: str, cells: Sequence[Sequence[str]]) -> Iterator[Column]:
+        """Fit the columns to their cells. A name that a client chooses cannot displace others."""
+        for title, *texts in zip(titles.split(), *cells, strict=True):
+            width = max(map(len, (title, *texts)))
+            if title in {"NAME", "USER"}:
+                width = min(width, self.app.size.width // 5)
+            yield Column(title, width, is_right=title in _FIGURES)
+
+    def on_screen_suspend(self) -> None:
+        """Begin with the connections again, unless only a dialog covers the screen."""
+        self._shows_slow &= self in self.app.screen_stack
+
+    def do_switch(self) -> None:
+        """Show the other list."""
+        self._shows_slow = not self._shows_slow
+        self.rows.fill(())
+        self.do_now()
 
     def do_open(self) -> None:
-        """Show the selected connection in full."""
-        if fields := self._clients.get(self.rows.selected or ""):
-            text = "".join(f"{name:9}{value}\n" for name, value in fields.items())
-            self.console.read(f"connection {self.rows.selected}", text)
+        """Show the selected row in full."""
+        if row := self._listed.get(self.rows.selected or ""):
+            fields = row._asdict().items()
+            text = "".join(f"{key:21}{value}\n" for key, value in fields if value is not None)
+            kind = "connection" if isinstance(row, ClientRow) else "slow command"
+            self.console.read(f"{kind} {self.rows.selected}", text)
 
     def do_close(self) -> None:
-        """Close the selected connection, after a confirmation."""
-        selected, node = as_number(self.rows.selected), self._listed_by
-        if selected is not None and node is not None:
-            title = f"Close connection {selected} at {node.name}"
-            self.console.operations.change(vtp.CloseClient(selected), title, node)
+        """Close the selected connection at its node, after a confirmation."""
+        row = self._listed.get(self.rows.selected or "")
+        if isinstance(row, ClientRow) and (node := self.console.fleet.cluster.find(row.node)):
+            title = f"Close connection {row.id} at {node.name}"
+            self.console.operations.change(vtp.CloseClient(row.id), title, node)
+        else:
+            self.console.say("Select a connection first")
 
 
-def _row(key: str, fields: Mapping[str, str]) -> Row:
-    age, idle, unread = (
-        as_number(fields.get(name, "").partition(".")[0]) for name in ("age", "idle", "waiting")
-    )
-    cells = (
-        key,
-        fields.get("user", "–"),
-        fields.get("address", "–"),
-        "–" if age is None else duration(age),
-        "–" if idle is None else duration(idle),
-        fields.get("last", "–"),
+def _cells(row: ClientRow | SlowRow) -> tuple[str | None, ...]:
+    if isinstance(row, SlowRow):
+        when = time.strftime("%m-%d %H:%M:%S", time.localtime(row.time_ms / 1000))
+        what = (when, milliseconds(row.duration_ms), row.command, number(row.requests))
+        return *what, row.name, row.node, row.user, row.port, row.address
+    times, unread = (row.age_seconds, row.idle_seconds), row.unread_bytes
+    return (
+        rate(row.requests_per_second),
+        *(row.name, row.user, row.port, row.node, str(row.id), row.address, row.last_command),
+        number(row.requests),
+        *(None if seconds is None else duration(int(seconds)) for seconds in times),
         size(unread) if unread and unread >= 10_000 else number(unread),
     )
-    return Row(key, cells)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 from vaylix_client.errors import ClientError, ServerError
+from vaylix_client.reports import NodeReply
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.widgets.cluster_view import alert_lines, clock
 from vaylix_tui.widgets.lines import DIM, HEAD, Lines, Paragraphs, line
@@ -90,10 +92,12 @@ class TableScreen(ConsoleScreen):
             self._loader = self.console.work(self.load())
 
     def caption(self, text: str, more: str = "") -> None:
-        """Set the title and the line below it."""
+        """Set the title and the lines below it."""
         when = "" if self.read_at is None else f" · as of {clock(self.read_at)}"
         title = line((f" {text}", HEAD), (when, DIM))
-        self.query_one("#title", Lines).show([title, line(f"   {more}")])
+        self.query_one("#title", Lines).show(
+            [title, *(line(f"   {each}") for each in more.split("\n"))]
+        )
 
     def detail(self, lines: Sequence[Text]) -> None:
         """Set the detail pane below the table."""
@@ -113,3 +117,19 @@ class TableScreen(ConsoleScreen):
             return None
         self.read_at = time.time()
         return answer
+
+    async def _ask_all(self, call: Call[dict[str, str]]) -> list[NodeReply]:
+        """Return the reply of each node to a call, or why it has none."""
+
+        async def ask(node: NodeFacts) -> NodeReply:
+            if not node.answers:
+                return NodeReply(node.name, {}, {}, node.failure or "no answer")
+            try:
+                entries = await self.console.runner.ask(node.address, call)
+            except ClientError as error:
+                return NodeReply(node.name, node.health, {}, f"{error.message} ({error.code})")
+            return NodeReply(node.name, node.health, entries)
+
+        replies = await asyncio.gather(*map(ask, self.console.fleet.cluster.nodes))
+        self.read_at = time.time()
+        return replies

@@ -150,6 +150,10 @@ class Peers:
         links = self._links.get(name)
         return None if links is None else links[0].connected_address
 
+    def has_stream_from(self, name: str) -> bool:
+        """Return whether a node has dialed this one, and is authenticated."""
+        return any(stream.peer_name == name for stream in self._streams)
+
     def contact(self, name: str) -> Contact | None:
         """Return what is known of a node; None if it is not dialed."""
         if name not in self._links:
@@ -255,7 +259,7 @@ class Peers:
 
     def on_refused(self, name: str) -> None:
         """Report a node as down, unless a stream from it is open: then only the dialing fails."""
-        if all(stream.peer_name != name for stream in self._streams):
+        if not self.has_stream_from(name):
             self._on_down(name)
 
     def on_heard(self, name: str) -> None:

@@ -1,4 +1,4 @@
-"""Connections and login lockouts, shown and ended by administrators."""
+"""Connections, their slow commands, and login lockouts, for administrators."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import Request
-from vaylix_server.commands.handlers.listing import LISTED_BYTES_MAX
+from vaylix_server.commands.handlers.listing import LISTED_BYTES_MAX, bounded_entries
 from vaylix_server.commands.spec import (
     Records,
     unlogged,
@@ -28,6 +28,11 @@ def _show_clients(caller: Caller, _request: Request) -> Action:
             pairs.append((b"more", b"%d" % (len(clients) - len(pairs))))
             break
     return vtp.Entries(tuple(pairs))
+
+
+def _show_slow(caller: Caller, _request: Request) -> Action:
+    recent = caller.services.slow_log.recent
+    return bounded_entries((b"%d" % number, str(command).encode()) for number, command in recent)
 
 
 def _close_client(caller: Caller, request: Request) -> Action:
@@ -64,6 +69,7 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
 
 COMMANDS: Final[Records] = {
     vtp.ShowClients: unlogged(_show_clients, in_maintenance=True),
+    vtp.ShowSlow: unlogged(_show_slow, in_maintenance=True),
     vtp.CloseClient: unlogged(_close_client, in_maintenance=True),
     vtp.ShowLocks: unlogged(_show_locks, in_maintenance=True),
     vtp.UnlockUser: unlogged(_unlock_user, names=["username"], in_maintenance=True),

@@ -1,0 +1,119 @@
+"""The `report` command: asks all nodes for their clients, slow commands or backups."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from vaylix_client import reports
+from vaylix_client.blocking import Client
+from vaylix_client.errors import ClientError, ServerError
+from vaylix_client.shell._reports import aligned, member_addresses
+from vaylix_client.url import split_address
+from vaylix_protocol.grammar import escape_controls
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Call
+    from vaylix_client.shell._screen import Screen
+
+    _Merge = Callable[[Sequence[reports.NodeReply]], reports.Report[Any]]
+
+
+# For each step at another node, so that one that hangs does not hold up the report.
+_TIMEOUT_SECONDS: Final = 5.0
+_NAME_WIDTH_MAX: Final = 32
+# The titles of the fields that a table shows; JSON has all fields.
+_COLUMNS: Final = {
+    "clients": "REQ/S=requests_per_second NAME USER PORT NODE ID ADDRESS",
+    "slow": "TIME=time_ms MS=duration_ms COMMAND BATCH=requests NAME USER NODE",
+    "backups": "NODE LAG=lag_seconds FROM=oldest_time TO=newest_time",
+    "dumps": "DUMP=file NODE WRITTEN=time_ms KEYS BYTES=size_bytes MANIFEST",
+}
+_TOPICS: Final[Mapping[str, tuple[Callable[[], Call[dict[str, str]]], _Merge]]] = {
+    "clients": (Client.show_clients, reports.clients_report),
+    "slow": (Client.show_slow, reports.slow_report),
+    "backups": (Client.show_backups, reports.backups_report),
+}
+
+
+def show_report(topic: str, settings: Settings, screen: Screen) -> None:
+    """Write a report. Raise `ClientError` if the first node fails; others only get a note."""
+    call, merge = _TOPICS[topic]
+    replies, notes = _ask_all(settings, call())
+    report = merge(replies)
+    notes += report.notes
+    tables = {topic: [row._asdict() for row in report.rows]}
+    if topic == "backups":
+        tables["dumps"] = [row._asdict() for row in reports.dump_rows(replies)]
+    parts = [report.summary, *(_table(name, rows) for name, rows in tables.items() if rows)]
+    parts.append("\n".join(f"NOTE: {escape_controls(note)}" for note in notes))
+    document = {"type": topic, "summary": report.summary, **tables, "notes": notes}
+    screen.show_document(document, "\n\n".join(filter(None, parts)))
+
+
+def _ask_all(
+    settings: Settings, call: Call[dict[str, str]]
+) -> tuple[list[reports.NodeReply], list[str]]:
+    """Ask the servers of the settings, then the other members of their cluster."""
+    # Such a client stays at its node.
+    first = replace(settings, other_hosts=(), recover=False)
+    members, notes = {}, []
+    with Client(first) as client:
+        health = client.health()
+        name = health.get("node_id", first.address)
+        if call.command.opcode.name.lower() in health.get("extensions", "").split(","):
+            replies = [reports.NodeReply(name, health, client.execute(call))]
+        else:
+            replies = [reports.NodeReply(name, health, {}, "unsupported")]
+        try:
+            if health.get("role") != "standalone":
+                members = member_addresses(client.show_cluster())
+        except ServerError as error:
+            notes.append(f"Only the servers of the URL are listed: SHOW CLUSTER gets {error.code}")
+    named = [replace(first, host=host, port=port).address for host, port in settings.other_hosts]
+    names = {address: name for name, address in members.items()}
+    ask = partial(_ask, first, call)
+    with ThreadPoolExecutor() as pool:
+        replies += pool.map(ask, [names.get(address, address) for address in named], named)
+        rest = sorted(members.keys() - {reply.node for reply in replies})
+        replies += pool.map(ask, rest, [members[name] for name in rest])
+    # Several addresses may lead to one node.
+    distinct = {reply.node: reply for reply in sorted(replies, key=lambda each: not each.failure)}
+    return [distinct[name] for name in sorted(distinct)], notes
+
+
+def _ask(first: Settings, call: Call[dict[str, str]], name: str, address: str) -> reports.NodeReply:
+    if first.socket_path is not None:
+        return reports.NodeReply(name, {}, {}, "a local socket leads to one node; use --url")
+    health: dict[str, str] = {}
+    try:
+        host, port = split_address(address)
+        node = replace(first, host=host, port=port, connect_timeout_seconds=_TIMEOUT_SECONDS)
+        with Client(replace(node, call_timeout_seconds=_TIMEOUT_SECONDS)) as client:
+            health = client.health()
+            name = health.get("node_id", name)
+            return reports.NodeReply(name, health, client.execute(call))
+    except ClientError as error:
+        return reports.NodeReply(name, health, {}, f"{error.message} ({error.code})")
+
+
+def _table(name: str, rows: Sequence[Mapping[str, object]]) -> str:
+    columns = [column.split("=") for column in _COLUMNS[name].split()]
+    fields = [column[-1].lower() for column in columns]
+    cells = ([_cell(field, row[field]) for field in fields] for row in rows)
+    return aligned([[column[0] for column in columns], *cells])
+
+
+def _cell(field: str, value: object) -> str:
+    if field == "time_ms" and isinstance(value, int):
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(value / 1000))
+    if isinstance(value, float):
+        return f"{value:.1f}"
+    text = "-" if value is None or value == "" else escape_controls(str(value))
+    return text[:_NAME_WIDTH_MAX] if field == "name" else text

@@ -1,0 +1,23 @@
+"""How SHOW CLIENTS and SHOW SLOW describe a client."""
+
+from __future__ import annotations
+
+from string import punctuation
+from typing import Final
+from urllib.parse import quote
+
+__all__ = ["NAME_LENGTH_MAX", "client_fields", "listed_name"]
+
+NAME_LENGTH_MAX: Final = 1024
+
+
+def listed_name(name: str) -> str:
+    """Return a name as one word of printable ASCII; other characters are percent-encoded."""
+    return quote(name[:NAME_LENGTH_MAX], safe=punctuation, errors="replace")[:NAME_LENGTH_MAX]
+
+
+def client_fields(text: str) -> dict[str, str]:
+    """Return the fields of an entry. Only the first, the name of the user, can hold spaces."""
+    user, separator, rest = text.rpartition(" address=")
+    pairs = (part.partition("=") for part in (separator + rest).split(" "))
+    return {"user": user.removeprefix("user=")} | {key: value for key, sign, value in pairs if sign}
