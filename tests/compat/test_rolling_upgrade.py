@@ -22,13 +22,16 @@ from compat.record import export, git
 from support.compared_nodes import wait_for_agreement
 from support.processes import logged
 from vaylix_client.blocking import connect
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
+from vaylix_storage import Keyspace, KeyspaceDump, make_entry
 
 pytestmark = pytest.mark.usefixtures("compared_nodes")
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
+WITHOUT_KINDS = "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882"
 # The newest release with an earlier state machine version.
-PREVIOUS_VERSION = "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882"
+PREVIOUS_VERSION = WITHOUT_KINDS
 # Its version. The variable stays set in a rollback.
 HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=8")
 # Their leaders do not share what they know of the members.
@@ -436,3 +439,43 @@ def test_a_held_cluster_rolls_back_by_restarts(release: Path, tmp_path: Path) ->
         for name in NAMES:
             with old.admin(name) as client:
                 check_users_and_keys(client)
+
+
+BESIDE_HASHES = """
+import sys, pytest, vaylix_protocol
+from vaylix_client import blocking, errors
+from vaylix_storage import Keyspace, KeyspaceLoader
+from vaylix_storage.errors import CorruptionError
+
+assert not hasattr(vaylix_protocol, "SetTyped")
+with pytest.raises(CorruptionError):
+    KeyspaceLoader(Keyspace()).add(bytes.fromhex(sys.argv[2]))
+with blocking.connect(sys.argv[1]) as client:
+    assert client.mget("h", "s") == [None, b"text"]
+    assert [item.key for item in client.read_prefix("")] == ["s"]
+    with pytest.raises(errors.ServerError, match="no string"), client.lock("h"):
+        pass
+    key, prefix = client.watch("h"), client.watch_prefix("")
+    assert (next(key).value, len(next(prefix))) == (None, 1)
+    client.set("h", "replaced")
+    assert (next(key).value, len(next(prefix))) == (b"replaced", 2)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", [WITHOUT_KINDS], ids=lambda commit: commit[:7])
+def test_a_release_never_takes_a_hash_for_a_string(release: Path, tmp_path: Path) -> None:
+    def run(program: str, *arguments: str) -> bytes:
+        command = [*wrapper_of(release), sys.executable, "-c", program, *arguments]
+        return subprocess.check_output(command, timeout=WAIT_SECONDS_MAX)
+
+    value, keyspace = encode_hash({b"f": b"v"}), Keyspace()
+    keyspace.table.put(b"h", make_entry(value, 1, 0, 1, KIND))
+    chunk, _ = KeyspaceDump(keyspace.begin_iteration()).next_chunk()
+    with ServerProcess(tmp_path / "data") as server, server.admin() as client:
+        for command in (vtp.SetTyped(b"h", value, KIND), vtp.Set(b"s", b"text")):
+            assert client.ask(command) == vtp.Ok()
+        url = f"vaylix://127.0.0.1:{server.address[1]}"
+        exported = run("from vaylix_client.shell import main; main()", f"--url={url}", "export")
+        assert exported == b'{"key":"s","value":"text"}\n'
+        run(BESIDE_HASHES, url, chunk.hex())

@@ -22,14 +22,17 @@ from vaylix_client import Pool, blocking, connect
 from vaylix_client._connection.failover import LOSSES_MAX
 from vaylix_client.errors import (
     CallTimeoutError,
+    ConflictError,
     InvalidIntegerError,
     NotLeaderError,
     NotSentError,
     OutcomeUnknownError,
     QuotaExceededError,
     UnconfirmedError,
+    WrongKindError,
 )
 from vaylix_protocol import Opcode
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.testing import ClusterProcesses, free_ports
 
 pytestmark = pytest.mark.long
@@ -530,3 +533,26 @@ async def test_a_read_and_the_shell_leave_a_follower_that_is_cut_off(tmp_path):
                 await asyncio.to_thread(subprocess.run, command, check=True, timeout=60)
                 assert await client.get("k") == b"1"
         cluster.nodes[name].kill()
+
+
+@pytest.mark.parametrize("shows_kinds", [False, True])
+def test_a_forwarded_or_recovered_conflict_shows_a_hash_only_with_its_kind(
+    cluster, balancer, key, shows_kinds
+):
+    value = encode_hash({b"f": b"v"})
+    for url in (*map(url_of, cluster.ports.values()), balancer.url):
+        with blocking.connect(url, kinds=shows_kinds, **PATIENT) as client:
+            client.set(key, "text")
+            stale = client.read(key)
+            client.set_typed(key, value, KIND)
+            if url == balancer.url:
+                lose(balancer, Opcode.ATOMIC, is_applied=True)
+            with pytest.raises(ConflictError) as raised, client.transaction() as tx:
+                tx.check(stale), tx.delete(key)
+            (item,) = raised.value.items
+            assert (item.value, item.kind) == ((value, KIND) if shows_kinds else (None, 0))
+            assert item == client.read(key)
+            with pytest.raises(WrongKindError):
+                client.incr(key)
+            with pytest.raises(WrongKindError):
+                client.update(key, lambda _: "text")

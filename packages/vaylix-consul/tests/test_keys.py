@@ -16,6 +16,7 @@ from support.http_port import (
     operation,
     serve_http,
 )
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server import Settings, compose
 from vaylix_server.errors import PluginError
 from vaylix_server.testing import (
@@ -205,3 +206,23 @@ async def test_concurrent_reads_each_get_their_own_value(tmp_path, largest):
             *(each.ask(f"GET kv/{n}?raw") for n, each in clients.items())
         )
         assert [each.body for each in replies] == values
+
+
+async def test_a_hash_is_not_shown_and_only_unconditional_writes_replace_it(tmp_path):
+    async with serve_http(tmp_path) as server:
+        client, admin = server.client, server.admin
+        for key in ("p/h", "p/f/s"):
+            await client.put(f"kv/{key}", b"text")
+        index = await client.block("kv/p/h?")
+        for key in (b"p/h", b"p/f/h"):
+            await admin.ask(vtp.SetTyped(key, encode_hash({b"f": b"v"}), KIND))
+        for reply in (await client.receive(), await client.ask("GET kv/p/h?raw")):
+            assert (reply.status, reply.index > index) == (404, True)
+        assert [each["Key"] for each in (await client.ask("GET kv/p?recurse")).json] == ["p/f/s"]
+        assert (await client.ask("GET kv/p/?keys&separator=/")).json == ["p/f/"]
+        for condition in ("cas=0", f"acquire={await client.session()}"):
+            assert (await client.ask(f"PUT kv/p/h?{condition}")).status == 409
+        assert await client.put("kv/p/h")
+        assert await admin.ask(vtp.Get(b"p/h")) == vtp.Value(b"")
+        await client.ask("DELETE kv/p/f/h")
+        assert await admin.ask(vtp.Exists(b"p/f/h")) == vtp.Bool(False)

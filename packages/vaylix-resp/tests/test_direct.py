@@ -12,6 +12,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
 from support.resp import Failure, RespClient, RespServer, login_with, serve_resp
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server import Settings
 from vaylix_server.state.machine import StateMachine, describe_batch
 from vaylix_server.testing import MemoryEngine, serve_in_memory
@@ -312,3 +313,13 @@ async def test_an_append_in_place_ends_a_wait(tmp_path):
         assert not waiting.done()
         assert await client.ask("APPEND k w") == 2
         assert type(await waiting) is vtp.Changed
+
+
+async def test_direct_commands_for_strings_refuse_a_hash(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, admin = await server.login(), await server.memory.login()
+        await admin.ask(vtp.SetTyped(b"h", encode_hash({b"f": b"v"}), KIND))
+        commands = "GET h", "GETDEL h", "GETSET h v", "INCR h", "APPEND h v", "STRLEN h"
+        for reply in (*await client.ask_all(*commands), *(await at_once(client, *commands))[-1]):
+            assert "WRONGTYPE Operation against a key" in str(reply)
+        assert await client.ask_all("MGET h", "TTL h", "EXISTS h h") == [[None], -1, 2]

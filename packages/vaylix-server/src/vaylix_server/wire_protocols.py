@@ -219,7 +219,8 @@ class ListPrefix(ReadPrefix, frozen=True, kw_only=True):
     """A READ PREFIX for `Client.submit` that costs only what it returns. Its reply is a `Listing`.
 
     The page ends before `bytes_max` is exceeded, also if it is then empty. An item counts with its
-    key, its value and `item_bytes`. With `names_only`, items have b"" as their value.
+    key, its value and `item_bytes`. With `names_only`, items have b"" as their value, as a hash
+    always has.
 
     A folder is the part of a key up to the first `separator` behind the prefix. The first key of a
     folder stands for it, and the others are skipped, also those of the folder of `after`.

@@ -56,6 +56,7 @@ def test_each_field_of_an_entry_the_counter_and_the_users_count():
         state(entry=(b"v", 3, NOW_MS + 1, 3)),
         state(entry=(b"v", 2, NOW_MS + 2, 3)),
         state(entry=(b"v", 2, NOW_MS + 1, 2)),
+        state(entry=(b"v", 2, NOW_MS + 1, 3, 1)),
         state(counter=1),
         state(password="other"),
     ]

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import vaylix_protocol as vtp
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server import Settings
-from vaylix_server.testing import serve_in_memory
+from vaylix_server.testing import MemoryEngine, serve_in_memory
 
 HASH = encode_hash({b"field": b"value"})
 STORE = vtp.SetTyped(b"h", HASH, KIND)
@@ -79,3 +79,22 @@ async def test_pages_leave_hashes_out_and_reach_each_string(tmp_path):
             assert [item.value for page in pages for item in page.items] == expected
         groups = (await client.ask(vtp.ReadChanges(b""))).groups
         assert {item.key for group in groups for item in group.items} == {b"a", b"z"}
+
+
+async def test_a_restart_keeps_the_kinds_of_snapshot_and_log(tmp_path):
+    async with with_hash(tmp_path) as client:
+        for command in (vtp.Save(), vtp.SetTyped(b"later", HASH, KIND)):
+            assert await client.ask(command) == vtp.Ok()
+    async with serve_in_memory(tmp_path) as server:
+        replies = await (await server.login()).ask_all([vtp.Get(b"h"), vtp.Get(b"later")])
+        assert [reply.code for reply in replies] == ["ENG-020"] * 2
+
+
+async def test_a_data_engine_without_kinds_refuses_hashes(tmp_path):
+    class EarlierEngine(MemoryEngine):
+        stores_revisions = True
+
+    settings = Settings(data_engine="in-memory", data_engine_url="x")
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[EarlierEngine()]) as server:
+        replies = await (await server.login()).ask_all([STORE, vtp.Atomic((), (STORE,))])
+        assert all(reply.code == "SRV-016" and "hashes" in reply.message for reply in replies)
