@@ -50,8 +50,7 @@ async def test_a_malformed_hash_is_refused(tmp_path):
     faults = [
         ({"typed_value_base64": "gA=="}, "not a hash"),
         ({"typed_value_base64": "?"}, "base64"),
-        ({"kind": 2}, "unknown kind 2"),
-        *[({"kind": kind}, "`kind`") for kind in (0, 8, None, "hash")],
+        *[({"kind": kind}, "`kind`") for kind in (0, 2, None, "hash")],
     ]
     async with client_of(tmp_path) as client:
         for fault, why in faults:

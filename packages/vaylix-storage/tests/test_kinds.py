@@ -78,7 +78,7 @@ def test_the_kind_stays_until_the_value_is_replaced(keyspace):
     iteration.close()
     assert stored(keyspace, b"s") == (b"7", 1, NOW + 5)
     for command, expected in (
-        (c.SetTyped(b"s", b"8", 2, None), (b"8", 2, NOW + 5)),
+        (c.SetTyped(b"s", b"8", 1, None), (b"8", 1, NOW + 5)),
         (c.Set(b"s", b"8"), (b"8", 0, 0)),
         (c.SetTyped(b"s", b"8", 1, NOW), None),
     ):

@@ -89,7 +89,8 @@ __all__ = [
 
 U64_MAX: Final = 2**64 - 1
 # The kind of a string is 0. The storage keeps the others, and does not know what they mean.
-KIND_MAX: Final = 7
+# It refuses the higher kinds of later releases.
+KIND_MAX: Final = 1
 
 # An unsigned 64-bit number.
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]

@@ -5,7 +5,8 @@
 #include "key.h"
 
 #define VX_REVISION_MAX ((UINT64_C(1) << 53) - 1)
-#define VX_KIND_MAX 7
+/* `KIND_MAX` of `commands.py`. The header has room for kinds up to 7. */
+#define VX_KIND_MAX 1
 #define VX_PINS_MAX 255
 
 typedef struct vx_entry {
