@@ -242,3 +242,8 @@ def test_every_reply_can_be_shown_in_every_mode(reply) -> None:
     for mode in OutputMode:
         format_reply(reply, mode)
     assert json.loads(format_reply(reply, OutputMode.JSONL))["type"] == reply.kind.name.lower()
+
+
+def test_the_item_of_a_hash_is_shown_neither_as_a_string_nor_as_absent():
+    items = vtp.Item(b"h", None, 7, 0), vtp.TypedItem(b"h", b"\x81", 7, 0, 1)
+    assert format_reply(vtp.Items(0, items)).count("h=(hash), revision=7") == 2

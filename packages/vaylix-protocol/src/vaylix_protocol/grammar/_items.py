@@ -54,12 +54,18 @@ def _rows(reply: Items | ItemPage | AtomicResult) -> list[tuple[str, str, str, s
     return [
         (
             format_data(item.key),
-            "(nil)" if item.value is None else format_data(item.value),
+            _shown_value(item),
             str(item.revision),
             format_ttl(_ttl_ms(item, reply.now_ms)),
         )
         for item in reply.items
     ]
+
+
+def _shown_value(item: Item) -> str:
+    if item.value is not None and not item.kind:
+        return format_data(item.value)
+    return "(hash)" if item.revision else "(nil)"
 
 
 def _ttl_ms(item: Item, now_ms: int) -> int | None:
