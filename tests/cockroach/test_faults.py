@@ -1,83 +1,15 @@
-"""Two servers lose nothing while one node of CockroachDB is killed, and then another is frozen."""
+"""Servers lose nothing while nodes of CockroachDB are killed or frozen."""
 
 import itertools
-import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
 from support.cockroach import until
+from support.engine_faults import Workload, is_rising, replace_servers
 from vaylix_client.blocking import connect
-from vaylix_client.errors import ClientError, OutcomeUnknownError
 from vaylix_server.testing import ServerProcess
-
-STEPS_PER_PHASE = 5
-
-
-class Workload:
-    """Each loop runs at both servers, and notes what it was told."""
-
-    def __init__(self):
-        self.stopping = threading.Event()
-        self.steps = {}
-        # The results of INCR, and how many more may have been applied.
-        self.counted, self.unknown = [], []
-        self.sums = []
-        self.fenced = []
-        self.seen = {}
-
-    def repeat(self, step, url):
-        with connect(url) as client:
-            while not self.stopping.is_set():
-                try:
-                    step(client)
-                except ClientError:
-                    self.stopping.wait(0.2)
-                else:
-                    self.steps[step, url] += 1
-
-    def wait_for_progress(self):
-        goals = {each: count + STEPS_PER_PHASE for each, count in self.steps.items()}
-        until(lambda: all(self.steps[each] >= goal for each, goal in goals.items()))
-
-    def count(self, client):
-        try:
-            self.counted.append(client.incr("count"))
-        except OutcomeUnknownError:
-            self.unknown.append(1)
-            raise
-
-    def add_once(self, client):
-        once = f"once/{threading.get_ident()}/{time.monotonic_ns()}"
-        while True:
-            with suppress(ClientError):
-                self.sums.append(client.add("sum", 1, once=once).value)
-                return
-            time.sleep(0.2)
-
-    def hold_lock(self, client):
-        with client.lock("lock", ttl=10, wait=30) as lock:
-            value = int(client.get("fenced") or 0) + 1
-            with client.transaction() as tx:
-                tx.check(lock)
-                tx.set("fenced", str(value))
-            self.fenced.append((value, lock.token))
-        # So that the other holder gets its turn.
-        self.stopping.wait(0.5)
-
-    def watch(self, url):
-        seen = self.seen[url] = []
-        with connect(url) as client:
-            for item in client.watch("count"):
-                if item.value == b"end":
-                    return
-                seen.append((int(item.value or 0), item.revision))
-
-
-def is_rising(numbers):
-    return all(earlier < later for earlier, later in itertools.pairwise(numbers))
 
 
 @pytest.mark.timeout(900)
@@ -123,12 +55,18 @@ def test_nothing_is_lost_or_counted_twice_and_tokens_grow(cockroach, tmp_path):
         for watcher in watchers:
             watcher.result()
 
-    assert len(set(work.counted)) == len(work.counted)
-    assert max(work.counted) <= count <= len(work.counted) + len(work.unknown)
-    assert sorted(work.sums) == list(range(1, total + 1))
-    values, tokens = zip(*sorted(work.fenced), strict=True)
-    assert is_rising(values)
-    assert is_rising(tokens)
-    assert values[-1] <= fenced
+    work.check(count, total, fenced)
     for seen in work.seen.values():
         assert all(map(is_rising, zip(*seen, strict=True)))
+
+
+@pytest.mark.timeout(900)
+def test_servers_are_replaced_by_empty_ones_while_a_node_is_killed(cockroach, tmp_path):
+    database = cockroach.new_database()
+    urls = [cockroach.url(database, *nodes) for nodes in ((0, 1, 2), (1, 2, 0), (2, 0, 1))]
+    faults = [
+        lambda: cockroach.spread(database, 0, 1, 2),
+        lambda: cockroach.kill(0),
+        lambda: cockroach.start(0),
+    ]
+    replace_servers(urls, tmp_path, seed=2, database_faults=faults, lock_seconds=10)

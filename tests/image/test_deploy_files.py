@@ -134,3 +134,12 @@ def test_the_backup_file_of_compose_gives_every_node_the_url_and_the_key():
         assert settings.backup_url.startswith("${VAYLIX_BACKUP_URL:?")
         assert settings.backup_key_file == Path("/run/secrets", secret)
         assert service["secrets"] == [secret]
+
+
+def test_the_engine_file_of_compose_shares_users_in_its_own_database():
+    text = (DEPLOY / "compose.engine.yaml").read_text(encoding="utf-8")
+    server, database = (each["environment"] for each in yaml.safe_load(text)["services"].values())
+    settings, user = settings_from_text({}, server), database["POSTGRES_USER"]
+    assert (settings.data_engine, settings.share_users) == ("postgres", True)
+    assert settings.data_engine_url == f"postgresql://{user}@database/{user}"
+    assert server["PGPASSWORD"] == database["POSTGRES_PASSWORD"]

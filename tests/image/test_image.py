@@ -248,6 +248,10 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
         assert finished.returncode == 0, finished.stdout
 
 
+def test_the_image_has_the_data_engine(engine):
+    assert "(vaylix-postgres): in use" in engine.run("vaylix", "vaylix", "plugins", "list").stdout
+
+
 def test_the_image_has_the_store_for_s3_and_certificates_to_trust(engine):
     assert "(vaylix-s3): in use" in engine.run("vaylix", "vaylix", "plugins", "list").stdout
     trusted = engine.run("vaylix", "test", "-s", "/etc/ssl/certs/ca-certificates.crt")

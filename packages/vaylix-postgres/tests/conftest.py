@@ -46,6 +46,13 @@ class Postgres:
         self._databases.append(name)
         return self.url(name)
 
+    def restored_copy(self, url: str) -> str:
+        """Return the URL of a new database with the content of a `pg_dump`."""
+        dump = subprocess.check_output([BINARIES[-1] / "pg_dump", "--format=custom", url])
+        copy = self.new_database()
+        subprocess.run([BINARIES[-1] / "pg_restore", f"--dbname={copy}"], input=dump, check=True)
+        return copy
+
     def drop_databases(self) -> None:
         while self._databases:
             self.execute(f"DROP DATABASE {self._databases.pop()} WITH (FORCE)")

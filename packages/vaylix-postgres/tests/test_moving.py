@@ -17,6 +17,7 @@ from vaylix_client.errors import ClientError
 from vaylix_server.testing import ServerProcess, free_ports
 
 CLIENT = Path(sys.executable).with_name("vaylix-client")
+SERVER = CLIENT.with_name("vaylix")
 PAGE = Path(__file__).resolve().parents[3] / "docs/guide/scaling.md"
 
 
@@ -32,12 +33,17 @@ class Operator:
         port = () if "--port" in words else ("--port", str(self.port))
         return subprocess.check_output([CLIENT, *port, *words], text=True).strip()
 
-    def follow_steps(self, *engine):
+    def follow_steps(self, *engine, shared_at=()):
         """Run the commands of the numbered steps; without flags of an engine, as the way back."""
         section = PAGE.read_text(encoding="utf-8").partition("### From one server")[2]
         steps = re.search(r"(?ms)^1\. .*?\n\n", section)[0].replace("9174", str(self._other_port))
         for program, rest in re.findall(r"`(vaylix|vaylix-client) (.*?)`", steps):
             if program == "vaylix":
+                if shared_at:
+                    self._stack.close()
+                    tool = re.search(r"`vaylix [^`]*(engine [^ `]+)`", section)[1].split()
+                    subprocess.run([SERVER, "--data-dir=data", *shared_at, *tool], check=True)
+                    shared_at = ()
                 port = re.search(r"--port (\d+)", rest)
                 self._restart(f"--port={port[1] if port else self.port}", *engine)
                 continue
@@ -85,11 +91,16 @@ def test_keys_and_users_move_to_an_engine_and_back_and_no_write_is_lost(
             run("set removed 1")
             wait_for_writes()
             url = postgres.new_database()
-            operator.follow_steps("--data-engine=postgres", f"--data-engine-url={url}")
+            engine = ("--data-engine=postgres", f"--data-engine-url={url}")
+            operator.follow_steps(*engine, "--share-users")
             wait_for_writes()
             assert (run("get removed"), "ann" in run("show users")) == ("1", True)
             run("del removed")
-            operator.follow_steps()
+            run("drop user ann")
+            run("create user bob password correct-horse-2")
+            users = run("show users")
+            operator.follow_steps(shared_at=engine)
+            assert run("show users") == users
             wait_for_writes()
         finally:
             stopping.set()

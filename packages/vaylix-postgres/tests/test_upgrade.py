@@ -10,7 +10,10 @@ from support.released_engine import (
     released_store,  # noqa: F401  # A fixture.
     upgrade_beside_a_release,
 )
+from vaylix_protocol import Auth, CreateRole, Ok
+from vaylix_server import Settings
 from vaylix_server.cli.command import root_command
+from vaylix_server.testing import serve_in_memory
 
 pytestmark = pytest.mark.medium
 
@@ -51,6 +54,22 @@ def test_a_role_that_does_not_own_the_tables_gets_a_remedy(postgres, url):
     assert result.exit_code == 1
     assert "must be owner of table vaylix_entries" in result.output
     assert "as a role that owns the tables" in result.output
+
+
+async def test_sharing_waits_for_the_upgrade_which_grants_its_table(postgres, url, tmp_path):
+    grants = [
+        f"GRANT ALL ON ALL {kind} IN SCHEMA public TO sharer" for kind in ("TABLES", "SEQUENCES")
+    ]
+    postgres.execute("CREATE ROLE sharer LOGIN", *grants, url=url)
+    own_url = url.replace("user=vaylix", "user=sharer")
+    settings = Settings(data_engine="postgres", data_engine_url=own_url, share_users=True)
+    async with serve_in_memory(tmp_path, settings) as server:
+        client, login = await server.handshake(), Auth("vaylix", "vaylix")
+        assert "run `vaylix engine upgrade`" in (await client.ask(login)).message
+        assert "adding shared users" in (await asyncio.to_thread(upgrade, url)).output
+        while await client.ask(login) != Ok():
+            await asyncio.sleep(0.05)
+        assert await client.ask(CreateRole("r")) == Ok()
 
 
 def test_the_command_needs_an_engine():

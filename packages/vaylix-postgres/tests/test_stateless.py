@@ -1,0 +1,95 @@
+"""With shared users the database has all state: servers can be replaced, and a dump is complete."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.engine_faults import PASSWORD, replace_servers
+from vaylix_server import Settings
+from vaylix_server.cli.command import root_command
+from vaylix_server.testing import serve_in_memory
+from vaylix_server.write.engine import lifecycle
+
+SET, READ = vtp.Set(b"app/k", b"1"), vtp.Read((b"app/k",))
+LISTINGS = [vtp.ShowUsers(), vtp.ShowRoles()]
+NEW_APP = [
+    vtp.CreateUser("app", PASSWORD),
+    vtp.CreateRole("writer"),
+    vtp.GrantPermission("write", "app/*", "writer"),
+    vtp.GrantRole("writer", "app"),
+]
+
+
+@pytest.fixture
+def sharing(postgres, monkeypatch):
+    monkeypatch.setattr(lifecycle, "PROPAGATION_SECONDS", 0)
+    url = postgres.new_database()
+    return Settings(data_engine="postgres", data_engine_url=url, share_users=True)
+
+
+async def change(client, *commands):
+    assert await client.ask_all(commands) == [vtp.Ok()] * len(commands)
+
+
+@pytest.mark.long
+def test_nothing_is_lost_while_servers_are_replaced_by_empty_ones(postgres, tmp_path):
+    replace_servers([postgres.new_database()] * 3, tmp_path, seed=1)
+
+
+@pytest.mark.medium
+async def test_a_dump_restores_keys_and_users_and_tokens_grow(postgres, sharing, tmp_path):
+    async with serve_in_memory(tmp_path / "lost", replace(sharing, password=PASSWORD)) as server:
+        admin = await server.login()
+        await change(admin, *NEW_APP, SET)
+        read, *listings = await admin.ask_all([READ, *LISTINGS])
+        url = await asyncio.to_thread(postgres.restored_copy, sharing.data_engine_url)
+        *_, latest = await admin.ask_all([SET, SET, READ])
+    restored = replace(sharing, data_engine_url=url, share_users=False)
+    async with serve_in_memory(tmp_path / "empty", restored) as server:
+        admin = await server.login(password=PASSWORD)
+        assert await admin.ask_all(LISTINGS) == listings
+        assert (await admin.ask(READ)).items == read.items
+        await change(await server.login("app", PASSWORD), SET)
+        assert (await admin.ask(READ)).items[0].revision > latest.items[0].revision
+
+
+@pytest.mark.medium
+async def test_a_role_with_grants_on_the_older_tables_only_still_serves(
+    postgres, sharing, tmp_path
+):
+    url, settings = sharing.data_engine_url, replace(sharing, share_users=False)
+    async with serve_in_memory(tmp_path, settings):
+        grant = "GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO narrow"
+        postgres.execute("CREATE ROLE narrow LOGIN", grant, url=url)
+    narrow = replace(settings, data_engine_url=url.replace("user=vaylix", "user=narrow"))
+    async with serve_in_memory(tmp_path, narrow) as server:
+        await change(await server.login(), SET, *NEW_APP)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("last", [vtp.DropUser("vaylix"), vtp.RevokeRole("admin", "vaylix")])
+async def test_copy_users_gives_a_stopped_server_exactly_the_shared_ones(sharing, tmp_path, last):
+    async def copy_users():
+        flags = ["--data-engine=postgres", f"--data-engine-url={sharing.data_engine_url}"]
+        words = [f"--data-dir={tmp_path}/data", *flags, "engine", "copy-users"]
+        return await asyncio.to_thread(CliRunner().invoke, root_command(), words)
+
+    async with serve_in_memory(tmp_path) as server:
+        own = vtp.CreateUser("old", PASSWORD), vtp.CreateRole("old"), vtp.ClusterMaintenanceOn()
+        await change(await server.login(), *own)
+    assert "shares no users" in (await copy_users()).output
+    async with serve_in_memory(tmp_path, sharing) as server:
+        await change(
+            await server.login(),
+            *(vtp.ClusterMaintenanceOff(), vtp.DropUser("old"), vtp.DropRole("old"), *NEW_APP),
+            *(vtp.RevokePermission("clear", "*", "admin"), vtp.GrantRole("admin", "app"), last),
+        )
+        shared = await (await server.login("app", PASSWORD)).ask_all(LISTINGS)
+        assert "has this data directory open" in (await copy_users()).output
+    assert (await copy_users()).exit_code == 0
+    (tmp_path / "data/data-engine").unlink()
+    async with serve_in_memory(tmp_path) as server:
+        assert await (await server.login("app", PASSWORD)).ask_all(LISTINGS) == shared

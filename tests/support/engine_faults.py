@@ -1,0 +1,191 @@
+"""Workloads for the servers of a data engine, and a seeded test that replaces those servers."""
+
+import itertools
+import random
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+
+import vaylix_protocol as vtp
+from support.balancer import Balancer
+from support.cockroach import until
+from vaylix_client.blocking import connect
+from vaylix_client.errors import ClientError, OutcomeUnknownError
+from vaylix_server.testing import ServerProcess
+
+PASSWORD = "correct-horse-1"
+STEPS_PER_PHASE = 5
+
+
+class Workload:
+    """Each loop runs at each URL, and notes what it was told."""
+
+    def __init__(self, lock_seconds=10):
+        self.lock_seconds = lock_seconds
+        self.stopping = threading.Event()
+        self.steps = {}
+        # The results of INCR, and how many more may have been applied.
+        self.counted, self.unknown = [], []
+        self.sums = []
+        self.fenced = []
+        self.seen = {}
+
+    def repeat(self, step, url):
+        with connect(url) as client:
+            while not self.stopping.is_set():
+                try:
+                    step(client)
+                except ClientError:
+                    self.stopping.wait(0.2)
+                else:
+                    self.steps[step, url] += 1
+                    # Leaves CPU time for the start of a server.
+                    self.stopping.wait(0.02)
+
+    def wait_for_progress(self):
+        goals = {each: count + STEPS_PER_PHASE for each, count in self.steps.items()}
+        until(lambda: all(self.steps[each] >= goal for each, goal in goals.items()))
+
+    def count(self, client):
+        try:
+            self.counted.append(client.incr("count"))
+        except OutcomeUnknownError:
+            self.unknown.append(1)
+            raise
+
+    def add_once(self, client):
+        once = f"once/{threading.get_ident()}/{time.monotonic_ns()}"
+        while True:
+            with suppress(ClientError):
+                self.sums.append(client.add("sum", 1, once=once).value)
+                return
+            time.sleep(0.2)
+
+    def hold_lock(self, client):
+        with client.lock("lock", ttl=self.lock_seconds, wait=30) as lock:
+            value = int(client.get("fenced") or 0) + 1
+            with client.transaction() as tx:
+                tx.check(lock)
+                tx.set("fenced", str(value))
+            self.fenced.append((value, lock.token))
+        # So that the other holder gets its turn.
+        self.stopping.wait(self.lock_seconds / 20)
+
+    def watch(self, url):
+        seen = self.seen[url] = []
+        with connect(url) as client:
+            for item in client.watch("count"):
+                if item.value == b"end":
+                    return
+                seen.append((int(item.value or 0), item.revision))
+
+    def check(self, count, total, fenced):
+        """Compare the notes with the final values."""
+        assert len(set(self.counted)) == len(self.counted)
+        assert max(self.counted) <= count <= len(self.counted) + len(self.unknown)
+        assert sorted(self.sums) == list(range(1, total + 1))
+        values, tokens = zip(*sorted(self.fenced), strict=True)
+        assert is_rising(values)
+        assert is_rising(tokens)
+        assert values[-1] <= fenced
+
+
+def is_rising(numbers):
+    return all(earlier < later for earlier, later in itertools.pairwise(numbers))
+
+
+def replace_servers(urls, directory, *, seed, database_faults=(), lock_seconds=2):
+    """Kill each of three servers behind a balancer, and replace it by one that has only a URL.
+
+    One of `database_faults` precedes each kill. The seed chooses order, moments and revocations.
+    """
+    rng, work = random.Random(seed), Workload(lock_seconds)
+    servers, ports, numbers, pairs = {}, {}, itertools.count(), []
+
+    def start(slot, *flags):
+        engine = ("--data-engine=postgres", f"--data-engine-url={urls[slot]}", *flags)
+        servers[slot] = stack.enter_context(ServerProcess(directory / str(next(numbers)), *engine))
+        ports[str(slot)] = servers[slot].address[1]
+
+    with ExitStack() as stack:
+        start(0, "--share-users", f"--password={PASSWORD}")
+        with _session(servers[0], "vaylix") as admin:
+            for name in ("app", "guest"):
+                _change(admin, vtp.CreateUser(name, PASSWORD))
+            _change(admin, vtp.GrantRole("admin", "app"))
+        for slot in (1, 2):
+            start(slot, "--share-users")
+        balancer = stack.enter_context(closing(Balancer(ports)))
+        url = "vaylix://app:{}@{}:{}".format(PASSWORD, *balancer.address)
+        with ThreadPoolExecutor(9) as threads:
+            watcher = threads.submit(_watch_pairs, url, pairs)
+            steps = (work.count, work.add_once, work.hold_lock, _raise_pair)
+            work.steps = dict.fromkeys(itertools.product(steps, [url]), 0)
+            loops = [threads.submit(work.repeat, *each) for each in 2 * list(work.steps)]
+            try:
+                work.wait_for_progress()
+                for slot, fault in itertools.zip_longest(rng.sample(range(3), 3), database_faults):
+                    if fault is not None:
+                        fault()
+                    time.sleep(rng.uniform(0, 0.1))
+                    servers[slot].kill()
+                    start(slot, "--share-users")
+                    work.wait_for_progress()
+                    _check_revocation(list(servers.values()), rng)
+            finally:
+                work.stopping.set()
+                for loop in loops:
+                    loop.exception()
+                with connect(url) as client:
+                    try:
+                        keys = ("count", "sum", "fenced", "pair/a")
+                        *totals, last = (int(client.get(key)) for key in keys)
+                        assert client.get("forbidden") is None
+                        until(lambda: watcher.done() or pairs[-1] == (last, last))
+                    finally:
+                        client.set("pair/end", "0")
+        for thread in (*loops, watcher):
+            thread.result()
+    work.check(*totals)
+    assert all(first == second for first, second in pairs)
+    assert pairs == sorted(pairs)
+
+
+def _raise_pair(client):
+    with client.transaction() as tx:
+        tx.incr("pair/a")
+        tx.incr("pair/b")
+
+
+def _watch_pairs(url, pairs):
+    with connect(url) as client:
+        for items in client.watch_prefix("pair/"):
+            if len(items) > 2:
+                return
+            pairs.append(tuple(int(item.value) for item in items) or (0, 0))
+
+
+def _check_revocation(servers, rng):
+    """Require that no server accepts a request that is sent after the OK of a revocation."""
+    with ExitStack() as stack:
+        admin = stack.enter_context(_session(rng.choice(servers), "vaylix"))
+        _change(admin, vtp.GrantRole("admin", "guest"))
+        guests = [stack.enter_context(_session(server, "guest")) for server in servers]
+        for guest in guests:
+            _change(guest, vtp.Set(b"allowed", b"1"))
+        _change(admin, vtp.RevokeRole("admin", "guest"))
+        for guest in guests:
+            reply = guest.ask(rng.choice([vtp.Set(b"forbidden", b"1"), vtp.Get(b"allowed")]))
+            assert isinstance(reply, vtp.ErrorReply), reply
+
+
+def _session(server, user):
+    client = server.client()
+    _change(client, vtp.Auth(user, PASSWORD))
+    return client
+
+
+def _change(client, command):
+    """Repeat a command while the database is unavailable."""
+    until(lambda: client.ask(command) == vtp.Ok())
