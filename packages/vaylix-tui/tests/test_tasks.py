@@ -150,6 +150,27 @@ async def test_maintenance_of_the_cluster_is_offered_first_and_goes_to_the_leade
             assert (asked(toys, "node-1"), asked(toys, "node-2")) == ([on, off], [])
 
 
+async def test_a_data_engine_is_named_has_cluster_maintenance_and_no_backup():
+    said = {"role": "standalone", "data_engine": "postgres", "shared_users": "true"}
+    said["extensions"] = "cluster_maintenance_on"
+    async with ToyCluster() as toys:
+        for name, node in toys.nodes.items():
+            toys.say(name, said=said)
+            node.replies[vtp.ShowReplication] = entries({"role": "standalone"})
+            node.replies[vtp.ClusterMaintenanceOn] = vtp.Ok()
+        addresses = tuple(toys.addresses.values())
+        settings = ConsoleSettings(name="prod-eu", addresses=addresses, user="ada", password="ada")
+        async with open_console(settings) as driver:
+            await driver.see("postgres keeps keys and users")
+            await driver.press("b", "m")
+            await driver.see("ALL WRITES TO prod-eu WOULD STOP, on all servers.")
+            await driver.write("prod-eu")
+            await driver.press("enter")
+            await driver.see("cluster maintenance on: done")
+            sent = [command for name in toys.nodes for command in asked(toys, name)]
+            assert sent == [vtp.ClusterMaintenanceOn()]
+
+
 async def test_maintenance_on_the_leader_warns_first_and_points_to_promote():
     async with ToyCluster() as toys, console_on(toys) as driver:
         await driver.press("m")

@@ -160,6 +160,8 @@ class Operations:
             console.work(self._end_cluster_maintenance(leader))
         elif node.role == "standalone" and "cluster" in node.maintenance_scopes:
             console.work(self._end_cluster_maintenance(node))
+        elif node.shares_users and not node.is_in_maintenance:
+            console.work(self._begin_cluster_maintenance(node, node))
         elif (
             cluster.is_cluster
             and "cluster_maintenance_on" in leader.extensions
@@ -183,8 +185,9 @@ class Operations:
 
     async def _begin_cluster_maintenance(self, leader: NodeFacts, selected: NodeFacts) -> None:
         context = self._console.settings.name
+        where = "on all servers" if leader.shares_users else "whichever node leads"
         lines = [
-            f"ALL WRITES TO {context} WOULD STOP, whichever node leads.",
+            f"ALL WRITES TO {context} WOULD STOP, {where}.",
             f"For {selected.name} alone: esc, then M.",
             "",
             "All nodes refuse writes, MULTI and restores until you end it.",

@@ -110,6 +110,8 @@ def _on_maintenance(command: vtp.Command, cluster: ClusterFacts, name: str, node
             f"{node} LEADS {name}: ALL WRITES WOULD STOP.",
             "Make another node the leader first: esc, 1, then p on that node.",
         ]
+    elif found is not None and found.data_engine:
+        lines = [f"WRITES AT {node} WOULD STOP; other servers of its database go on."]
     elif role == "standalone":
         lines = [f"{node} is standalone: ALL WRITES WOULD STOP."]
     else:

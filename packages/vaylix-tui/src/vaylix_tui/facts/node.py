@@ -136,6 +136,16 @@ class NodeFacts:
         return "ack_unavailable:" in (self.reason or "")
 
     @property
+    def data_engine(self) -> str | None:
+        """The name of the database plugin that keeps its keys; `None` if it keeps them itself."""
+        return self.health.get("data_engine")
+
+    @property
+    def shares_users(self) -> bool:
+        """Whether its data engine keeps users and cluster maintenance for all of its servers."""
+        return self.health.get("shared_users") == "true"
+
+    @property
     def is_in_maintenance(self) -> bool:
         """Whether maintenance mode is on, for this node or for the cluster."""
         return self.health.get("maintenance_mode") == "true"

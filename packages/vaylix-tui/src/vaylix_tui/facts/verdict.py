@@ -269,6 +269,9 @@ def _maintenance(cluster: ClusterFacts) -> Verdict | None:
     nodes = [node for node in cluster.answering if node.is_in_maintenance]
     if not nodes:
         return None
+    if any(node.shares_users and "cluster" in node.maintenance_scopes for node in nodes):
+        detail = "All of its servers refuse writes. Press m to end maintenance."
+        return Verdict(Grade.WARNING, "The database is in maintenance", detail)
     headline = f"Maintenance on {_names(nodes)}"
     if not cluster.is_cluster:
         return Verdict(Grade.WARNING, headline, "It refuses writes. Press m to end maintenance.")
@@ -330,14 +333,17 @@ def _waiting(cluster: ClusterFacts) -> Verdict | None:
 def _standalone(cluster: ClusterFacts) -> Verdict | None:
     if cluster.is_cluster or cluster.refusal is not None:
         return None
+    nodes, on_engine = cluster.answering, ""
+    if nodes and all(node.data_engine for node in nodes):
+        kept = "keys and users" if all(node.shares_users for node in nodes) else "keys, not users"
+        on_engine = f"The data engine {nodes[0].data_engine} keeps {kept}."
     if len(cluster.nodes) == 1:
-        return Verdict(
-            Grade.GOOD, "One node, ready", "Standalone: no replica takes over if it fails."
-        )
+        detail = on_engine or "Standalone: no replica takes over if it fails."
+        return Verdict(Grade.GOOD, "One node, ready", detail)
     return Verdict(
         Grade.GOOD,
         f"The {len(cluster.answering)} nodes polled are ready",
-        "Each is standalone; they do not form a cluster.",
+        on_engine or "Each is standalone; they do not form a cluster.",
     )
 
 

@@ -124,6 +124,10 @@ class ConsoleScreen(Screen[None]):
         """The actions that this user may use here; those of the screen override common ones."""
         own = {act.key for act in self.acts}
         acts = (*self.acts, *(act for act in COMMON if act.key not in own))
+        nodes = self.console.fleet.cluster.answering
+        if nodes and all(node.data_engine for node in nodes):
+            refused = {"backup", "restore", "snapshot"}
+            acts = tuple(act for act in acts if act.permission not in refused)
         return tuple(act for act in acts if act.is_offered(self.console.fleet.rights))
 
     def on_mount(self) -> None:
