@@ -177,7 +177,9 @@ def _check_revocation(servers, rng):
         _change(admin, vtp.RevokeRole("admin", "guest"))
         for guest in guests:
             reply = guest.ask(rng.choice([vtp.Set(b"forbidden", b"1"), vtp.Get(b"allowed")]))
-            assert isinstance(reply, vtp.ErrorReply), reply
+            # The latter while a node of the database is lost.
+            refusals = (vtp.ErrorCode.PERMISSION_DENIED, vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
+            assert reply.code in {each.code for each in refusals}
 
 
 def _session(server, user):

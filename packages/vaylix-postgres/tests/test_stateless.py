@@ -40,6 +40,25 @@ def test_nothing_is_lost_while_servers_are_replaced_by_empty_ones(postgres, tmp_
 
 
 @pytest.mark.medium
+async def test_each_kind_of_query_notices_a_revocation_without_polling(
+    sharing, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(lifecycle, "POLL_SECONDS", 3600)
+    selectors = [vtp.Selector(b"k", is_prefix=each, tag=vtp.Tag(0, 0)) for each in (False, True)]
+    waits = [vtp.Wait(0, (selector,)) for selector in selectors]
+    async with serve_in_memory(tmp_path / "a", sharing) as a:
+        admin = await a.login()
+        await change(admin, vtp.CreateUser("app", PASSWORD))
+        async with serve_in_memory(tmp_path / "b", sharing) as b:
+            app, other = await b.login("app", PASSWORD), await b.login()
+            for command in (SET, READ, vtp.Scan(0), vtp.ReadPrefix(b"app/"), *waits):
+                await change(other, vtp.GrantRole("admin", "app"))
+                assert not isinstance(await app.ask(command), vtp.ErrorReply)
+                await change(admin, vtp.RevokeRole("admin", "app"))
+                assert (await app.ask(command)).code == vtp.ErrorCode.PERMISSION_DENIED.code
+
+
+@pytest.mark.medium
 async def test_a_dump_restores_keys_and_users_and_tokens_grow(postgres, sharing, tmp_path):
     async with serve_in_memory(tmp_path / "lost", replace(sharing, password=PASSWORD)) as server:
         admin = await server.login()
