@@ -6,6 +6,9 @@ a tombstone (version 0) with a revision, and no row is swept until the clock is 
 revision. A node whose clock is behind then does no harm.
 
 `vaylix_due` lists the rows that will be swept, since 19.2 has no partial index.
+
+A kind has no column, since the UPSERT of earlier servers would reset it with each change of the
+expiry. It has a row of version 0 next to that of its key, which one query reads with it.
 """
 
 from __future__ import annotations
@@ -60,18 +63,21 @@ CREATE TABLE IF NOT EXISTS vaylix_entries (
 )"""
     % _KEY_COLUMN
 )
+_HAS_KEY_INDEX: Final = b"""
+EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
+        WHERE index_name = 'vaylix_entries_key')"""
 _UPGRADES: Final = (
     Upgrade(
         "prefixes",
-        is_done=b"""
-EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
-        WHERE index_name = 'vaylix_entries_key')""",
+        is_done=_HAS_KEY_INDEX,
         statements=(
             b"ALTER TABLE vaylix_entries ADD COLUMN IF NOT EXISTS " + _KEY_COLUMN,
             b"CREATE INDEX IF NOT EXISTS vaylix_entries_key ON vaylix_entries (key)",
         ),
         at_creation=(),
     ),
+    # They need no new schema, but wait for the operator: earlier servers read a hash as a string.
+    Upgrade("kinds", is_done=_HAS_KEY_INDEX, statements=()),
     shared_upgrade(b"EXISTS (SELECT 1 FROM [SHOW TABLES] WHERE table_name = 'vaylix_shared')"),
 )
 _WRITERS: Final = b"""
@@ -138,6 +144,17 @@ class Cockroach(Dialect):
     def key_of(self, stored: bytes) -> bytes:
         return stored[8:]
 
+    def rows_of(self, result: PGresult) -> dict[bytes, Row]:
+        rows: dict[bytes, Row] = {}
+        kinds: dict[bytes, Row] = {}
+        for stored, row in super().rows_of(result).items():
+            is_kind = row.expires_at_ms and not row.version
+            (kinds if is_kind else rows)[self.key_of(stored)] = row
+        for key, kind in kinds.items():
+            if key in rows and rows[key].revision == kind.revision:
+                rows[key] = rows[key]._replace(kind=kind.expires_at_ms)
+        return rows
+
     async def ensure_schema(self, connection: Connection) -> None:
         if is_new := not await _succeeds(connection, _PROBE_SCHEMA, _NO_TABLE):
             for sql in (_CREATE_ENTRIES, *creation_statements(_UPGRADES), _CREATE_DUE):
@@ -147,7 +164,7 @@ class Cockroach(Dialect):
             await _configure_zones(connection, is_new=is_new)
 
     def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
-        return (bytea_array([self.stored_key(key) for key in keys]),)
+        return (bytea_array([*map(self.stored_key, keys), *map(_kind_id, keys)]),)
 
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))
@@ -169,10 +186,17 @@ class Cockroach(Dialect):
             key: Row(new.value, new.version, new.expires_at_ms, new.revision) if new else tombstone
             for key, new in changes.items()
         }
-        statements = []
-        for part in _parts(written):
-            values, *numbers = zip(*part.values(), strict=True)
-            columns = (*self.named(part), bytea_array(values), *map(bigint_array, numbers))
+        by_id = {self.stored_key(key): row for key, row in written.items()}
+        ended_kinds = []
+        for key, new in changes.items():
+            if new and new.kind:
+                by_id[_kind_id(key)] = Row(b"", 0, new.kind, new.revision)
+            elif key in rows and rows[key].kind:
+                ended_kinds.append(_kind_id(key))
+        statements = [Statement(_REMOVE, (bytea_array(ended_kinds),))] if ended_kinds else []
+        for part in _parts(by_id):
+            values, *numbers, _kinds = zip(*part.values(), strict=True)
+            columns = (bytea_array(part), bytea_array(values), *map(bigint_array, numbers))
             statements.append(Statement(_WRITE, columns))
         before = self._dues({key: rows[key] for key in written if key in rows})
         after = self._dues(written)
@@ -211,6 +235,11 @@ class Cockroach(Dialect):
             for key, row in rows.items()
             if row.expires_at_ms or not row.version
         }
+
+
+def _kind_id(key: bytes) -> bytes:
+    """Return the `id` of the row whose `expires_at_ms` holds the kind. No entry has this `id`."""
+    return bigint(position_of(key) ^ 1) + key
 
 
 def _floor(rows: Mapping[bytes, Row], now_ms: int) -> int:

@@ -24,12 +24,17 @@ REVISIONS_PER_MS: Final = 1024
 
 
 class Row(NamedTuple):
-    """A row of `vaylix_entries`. No entry has version 0, so such a row stands for none."""
+    """A row of `vaylix_entries`. No entry has version 0, so such a row stands for none.
+
+    A kind is stored with the revision of its value, and holds only while the row has that revision.
+    So the write of a server without kinds leaves a string, and its change of the expiry does not.
+    """
 
     value: bytes
     version: int
     expires_at_ms: int
     revision: int
+    kind: int = 0
 
 
 class PrefixQueries(NamedTuple):
@@ -92,17 +97,13 @@ class Dialect(ABC):
             assert stored is not None
             if value is None:
                 raise ValuesTooLargeError
-            numbers = [number_of(result, row, column) for column in (2, 3, 4)]
-            rows[self.key_of(stored)] = Row(value, *numbers)
+            numbers = [number_of(result, row, column) for column in range(2, result.nfields)]
+            rows[stored] = Row(value, *numbers)
         return rows
 
     def stored_key(self, key: bytes) -> bytes:
         """Return what the first column holds for a key."""
         return key
-
-    def key_of(self, stored: bytes) -> bytes:
-        """Return the key for the first column."""
-        return stored
 
     @abstractmethod
     async def ensure_schema(self, connection: Connection) -> None:
@@ -144,11 +145,13 @@ def view_of(
     revisions: Sequence[int] | None,
     shared: SharedRow | None,
 ) -> EngineView:
-    """Return the entries among the rows; with `revisions` None, each has revision 1."""
+    """Return the entries among the rows; with `revisions` None, each is a string of revision 1."""
     entries = {
-        key: make_entry(value, version, expires_at_ms, 1 if revisions is None else revision)
-        for key, (value, version, expires_at_ms, revision) in rows.items()
-        if version
+        key: Entry(row.value, row.version, row.expires_at_ms)
+        if revisions is None
+        else make_entry(*row)
+        for key, row in rows.items()
+        if row.version
     }
     return EngineView(entries, number_of(clock, 0, 0), revisions or (), shared)
 

@@ -70,6 +70,7 @@ class PostgresStore:
 
     accepts_engine_keys = True
     reads_prefixes = True
+    stores_kinds = True
     stores_revisions = True
     shares_users = True
     upgrades_schema = True

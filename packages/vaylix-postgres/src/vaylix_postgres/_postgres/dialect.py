@@ -36,7 +36,14 @@ _USE_INDEXES: Final = Statement(b"SET LOCAL enable_seqscan = off")
 # No join, since each statement is planned anew. IS TRUE keeps the keys out of the index
 # condition, which would otherwise search for every combination of position and key.
 _NAMED: Final = b"position = ANY($1::bigint[]) AND (key = ANY($2::bytea[])) IS TRUE"
-_SELECT: Final = b"SELECT key, %b, version, expires_at_ms, revision FROM vaylix_entries WHERE %b"
+_SELECT: Final = b"""
+SELECT key, %b, version, expires_at_ms, revision, CASE kind_revision WHEN revision THEN kind END
+FROM vaylix_entries WHERE %b"""
+# Supplies the columns of kinds while the table lacks them. The table's own take precedence, so a
+# server that has not yet noticed an upgrade does not take a hash for a string.
+_BEFORE_KINDS: Final = b"""
+SELECT found.* FROM (VALUES (0::bigint, 0::bigint)) AS absent(kind, kind_revision),
+    LATERAL (%b) AS found"""
 # Values beyond the limit are NULL. The length of a value is known without fetching it.
 _READ_SOME_VALUES: Final = _SELECT % (
     b"""
@@ -45,10 +52,9 @@ CASE WHEN key = ANY($3::bytea[]) THEN ''::bytea
           OVER (ROWS UNBOUNDED PRECEDING) <= $4::bigint THEN value END""",
     _NAMED,
 )
-_SCAN: Final = _SELECT % (
-    b"''::bytea",
-    b"position >= $1::bigint ORDER BY position, key LIMIT $2::bigint",
-)
+_SCAN: Final = b"""
+SELECT key, ''::bytea, version, expires_at_ms, revision FROM vaylix_entries
+WHERE position >= $1::bigint ORDER BY position, key LIMIT $2::bigint"""
 # Precedes a read, which then selects from the locked rows, since their name hides the table. An
 # absent key gets a placeholder of version 0. Rows are rewritten, so that a writer that has only
 # selected them conflicts. The order prevents deadlocks.
@@ -66,6 +72,15 @@ SELECT * FROM unnest(
 ON CONFLICT (position, key) DO UPDATE SET
     value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms,
     revision = excluded.revision"""
+_WRITE_WITH_KINDS: Final = b"""
+INSERT INTO vaylix_entries (
+    position, key, value, version, expires_at_ms, revision, kind, kind_revision)
+SELECT * FROM unnest(
+    $1::bigint[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[],
+    $7::bigint[], $6::bigint[])
+ON CONFLICT (position, key) DO UPDATE SET
+    value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms,
+    revision = excluded.revision, kind = excluded.kind, kind_revision = excluded.revision"""
 # Its predicate lock tells writers that select first which keys were seen as absent.
 _REMOVE: Final = b"DELETE FROM vaylix_entries WHERE %b" % _NAMED
 
@@ -96,6 +111,12 @@ class Postgres(Dialect):
     def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
         return bigint_array([position_of(key) for key in keys]), bytea_array(keys)
 
+    def read(self, keys: Sequence[bytes]) -> Statement:
+        query, parameters = super().read(keys)
+        if "kinds" in self.missing_features:
+            query = _BEFORE_KINDS % query
+        return Statement(query, parameters)
+
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))
 
@@ -124,7 +145,10 @@ class Postgres(Dialect):
             bigint_array([entry.expires_at_ms for entry in entries]),
             bigint_array([entry.revision for entry in entries]),
         )
-        statements = [Statement(_WRITE, columns)] if stored else []
+        if any(kinds := [entry.kind for entry in entries]):
+            statements = [Statement(_WRITE_WITH_KINDS, (*columns, bigint_array(kinds)))]
+        else:
+            statements = [Statement(_WRITE, columns)] if stored else []
         placeholders = {key for key, row in rows.items() if not row.version}
         if removed := placeholders.union(changes).difference(stored):
             statements.append(Statement(_REMOVE, self.named(removed)))

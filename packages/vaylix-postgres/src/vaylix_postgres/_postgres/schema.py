@@ -26,6 +26,25 @@ _REMEDIES: Final = {
 }
 
 _KEY_INDEX: Final = b"vaylix_entries_key ON vaylix_entries (key ASC)"
+# Everyone queues behind a request for the exclusive lock, so it waits briefly. The first lock
+# delays no one, and interrupts an autovacuum; YugabyteDB lacks it. No row is rewritten.
+_ADD_KINDS: Final = b"""
+DO $$ BEGIN
+    BEGIN
+        LOCK TABLE vaylix_entries IN SHARE UPDATE EXCLUSIVE MODE;
+    EXCEPTION WHEN feature_not_supported THEN NULL;
+    END;
+    SET LOCAL lock_timeout = '200ms';
+    FOR attempt IN 1..10 LOOP
+        BEGIN
+            ALTER TABLE vaylix_entries
+                ADD COLUMN IF NOT EXISTS kind bigint, ADD COLUMN IF NOT EXISTS kind_revision bigint;
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN PERFORM pg_sleep(0.5);
+        END;
+    END LOOP;
+    RAISE '%b';
+END $$""" % _REMEDIES["55P03"].encode()
 UPGRADES: Final = (
     Upgrade(
         "prefixes",
@@ -38,6 +57,14 @@ EXISTS (SELECT FROM pg_index
             b"CREATE INDEX CONCURRENTLY " + _KEY_INDEX,
         ),
         at_creation=(b"CREATE INDEX IF NOT EXISTS " + _KEY_INDEX,),
+    ),
+    Upgrade(
+        "kinds",
+        is_done=b"""
+EXISTS (SELECT FROM pg_attribute
+        WHERE attrelid = to_regclass('vaylix_entries') AND attname = 'kind_revision')""",
+        statements=(_ADD_KINDS,),
+        at_creation=(),
     ),
     shared_upgrade(b"has_table_privilege(to_regclass('vaylix_shared'), 'SELECT')"),
 )
@@ -59,6 +86,8 @@ CREATE TABLE IF NOT EXISTS vaylix_entries (
     version bigint NOT NULL,
     expires_at_ms bigint NOT NULL,
     revision bigint NOT NULL DEFAULT 1,
+    kind bigint,
+    kind_revision bigint,
     PRIMARY KEY (position, key)
 )""",
     b"""

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
+from vaylix_protocol import hashes
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import EngineKeys, SharedRow, ValuesTooLargeError
@@ -302,6 +303,39 @@ async def check_tags_follow_prefixes(tested: EngineUnderTest) -> None:
             await prefixes.tags_follow_changes(writer, cast("PrefixStore", reader))
 
 
+async def check_kinds_follow_values(tested: EngineUnderTest) -> None:
+    """Keep a kind until the value is replaced. It passes for a store without `stores_kinds`."""
+    value = hashes.encode_hash({b"field": b"value"})
+    steps: list[tuple[vtp.Command, dict[bytes, int]]] = [
+        (vtp.MSet(((b"a", value), (b"b", value))), {b"a": 0, b"b": 0}),
+        (vtp.SetTyped(b"a", value, hashes.KIND), {b"a": 1, b"b": 0}),
+        (vtp.Expire(b"a", 3600), {b"a": 1, b"b": 0}),
+        (vtp.Rename(b"a", b"c"), {b"b": 0, b"c": 1}),
+        (vtp.Set(b"a", value), {b"a": 0, b"b": 0, b"c": 1}),
+        (vtp.Set(b"c", value), {b"a": 0, b"b": 0, b"c": 0}),
+    ]
+    async with _two_stores(tested) as (_, store):
+        if not declares(store, "stores_kinds"):
+            return
+        async with _two_servers(tested) as (connect, _):
+            client = await connect()
+            for command, kinds in steps:
+                reply = await client.ask(command)
+                assert not isinstance(reply, vtp.ErrorReply), reply
+                for skipped in ((), _KEYS):
+                    keys = EngineKeys(
+                        _KEYS, without_value=skipped, value_bytes_max=1024, with_revisions=True
+                    )
+                    entries = (await store.read(keys)).entries
+                    found = {key: entry.kind for key, entry in entries.items()}
+                    assert found == kinds, f"the kinds are {found} after {command}"
+                assert (await store.scan(0, 10)).entries.keys() == kinds.keys(), "a scan differs"
+                if declares(store, "reads_prefixes"):
+                    page = await cast("PrefixStore", store).read_prefix(b"", b"", 10, 1024)
+                    found = {key: entry.kind for key, entry in page.view.entries.items()}
+                    assert found == kinds, f"a page has the kinds {found} after {command}"
+
+
 async def _sweep(tested: EngineUnderTest) -> None:
     store = tested.engine.open(tested.url)
     try:
@@ -415,6 +449,7 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_reported_revisions_are_stored,
     check_revisions_follow_commits,
     check_revisions_outlast_a_sweep,
+    check_kinds_follow_values,
     check_shares_one_row,
     check_reads_pages_of_prefixes,
     check_tags_follow_prefixes,

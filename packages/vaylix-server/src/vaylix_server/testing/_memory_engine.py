@@ -28,6 +28,7 @@ class MemoryEngine:
     revisions only if it sets `stores_revisions` again.
     """
 
+    stores_kinds = True
     stores_revisions = True
     shares_users = True
 

@@ -64,7 +64,6 @@ refuse_backup: Final = _refusing(
         f"copy the keys with `vaylix-client export` and `import`, or {engine.how_to_back_up}"
     )
 )
-refuse_kinds: Final = _refusing(lambda _: "it stores no hashes; use strings, such as JSON")
 _refuse_revisions: Final = _refusing(
     lambda _: (
         "it stores no revisions; upgrade its plugin to one that declares stores_revisions, "
@@ -86,6 +85,20 @@ def needing_revisions(
         return handle(caller, *args, **kwargs)
 
     return checked
+
+
+def refuse_kinds(caller: Caller) -> ErrorReply:
+    """Return why the data engine stores no hashes."""
+    engine = caller.services.engine
+    assert engine is not None
+    remedy = (
+        "run `vaylix engine upgrade`"
+        if engine.path.declares_kinds
+        else "upgrade its plugin to one that declares stores_kinds, or use strings, such as JSON"
+    )
+    return _unsupported(
+        f"not with --data-engine {engine.record.name}; it stores no hashes; {remedy}"
+    )
 
 
 def serves(engine: Engine, extension: Opcode) -> bool:

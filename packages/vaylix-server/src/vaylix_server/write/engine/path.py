@@ -107,7 +107,7 @@ class EnginePath(DirectPath):
         self._name = name
         self._store = store
         self.stores_revisions = declares(store, "stores_revisions")
-        self.stores_kinds = False
+        self.declares_kinds = self.stores_revisions and declares(store, "stores_kinds")
         self._accepts_engine_keys = (
             self.stores_revisions
             or declares(store, "shares_users")
@@ -141,6 +141,11 @@ class EnginePath(DirectPath):
         self._calls: set[asyncio.Task[object]] = set()
         self._capacity_waiters: list[Callable[[], None]] = []
         self._applied_waiters: deque[tuple[int, Callable[[], None]]] = deque()
+
+    @property
+    def stores_kinds(self) -> bool:
+        """Whether hashes can be written now."""
+        return self.declares_kinds and not needs_upgrade(self._store, "kinds")
 
     def read_time_ms(self) -> int:
         """Return the newest time of the engine that is known."""
