@@ -86,6 +86,7 @@ MATRIX: list[Row] = [
     *rows(P.READ, S.KEYS, M.PASSES, Q.TAKES, vtp.Get(K), vtp.Exists(K), vtp.Ttl(K)),
     *rows(P.READ, S.KEYS, M.PASSES, Q.TAKES, vtp.MGet((K, L))),
     *rows(P.READ, S.PATTERN, M.PASSES, Q.TAKES, vtp.Scan(0), vtp.Scan(0, "app:x*")),
+    *rows(P.READ, S.PATTERN, M.PASSES, Q.REFUSES, vtp.ScanSizes(0, "app:x*")),
     *rows(P.READ, S.GLOBAL, M.PASSES, Q.TAKES, vtp.DbSize(), vtp.Count(), vtp.List()),
     *rows(P.WRITE, S.KEYS, M.PASSES, Q.TAKES, vtp.GetEx(K)),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.GetEx(K, SECOND), vtp.GetEx(K, persist=True)),
@@ -200,7 +201,7 @@ def sufficient(row: Row) -> list[Grant]:
         return []
     if row.scope is Scope.KEYS:
         return [Grant(row.permission, key.decode()) for key in keys_in(row.command)]
-    narrow = isinstance(row.command, vtp.ReadPrefix | vtp.ReadChanges) or (
+    narrow = isinstance(row.command, vtp.ReadPrefix | vtp.ReadChanges | vtp.ScanSizes) or (
         isinstance(row.command, vtp.Scan) and row.command.pattern is not None
     )
     return [Grant(row.permission, "app:*" if narrow else "*")]

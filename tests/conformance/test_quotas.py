@@ -43,7 +43,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"prefix": Q.KEY}, (vtp.ReadPrefix, vtp.ReadChanges)),
     ({"pairs": Q.PAIRS}, (vtp.MSet,)),
     ({"source": Q.KEY, "destination": Q.KEY}, (vtp.Rename, vtp.RenameNx)),
-    ({"pattern": Q.KEY}, (vtp.Scan,)),
+    ({"pattern": Q.KEY}, (vtp.Scan, vtp.ScanSizes)),
     ({"message": Q.NONE}, (vtp.Ping,)),
     (
         {"username": Q.KEY, "password": Q.SHORT_VALUE},

@@ -11,6 +11,7 @@ import pytest
 from support.http_port import ADMIN, LISTEN, PASSWORD, HttpClient, waiting
 from vaylix_client import aio
 from vaylix_client.errors import LockTimeoutError, NotALockError
+from vaylix_client.tools import find_holder, run
 from vaylix_server import Settings, compose
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
@@ -129,3 +130,16 @@ async def test_flags_that_the_server_refuses_do_not_stop_an_import(tmp_path):
         assert flags == wanted
         assert "needs read and write on KEY*: 1" in output
         assert "exceeds --max-key-bytes or the memory limit: 1" in output
+
+
+async def test_the_holder_of_a_lock_is_its_session_and_then_the_lock_delay(tmp_path):
+    async with running(tmp_path) as (_, http, client):
+        session = await http.session(Name="backup", Node="db-2", TTL="100s", LockDelay="60s")
+        assert await http.put(f"kv/job?acquire={session}", b"")
+        holder = await run(find_holder(await client.read("job")), client.execute)
+        assert (holder.session, holder.session_name, holder.host) == (session, "backup", "db-2")
+        assert 150 < holder.ttl <= 200
+        with pytest.raises(LockTimeoutError, match=session):
+            await client.lock("job", wait=0).acquire()
+        assert await http.put(f"session/destroy/{session}", b"")
+        assert (await run(find_holder(await client.read("job")), client.execute)).is_lock_delay

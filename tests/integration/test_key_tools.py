@@ -3,17 +3,27 @@
 import json
 import os
 import pty
+import re
+import signal
 import subprocess
 import sys
+from operator import itemgetter
 from pathlib import Path
+from zlib import crc32
 
 import pytest
 
+from vaylix_client import Call, aio
 from vaylix_client.blocking import connect
 from vaylix_client.shell import main
-from vaylix_server.testing import ServerProcess
+from vaylix_client.tools import PrefixDeletion, Usage, run
+from vaylix_protocol import ScanSizes
+from vaylix_protocol.hashes import KIND, encode_hash
+from vaylix_server import Settings, compose
+from vaylix_server.testing import MemoryEngine, ServerProcess
 
 pytestmark = pytest.mark.medium
+HASH = encode_hash({b"a": b"1", b"b": b"\xff"})
 PASSWORD = "LongPassword123"
 
 
@@ -116,3 +126,152 @@ def test_at_a_terminal_the_deletion_asks(server, client, answer, code, left):
     os.close(terminal)
     assert b"This deletes 2 keys" in done.stderr
     assert (done.returncode, client.dbsize()) == (code, left)
+
+
+def usage_of(shell, *words, **options):
+    code, out, _ = shell("--output", "json", "usage", *words, **options)
+    assert code == 0
+    return json.loads(out)
+
+
+def test_usage_sums_up_keys_bytes_and_expiries_as_a_tree(client, shell):
+    fill(client, "app/user:{:04}", 6000, "1234567")
+    client.set("app/page/1", "x" * 199_990, ex=1000)
+    client.set("tmp:\x1b[2J\n/1", "x" * 9989)
+    client.set_typed("cart", HASH, KIND)
+    usage = usage_of(shell)
+    assert not usage["is_sample"]
+    assert list(
+        map(itemgetter("prefix", "keys", "bytes", "bytes_without_expiry"), usage["groups"])
+    ) == [
+        ("", 6003, 330_004 + len(HASH), 130_004 + len(HASH)),
+        ("app/", 6001, 320_000, 120_000),
+        ("app/page/", 1, 200_000, 0),
+        ("app/user:", 6000, 120_000, 120_000),
+        ("tmp:", 1, 10_000, 10_000),
+        ("tmp:\x1b[2J\n/", 1, 10_000, 10_000),
+    ]
+    assert usage["largest"][0] == {"key": "app/page/1", "bytes": 200_000, "expires": True}
+    assert shell("usage", "tmp:")[1].count("tmp:\\u001b[2J\\n/") == 2
+    assert usage_of(shell, "a?p/")["groups"][0]["keys"] == 0
+
+    sample = usage_of(shell, "--seconds", "0")
+    assert sample["is_sample"]
+    assert sample["groups"][0]["keys"] == pytest.approx(6003 * sample["scanned"], rel=0.1)
+    assert "SAMPLE" in shell("usage", "--seconds", "0")[1]
+
+
+def test_ctrl_c_shows_whole_pages_as_a_sample(client, shell, monkeypatch):
+    fill(client, "app/{}", 6000)
+    first_page, add = shell("usage", "--seconds", "0")[1], Usage._add
+    monkeypatch.setattr(
+        Usage, "_add", lambda *all_: signal.raise_signal(signal.SIGINT) or add(*all_)
+    )
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert shell("usage")[:2] == (130, first_page)
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def test_usage_and_holder_show_nothing_beyond_the_grants(server, client, shell):
+    fill(client, "app/{}", 6000)
+    client.mset({"a?/1": "", "ab/secret": ""})
+    client.grant_permission("read", "app", pattern="a?/*")
+    login = f"ada:{PASSWORD}"
+    assert usage_of(shell, "app/", login=login)["groups"][0]["keys"] == 6000
+    with client.lock("job"):
+        for words in (["usage"], ["usage", "ab/"], ["holder", "job"]):
+            assert shell(*words, login=login)[:2] == (4, "")
+    # The ? is a wildcard in a pattern, and a plain character in a grant.
+    with connect(url_of(server, login)) as ada:
+        cursor, listed = None, b""
+        while cursor != 0:
+            page = ada.execute(Call(ScanSizes(cursor or 0, "a?/*"), lambda r: dict(r.pairs)))
+            cursor, listed = int(page[b"cursor"]), listed + page[b"keys"]
+    assert b"a?/1" in listed
+    assert b"secret" not in listed
+
+
+async def test_beyond_its_bound_the_tree_keeps_large_groups_and_marks_others(
+    server, client, monkeypatch
+):
+    monkeypatch.setattr("vaylix_client.tools._usage._GROUPS_MAX", 20)
+    fill(client, "{}/name", 6000)
+    fill(client, "large/{}", 100)
+    # Its checksum puts it on the last page.
+    client.set(max((f"late/{n}" for n in range(100)), key=lambda k: crc32(k.encode())), "x" * 100)
+    usage = Usage()
+    async with await aio.connect(url_of(server)) as connected:
+        while usage.scanned < 1:
+            await run(usage.next_page(), connected.execute)
+    shown = [(group.label.strip(), group.keys) for group in usage.tree()]
+    assert shown[:3] == [("(all keys)", 6101), ("large/", 100), ("late/ (at least)", 1)]
+    assert len(shown) <= 21
+
+
+async def test_a_data_engine_with_a_rate_limit_counts_and_deletes_keys(tmp_path):
+    engine = MemoryEngine()
+    settings = Settings(
+        port=0,
+        data_dir=tmp_path,
+        data_engine="in-memory",
+        data_engine_url="anywhere",
+        requests_per_second=20,
+        request_burst=4,
+    )
+    async with (
+        compose(settings, extra_plugins=[engine]) as node,
+        await aio.connect(f"vaylix://{node.address}") as client,
+    ):
+        await client.mset({"a/1": "", "b/1": "", "b/2": ""})
+        usage, deletion = Usage(), PrefixDeletion("b/")
+        for operation in (usage.next_page(), deletion.count(), deletion.delete()):
+            await run(operation, client.execute)
+    assert [(each.prefix, each.keys) for each in usage.tree()] == [("", 3), ("b/", 2), ("a/", 1)]
+    assert usage.lacks.startswith("A data engine")
+    assert deletion.deleted == 2
+
+
+@pytest.mark.parametrize(
+    ("hostname", "host", "value"),
+    [
+        ("Worker-17.example.org", "worker-17", ""),
+        ("shop-7d4b9c8f6d-x2k9p", "shop*d-x2k9p", "\x1b\n"),
+    ],
+)
+def test_a_lock_names_its_holder_and_keeps_its_value(
+    client, shell, monkeypatch, hostname, host, value
+):
+    monkeypatch.setattr("socket.gethostname", lambda: hostname)
+    with client.lock("job", value=value, ttl=600):
+        assert re.fullmatch("[0-9a-f]{32}:" + value, client.get("job").decode())
+        holder = json.loads(shell("--output", "jsonl", "holder", "job")[1])
+        assert (holder["host"], holder["pid"], holder["value"]) == (host, os.getpid(), value)
+        assert 300 < holder["ttl"] <= 600
+        code, _, refusal = shell("lock", "job", "--wait", "0", "--", "true")
+        assert code == 75
+        assert f"host '{host}', process {os.getpid()}" in refusal
+        assert refusal.strip().isprintable()
+    assert shell("holder", "job")[0] == 5
+
+
+def test_a_random_owner_id_names_no_host(client, shell):
+    client.set("job", "3f" * 16 + ":", ex=600)
+    assert shell("holder", "job")[1].startswith("a client that names no host, ")
+
+
+def test_an_equal_owner_id_does_not_share_a_lock(client, shell, monkeypatch):
+    monkeypatch.setattr("vaylix_client._locks.lock_base.owner_id", lambda *_: "3f" * 16)
+    with client.lock("job") as lock:
+        assert shell("lock", "job", "--wait", "0", "--", "true")[0] == 75
+        assert client.read("job").revision == lock.token
+
+
+def test_the_shell_shows_the_fields_of_a_hash(client, shell):
+    client.set_typed("cart", HASH, KIND)
+    assert shell("read", "cart")[1].startswith('cart=(hash) {"a": "1", "b": "0xff"}, revision=')
+    (item,) = json.loads(shell("--output", "json", "read", "cart")[1])
+    assert (item["value"], item["fields"]) == (None, {"a": "1", "b": "0xff"})
+    (item,) = json.loads(shell("--output", "jsonl", "read", "--prefix", "c")[1])["items"]
+    assert (item["value"], item["fields"][1]) == (None, {"key": "b", "value": {"base64": "/w=="}})

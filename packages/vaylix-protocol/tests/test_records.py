@@ -19,7 +19,7 @@ def name_of(kind):
 
 
 def test_every_opcode_has_one_exported_class():
-    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF6)]
+    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xF7)]
     for opcode, kind in vtp.COMMAND_TYPES.items():
         assert kind.opcode is opcode
         assert kind.reply_kind is kind.spec.reply
@@ -67,7 +67,7 @@ def test_only_commands_of_nodes_and_programs_and_one_variant_have_no_syntax():
     peers = {kind for kind in KINDS if kind.opcode.name.startswith("REPLICATION_")}
     for_programs = {vtp.Wait, vtp.Atomic, vtp.ReadChanges, vtp.Recover, vtp.RecoverAfter}
     for_programs |= {vtp.SetTyped}
-    for_programs |= {vtp.DumpDownload, vtp.DumpUpload}
+    for_programs |= {vtp.DumpDownload, vtp.DumpUpload, vtp.ScanSizes}
     assert untyped == {
         *peers,
         *for_programs,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 from contextlib import asynccontextmanager
 
 import pytest
 
 import vaylix_protocol as vtp
 from vaylix_client import connect
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
 from vaylix_tui.settings import ConsoleSettings
@@ -188,3 +191,53 @@ async def test_a_prefix_is_counted_and_deleted_once_its_name_is_typed(tmp_path):
         await driver.press(*"a/", "enter")
         await driver.see("1 found at")
         assert [key async for key in client.scan()] == ["b"]
+
+
+async def test_the_tree_opens_a_prefix_and_a_stopped_scan_stays_a_sample(tmp_path, monkeypatch):
+    async with keys_of(tmp_path, {"[b]/x:1": "x" * 2993, "c/1": "x" * 997}) as (driver, client):
+        await driver.press("u")
+        await driver.see("3 000 bytes    75%           1       100%    [b]/")
+        await driver.press("down", "enter")
+        await driver.see("3 000 bytes   100%           1       100%  [b]/")
+        for part in range(24):
+            await client.mset({f"many/{part}-{n}": "" for n in range(250)})
+        ask, is_held = driver.console.runner.ask, asyncio.Event()
+
+        async def first_page_only(address, call):
+            if isinstance(call.command, vtp.ScanSizes) and call.command.cursor:
+                is_held.set()
+                await asyncio.Future()
+            return await ask(address, call)
+
+        monkeypatch.setattr(driver.console.runner, "ask", first_page_only)
+        await driver.press("escape")
+        await is_held.wait()
+        await driver.press("escape")
+        await driver.see("%, stopped")
+        assert "SAMPLE" in driver.screen
+        await driver.see("many/")
+        await driver.press("escape")
+        await driver.see("All keys")
+
+
+async def test_a_lock_shows_its_holder(tmp_path):
+    async with keys_of(tmp_path, {"a": "", "a␛lock": '["s-1",0]'}) as (driver, client):
+        await driver.see("held by session 's-1', no expiry")
+        async with client.lock("job"):
+            await driver.press("r")
+            await driver.see(f"process {os.getpid()}")
+
+
+async def test_a_hash_shows_its_fields_and_the_editor_never_replaces_it(tmp_path):
+    async with keys_of(tmp_path, {"a": "text"}) as (driver, client):
+        await driver.see("a · 4 bytes")
+        await driver.press("e")
+        await driver.see("Saved only if")
+        await client.set_typed("a", encode_hash({b"name": b"ada"}), KIND)
+        for _ in range(2):
+            await driver.press("ctrl+s")
+            await driver.see("the key is a hash now")
+        await driver.press("escape")
+        await driver.see('(hash) {"name": "ada"}')
+        await driver.press("e")
+        await driver.see("This key is a hash")

@@ -217,3 +217,4 @@ class Opcode(enum.IntEnum):
     RECOVER_AFTER = 0xF3
     SET_TYPED = 0xF4
     SHOW_SLOW = 0xF5
+    SCAN_SIZES = 0xF6

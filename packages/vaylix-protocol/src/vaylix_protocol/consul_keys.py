@@ -6,16 +6,18 @@ They are a stored format. The HTTP port shares it with the import and the locks 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
-__all__ = ["CLIENT_LOCK_OWNER", "LOCK", "META", "Meta", "meta_of"]
+__all__ = ["CLIENT_LOCK_OWNER", "LOCK", "META", "SESSIONS", "Lock", "Meta", "meta_of"]
 
 META: Final = "␛meta".encode()
 """The suffix of the key that holds a `Meta`."""
 LOCK: Final = "␛lock".encode()
 """The suffix of the key that exists while a session holds the lock, and during its lock delay."""
+SESSIONS: Final = b"@consul/sessions/"
+"""The prefix of the sessions by their ids. Each is a JSON object with `name` and `node`."""
 CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 """How the value of `K` begins while a lock of the client holds it, in all releases."""
 
@@ -29,6 +31,13 @@ class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
     flags: int
     lock_index: int
     was_held: bool
+
+
+class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The holder, which is empty after it was destroyed, and its lock delay."""
+
+    session: str
+    delay_ms: Annotated[int, msgspec.Meta(ge=0, le=60_000)]
 
 
 def meta_of(value: bytes | None) -> Meta | None:

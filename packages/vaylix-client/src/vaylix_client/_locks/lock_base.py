@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 from datetime import timedelta
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._base.arguments import lifetime_ms, to_bytes
 from vaylix_client._locks.lease import Lease
 from vaylix_client._locks.lock_steps import nested_error
+from vaylix_client._locks.owner_id import NONCE_BYTES, owner_id
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
 
@@ -77,7 +79,8 @@ class LockBase:
                 raise nested_error(self._lease)
             raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each holder")
         self._is_in_use, self._lease, self._pid = True, None, os.getpid()
-        return Lease(self._key, os.urandom(16).hex(), self._value, self._ttl_ms, caller)
+        owner = owner_id(socket.gethostname(), self._pid, os.urandom(NONCE_BYTES))
+        return Lease(self._key, owner, self._value, self._ttl_ms, caller)
 
     @property
     def _is_inherited(self) -> bool:

@@ -22,6 +22,7 @@ from vaylix_client._call import call_of, items
 from vaylix_client._connection.client_state import CLOSED
 from vaylix_client._connection.steps import Pause, Poll, is_transient, send
 from vaylix_client._item import Item
+from vaylix_client._locks.holder import Holder, session_holder
 from vaylix_client._locks.lease import RELEASE_SECONDS
 from vaylix_client.errors import (
     ClientError,
@@ -240,7 +241,8 @@ class Acquisition:
 
     def _on_failed_guard(self, item: Item) -> Steps[None]:
         lease, self._leftover_revision = self._lease, 0
-        if lease.owns(item.value):
+        # Unless a request of ours may have stored it, an equal owner id is a coincidence.
+        if lease.owns(item.value) and (lease.token or self._unknown_since is not None):
             lease.on_acquired(item.revision)
             return
         lease.on_acquired(0)
@@ -255,7 +257,7 @@ class Acquisition:
         is_own = self._own is not None and self._own.owns(item.value)
         if is_own and self._is_nested:
             raise nested_error(lease)
-        self._check_deadline(_NOT_RELEASED if is_own else "another owner holds it")
+        self._check_deadline(_NOT_RELEASED if is_own else "another owner holds it", Holder.of(item))
         queue = self._queue
         queue.tag = item.tag
         if queue.holder is None or not queue.holder.owns(item.value):
@@ -279,7 +281,9 @@ class Acquisition:
             return
         if holder.value is not None:
             self._is_http_lock, self._queue.local_since = True, None
-            self._check_deadline("a session of the HTTP port holds it, or its lock delay")
+            self._check_deadline(
+                "a session of the HTTP port holds it, or its lock delay", session_holder(holder)
+            )
             yield from self._wait_for_change(Selector(key + LOCK, holder.tag))
         elif _is_leftover(item, meta_item):
             self._leftover_revision = item.revision
@@ -314,9 +318,10 @@ class Acquisition:
         if self._lease.is_ended or self._lease.loss() is not None:
             raise CLOSED.not_sent()
 
-    def _check_deadline(self, why: str) -> None:
+    def _check_deadline(self, why: str, holder: Holder | None = None) -> None:
         if self._runtime.now() >= self._deadline:
             code, seconds = ErrorCode.LOCK_TIMEOUT, f"{self._wait_seconds:g}"
+            why += "" if holder is None else f" ({holder})"
             message = code.message(name=self._lease.name, seconds=seconds, why=why)
             raise LockTimeoutError.of(code, message, retryable=True)
 

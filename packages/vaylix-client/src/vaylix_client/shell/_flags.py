@@ -96,7 +96,8 @@ def shell_settings(
     output = first.output or flags.output
     return ShellSettings(
         connections=tuple(
-            replace(one, call_timeout_seconds=_CALL_TIMEOUT_SECONDS) for one in connections
+            replace(one, call_timeout_seconds=_CALL_TIMEOUT_SECONDS, kinds=True)
+            for one in connections
         ),
         output=None if output is None else OutputMode(output),
         names_user=bool(user or first.user),

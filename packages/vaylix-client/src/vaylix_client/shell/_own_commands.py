@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
@@ -24,6 +25,8 @@ WATCH_OPERANDS: Final = "[--prefix] <key>"
 _DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
 _REPORTS: Final = ("clients", "slow", "backups")
 _REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
+_HOLDER_USAGE: Final = "holder <lock>"
+_TREE_USAGE: Final = "usage [prefix]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
@@ -38,6 +41,8 @@ Of vaylix-client itself:
   watch {WATCH_OPERANDS}
   {_DELETE_USAGE}
   {_REPORT_USAGE}
+  {_TREE_USAGE}
+  {_HOLDER_USAGE}
   {_LOCK_USAGE}
   {_EXPORT_USAGE}
   {_IMPORT_USAGE}
@@ -63,6 +68,16 @@ watch {WATCH_OPERANDS}
     slow     the recent commands that took --slow-command-threshold-ms or longer
     backups  the lag and the restorable times of the continuous backup, and the dumps
   Example: vaylix-client --output json report clients""",
+    "usage": f"""\
+{_TREE_USAGE}
+  Show what takes the memory: keys and bytes as a tree by / and :, and the largest keys.
+  It reads no values. Ctrl-C shows the keys so far, as a sample.
+    --seconds <seconds>  stop after this time, and show a sample
+  Example: usage cache/""",
+    "holder": f"""\
+{_HOLDER_USAGE}
+  Show host and process, or the HTTP session, that holds a lock, and the time left.
+  Example: holder jobs/nightly""",
     "lock": f"""\
 {_LOCK_USAGE}
   Run a command while holding a lock, with its token in VAYLIX_LOCK_TOKEN. Not at the prompt.
@@ -70,7 +85,7 @@ watch {WATCH_OPERANDS}
   The exit code is the command's, 75 if the lock was not acquired, and 76 if it was lost.
     --ttl <seconds>    how long the lock lasts without a renewal; default {DEFAULT_TTL_SECONDS}
     --wait <seconds>   how long to wait for it; 0 tries once; default: no limit
-    --value <text>     what others see in the lock, such as the name of this host
+    --value <text>     what others see in the lock, such as an address
     --grace <seconds>  from SIGTERM to SIGKILL when the command must end; default {_GRACE_SECONDS}
   Example: vaylix-client lock jobs/nightly --wait 0 -- ./job.sh""",
     "export": f"""\
@@ -124,6 +139,21 @@ class ReportRequest:
 
 
 @dataclass(frozen=True, kw_only=True)
+class UsageRequest:
+    """The arguments of `usage`."""
+
+    prefix: bytes
+    seconds: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class HolderRequest:
+    """The argument of `holder`."""
+
+    lock: bytes
+
+
+@dataclass(frozen=True, kw_only=True)
 class LockRequest:
     """The arguments of `lock`; times are seconds."""
 
@@ -158,7 +188,9 @@ class ImportRequest:
 
 
 # The commands that run within a session, on a client of their own.
-SessionRequest: TypeAlias = WatchRequest | ReportRequest | DeleteRequest
+SessionRequest: TypeAlias = (
+    WatchRequest | ReportRequest | DeleteRequest | UsageRequest | HolderRequest
+)
 
 
 def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
@@ -171,9 +203,24 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
         parse = _parse_report
     elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
         parse = _parse_delete
+    elif name == "usage":
+        parse = _parse_usage
+    elif name == "holder":
+        lock = click.Argument(["lock"], type=_key_text)
+        parse = partial(_parse, HolderRequest, [lock], usage=_HOLDER_USAGE)
     else:
         return None
     return parse(tokenize(line, is_lenient=True)[1:])
+
+
+def _parse_usage(words: Sequence[str]) -> UsageRequest:
+    parameters = [
+        click.Argument(["prefix"], type=_key_text, default=""),
+        # Accepted, since the other commands on a prefix need it.
+        click.Option(["--prefix", "is_prefix"], is_flag=True, expose_value=False),
+        click.Option(["--seconds"], type=_seconds, default="inf"),
+    ]
+    return _parse(UsageRequest, parameters, words, _TREE_USAGE)
 
 
 def _parse_delete(words: Sequence[str]) -> DeleteRequest:
@@ -261,7 +308,7 @@ def own_completions(typed: str, *, is_topic: bool) -> list[str]:
         return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
     return [
         name
-        for name in (EXPLANATIONS if is_topic else ["report", "watch"])
+        for name in (EXPLANATIONS if is_topic else ["holder", "report", "usage", "watch"])
         if name.startswith(last)
     ]
 

@@ -18,7 +18,7 @@ _STEPS_MIN: Final = 2048
 
 @contextmanager
 def progress_bar(
-    label: str, length: int | None, *, is_hidden: bool = False
+    label: str, length: int | None, *, is_hidden: bool = False, steps_min: int = _STEPS_MIN
 ) -> Iterator[Callable[[int], None]]:
     """Show a bar if the standard error is a terminal. Yield the function that advances it."""
     if is_hidden or sys.stderr is None or not sys.stderr.isatty():
@@ -31,7 +31,7 @@ def progress_bar(
         label=label.ljust(9),
         show_pos=True,
         file=sys.stderr,
-        update_min_steps=_STEPS_MIN,
+        update_min_steps=steps_min,
     ) as bar:
         yield bar.update
         bar.update_min_steps = 0

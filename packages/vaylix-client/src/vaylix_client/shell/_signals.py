@@ -26,3 +26,18 @@ def exit_on_termination() -> Iterator[None]:
 
 def _exit(number: int, _frame: object) -> NoReturn:
     raise SystemExit(128 + number)
+
+
+@contextmanager
+def deferred_interrupt() -> Iterator[None]:
+    """Raise the first Ctrl-C only after the block, so that it leaves no half-updated state."""
+    before = signal.getsignal(signal.SIGINT)
+    if before is not signal.default_int_handler or current_thread() is not main_thread():
+        yield
+        return
+    signal.signal(signal.SIGINT, lambda *_: signal.signal(signal.SIGINT, before))
+    try:
+        yield
+    finally:
+        if signal.signal(signal.SIGINT, before) is before:
+            raise KeyboardInterrupt

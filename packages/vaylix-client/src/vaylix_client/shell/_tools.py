@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import time
+from dataclasses import asdict
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._screen import complain
-from vaylix_client.tools import PrefixDeletion
+from vaylix_client.shell._signals import deferred_interrupt
+from vaylix_client.tools import PrefixDeletion, Usage, find_holder
 from vaylix_protocol import CountReply
+from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_client._connection.steps import Steps
     from vaylix_client.blocking import Client
+    from vaylix_client.shell._own_commands import UsageRequest
     from vaylix_client.shell._screen import Screen
 
 T = TypeVar("T")
@@ -39,6 +44,60 @@ def delete_prefix(
     elif "*" in prefix:
         screen.hint("in a prefix, * is a plain character")
     screen.show(CountReply(deletion.deleted))
+
+
+def show_holder(client: Client, lock: bytes, screen: Screen) -> bool:
+    """Show the holder of a lock; return false if there is none."""
+    holder = _run(client, find_holder(client.read(lock)))
+    if holder is not None:
+        screen.show_document({"type": "holder", **asdict(holder)}, str(holder))
+    return holder is not None
+
+
+def show_usage(client: Client, request: UsageRequest, screen: Screen) -> None:
+    """Show the tree of a prefix. After Ctrl-C or an error, show the sample so far, and raise."""
+    usage, deadline = Usage(request.prefix.decode()), time.monotonic() + request.seconds
+    try:
+        with progress_bar("Scanning (Ctrl-C: sample)", 100, steps_min=1) as advance:
+            while (before := usage.scanned) < 1 and not (before and time.monotonic() > deadline):
+                with deferred_interrupt():
+                    _run(client, usage.next_page())
+                advance(int(100 * usage.scanned) - int(100 * before))
+    finally:
+        if usage.scanned:
+            screen.show_document(_usage_document(usage), _usage_text(usage))
+
+
+def _usage_document(usage: Usage) -> dict[str, object]:
+    unknown = ("bytes", "keys_without_expiry", "bytes_without_expiry") if usage.lacks else ()
+    return {
+        "type": "usage",
+        "is_sample": usage.scanned < 1,
+        "scanned": usage.scanned,
+        "lacks": usage.lacks or None,
+        "groups": [asdict(group) | dict.fromkeys(unknown) for group in usage.tree()],
+        "largest": [dict(zip(("key", "bytes", "expires"), k, strict=True)) for k in usage.largest],
+    }
+
+
+def _usage_text(usage: Usage) -> str:
+    row = "{:>14}  {:>5}  {:>10}  {:>9}  {}".format
+    lines = [row("BYTES", "SHARE", "KEYS", "NO EXPIRY", "PREFIX")]
+    for group in usage.tree():
+        size = f"{group.bytes:,}" if group.bytes else "-"
+        lasting = f"{group.bytes_without_expiry / group.bytes:.0%}" if group.bytes else "-"
+        lines.append(
+            row(size, f"{usage.share(group):.0%}", f"{group.keys:,}", lasting, group.label)
+        )
+    if usage.largest:
+        lines += ["", f"{'BYTES':>14}  EXPIRES  LARGEST KEYS"]
+    for key, count, expires in usage.largest:
+        lines.append(f"{count:14,}  {'yes' if expires else 'no':7}  {key}")
+    if usage.lacks:
+        lines += ["", usage.lacks]
+    if usage.scanned < 1:
+        lines += ["", f"SAMPLE: these figures cover {usage.scanned:.1%} of the keys."]
+    return "\n".join(map(escape_controls, lines))
 
 
 def _run(client: Client, operation: Steps[T]) -> T:

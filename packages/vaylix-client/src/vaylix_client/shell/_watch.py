@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING
 from vaylix_client._base.platform import wait_for_closed_pipe
 from vaylix_client.errors import ClientError
 from vaylix_client.shell._streams import unwritable_output
-from vaylix_protocol import Item as WireItem
-from vaylix_protocol import Items, OutputMode
+from vaylix_protocol import Items, OutputMode, make_item
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -50,7 +49,9 @@ def _as_reply(items: list[Item]) -> Items:
     times = (item.expires_at_ms - round(item.ttl * 1000) for item in items if item.ttl is not None)
     return Items(
         next(times, time.time_ns() // 1_000_000),
-        tuple(WireItem(i.key.encode(), i.value, i.revision, i.expires_at_ms) for i in items),
+        tuple(
+            make_item(i.key.encode(), i.value, i.revision, i.expires_at_ms, i.kind) for i in items
+        ),
     )
 
 

@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from vaylix_client._call import call_of, page
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client._connection.steps import Pause, send
-from vaylix_client.errors import AuthenticationError, ClientError, NotLeaderError
+from vaylix_client.errors import (
+    AuthenticationError,
+    ClientError,
+    NotLeaderError,
+    PermissionDeniedError,
+)
 from vaylix_protocol import Scan
 
 if TYPE_CHECKING:
@@ -35,6 +40,9 @@ def retried(call: Call[T]) -> Steps[T]:
     for attempt in range(1, _RETRIES_MAX + 1):
         try:
             return (yield from send(call))
+        except PermissionDeniedError as error:
+            error.hint = 'name a prefix within your grants; "show grants" lists them'
+            raise
         except ClientError as error:
             # The client has already looked for the leader, and more logins prolong a lockout.
             if not error.retryable or isinstance(error, NotLeaderError | AuthenticationError):
@@ -43,9 +51,12 @@ def retried(call: Call[T]) -> Steps[T]:
     return (yield from send(call))
 
 
+def pattern_of(prefix: str) -> str:
+    """Return a pattern for a literal prefix. It may match more: wildcards cannot be escaped."""
+    return prefix.partition("*")[0] + "*"
+
+
 def scan(prefix: str, cursor: int) -> Steps[tuple[int, list[str]]]:
     """Return the next cursor, and a page of the keys below a literal prefix."""
-    # A pattern cannot escape its wildcards. As such they match themselves, among others.
-    command = Scan(cursor, prefix.partition("*")[0] + "*", _PAGE_KEYS)
-    found = yield from retried(call_of(command, page))
+    found = yield from retried(call_of(Scan(cursor, pattern_of(prefix), _PAGE_KEYS), page))
     return found.cursor, [key for key in found.keys if key.startswith(prefix)]

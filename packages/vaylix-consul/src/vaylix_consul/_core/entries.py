@@ -23,6 +23,7 @@ from vaylix_consul._core.responses import HttpError
 # Re-exported: the rest of the package takes the stored form from this module.
 from vaylix_protocol.consul_keys import LOCK as LOCK  # noqa: PLC0414
 from vaylix_protocol.consul_keys import META as META  # noqa: PLC0414
+from vaylix_protocol.consul_keys import Lock as Lock  # noqa: PLC0414
 from vaylix_protocol.consul_keys import Meta as Meta  # noqa: PLC0414
 
 _MARK: Final = "␛".encode()
@@ -34,13 +35,6 @@ EMPTY_INDEX: Final = 1
 _T = TypeVar("_T")
 Items: TypeAlias = Mapping[bytes, vtp.Item]
 DelayMs: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=DELAY_MS_MAX)]
-
-
-class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The holder, which is empty after it was destroyed, and its lock delay."""
-
-    session: str
-    delay_ms: DelayMs
 
 
 class Entry(msgspec.Struct, gc=False):

@@ -26,7 +26,6 @@ from vaylix_consul._core.entries import (
     DELAY_MS_MAX,
     LOCK,
     META,
-    RESERVED,
     DelayMs,
     Entry,
     Items,
@@ -35,11 +34,11 @@ from vaylix_consul._core.entries import (
 )
 from vaylix_consul._core.fields import bad_body, duration_ms, json_of, record_of
 from vaylix_consul._core.responses import HttpError, not_offered
+from vaylix_protocol.consul_keys import SESSIONS as SESSIONS  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-SESSIONS: Final = RESERVED + b"sessions/"
 # A renewal needs a guard for each, and an ATOMIC has at most 256.
 HELD_KEYS_MAX: Final = 250
 # How long acquires wait if the node of a renewal fails after it has stored the mark.

@@ -85,6 +85,7 @@ from vaylix_protocol.commands._extensions import (
     MaintenanceOnFor,
     Recover,
     RecoverAfter,
+    ScanSizes,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -206,6 +207,7 @@ __all__ = [
     "RevokeRole",
     "Save",
     "Scan",
+    "ScanSizes",
     "Set",
     "SetNx",
     "SetTyped",
@@ -309,6 +311,7 @@ Command: TypeAlias = (
     | Recover
     | RecoverAfter
     | SetTyped
+    | ScanSizes
     | DumpDownload
     | DumpUpload
     | UnlockUser

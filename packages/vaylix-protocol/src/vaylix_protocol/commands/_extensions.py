@@ -215,6 +215,26 @@ class DumpUpload(CommandBase, frozen=True, gc=False):
     for_restore: bool = False
 
 
+class ScanSizes(CommandBase, frozen=True, gc=False):
+    """As `Scan`, with sizes. The reply has the next `cursor`, and `keys`.
+
+    That is a MessagePack array of `[key, bytes of key and value, whether it expires]`.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.SCAN_SIZES
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(U64, NAME),
+        reply=ReplyKind.ENTRIES,
+        permission="read",
+        queueable=False,
+        change=None,
+    )
+
+    cursor: int
+    pattern: str
+
+
 class Recover(CommandBase, frozen=True, gc=False):
     """Close the origin of a lost connection, and list the replies to its applied requests.
 

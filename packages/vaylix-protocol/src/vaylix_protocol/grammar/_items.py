@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol._replies import ItemPage
 from vaylix_protocol.grammar._text import escape_controls, format_data, format_table
+from vaylix_protocol.hashes import KIND, decode_hash
 
 if TYPE_CHECKING:
     from vaylix_protocol._coordination import Item
@@ -40,7 +41,8 @@ def items_json(reply: Items | ItemPage) -> str:
     items = [
         {
             "key": format_data(item.key),
-            "value": None if item.value is None else format_data(item.value),
+            "value": None if item.value is None or item.kind else format_data(item.value),
+            **({"fields": _fields(item)} if item.kind == KIND else {}),
             "revision": item.revision,
             "ttl_ms": _ttl_ms(item, reply.now_ms),
         }
@@ -63,9 +65,23 @@ def _rows(reply: Items | ItemPage | AtomicResult) -> list[tuple[str, str, str, s
 
 
 def _shown_value(item: Item) -> str:
+    if item.kind == KIND and (fields := _fields(item)):
+        return f"(hash) {json.dumps(fields, ensure_ascii=False)}"
     if item.value is not None and not item.kind:
         return format_data(item.value)
     return "(hash)" if item.revision else "(nil)"
+
+
+def _fields(item: Item) -> dict[str, str]:
+    return {format_data(name): format_data(data) for name, data in sorted_fields(item.value or b"")}
+
+
+def sorted_fields(value: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the fields of a hash; none for a malformed one, which a plugin could store."""
+    try:
+        return sorted(decode_hash(value).items())
+    except ValueError:
+        return []
 
 
 def _ttl_ms(item: Item, now_ms: int) -> int | None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-from typing import assert_never
+from typing import assert_never, cast
 
 import msgspec
 
 from vaylix_protocol import _replies as r
+from vaylix_protocol.grammar._items import sorted_fields
+from vaylix_protocol.hashes import KIND
 
 
 def json_line(reply: r.Reply) -> str:
@@ -38,12 +40,20 @@ def _object(reply: r.Reply) -> dict[str, object]:  # noqa: C901 - one case for e
             fields = {"code": code, "name": name, "message": message}
         case r.Sum() | r.Items() | r.ItemPage() | r.Changes() | r.Changed():
             fields = msgspec.to_builtins(reply, builtin_types=(bytes,))
+            for item in cast("list[dict[str, object]]", fields.get("items", ())):
+                _expand_hash(item)
         case r.AtomicResult():
             fields = msgspec.to_builtins(reply, builtin_types=(bytes,))
             fields["results"] = [_object(result) for result in reply.results]
         case _:
             assert_never(reply)
     return {"type": reply.kind.name.lower(), **fields}
+
+
+def _expand_hash(item: dict[str, object]) -> None:
+    if item.get("kind") == KIND:
+        pairs = sorted_fields(cast("bytes", item["value"]))
+        item.update(value=None, fields=[{"key": name, "value": value} for name, value in pairs])
 
 
 def _data(data: bytes) -> str | dict[str, str]:

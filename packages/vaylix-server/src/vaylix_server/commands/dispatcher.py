@@ -278,7 +278,7 @@ class Dispatcher:
             rights is not None
             and permission is not None
             # Its handler checks each key and prefix.
-            and not isinstance(command, vtp.Wait)
+            and not isinstance(command, vtp.Wait | vtp.ScanSizes)
             and not rights.permits_globally(Permission(permission))
         ):
             return self._caller.denial()

@@ -63,7 +63,13 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
 
 
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
-_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.DumpDownload, vtp.Wait}
+_NEEDS_READ_INDEX: Final = _about_users() | {
+    vtp.ShowGrants,
+    vtp.Backup,
+    vtp.DumpDownload,
+    vtp.Wait,
+    vtp.ScanSizes,
+}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(

@@ -15,6 +15,7 @@ from vaylix_server.commands.handlers import (
     ports,
     recover,
     session,
+    sizes,
     transactions,
     users,
     wait,
@@ -48,6 +49,7 @@ def record_of(kind: type[vtp.Command]) -> Record:
 COMMANDS: Final[Records] = {
     **data.COMMANDS,
     **atomic.COMMANDS,
+    **sizes.COMMANDS,
     **wait.COMMANDS,
     **recover.COMMANDS,
     **transactions.COMMANDS,

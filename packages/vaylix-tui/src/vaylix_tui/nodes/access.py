@@ -70,6 +70,7 @@ class Access:
         options = {
             "client_name": "vaylix-tui",
             **self.options,
+            "kinds": True,
             "authenticate": False,
             "connect_timeout_seconds": _CONNECT_SECONDS,
             "call_timeout_seconds": call_timeout_seconds,

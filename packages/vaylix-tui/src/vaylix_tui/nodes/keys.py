@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
-from vaylix_client.errors import NotLeaderError, UnsupportedCommandError
+from vaylix_client.errors import NotLeaderError, UnsupportedCommandError, WrongKindError
+from vaylix_client.tools import Holder, find_holder, run
+from vaylix_protocol.hashes import KIND, decode_hash
+from vaylix_tui.facts.listings import shown_key
 from vaylix_tui.nodes.runner import expecting
 
 if TYPE_CHECKING:
@@ -37,6 +42,14 @@ class KeyState:
     """`None` if the node has no revisions, or cannot confirm that it is current."""
     expires_at: float | None
     """By `time.monotonic`."""
+    holder: Holder | None = None
+    fields: bytes | None = None
+    """The fields of a hash, as text to show; `None` for a string."""
+
+    @property
+    def content(self) -> bytes:
+        """What is shown and copied as the value."""
+        return self.fields or self.value or b""
 
     @property
     def ttl_seconds(self) -> int | None:
@@ -65,29 +78,43 @@ async def scan(
                 break
 
 
-async def read(runner: Runner, node: NodeFacts, key: bytes) -> KeyState:
-    """Read a key, with its revision if the node can give it. Raise `ClientError`."""
+async def read(
+    runner: Runner, node: NodeFacts, key: bytes, *, is_http_lock: bool = False
+) -> KeyState:
+    """Read a key, with its revision and holder if the node can give them. Raise `ClientError`."""
+    ask = partial(runner.ask, node.address)
     if has_revisions(node):
         with suppress(NotLeaderError, UnsupportedCommandError):
             item = await runner.ask(node.address, Client.read(key))
-            return KeyState(key, item.value, item.revision, _deadline(item.ttl))
-    value, ttl = await asyncio.gather(
-        runner.ask(node.address, Client.get(key)), runner.ask(node.address, Client.ttl(key))
-    )
-    return KeyState(key, value, None, _deadline(ttl if isinstance(ttl, int) else None))
+            holder = await run(find_holder(item), ask) if is_http_lock else Holder.of(item)
+            fields = _fields(item.value or b"") if item.kind == KIND else None
+            return KeyState(key, item.value, item.revision, _deadline(item.ttl), holder, fields)
+    ttl = await runner.ask(node.address, Client.ttl(key))
+    expires_at = _deadline(ttl if isinstance(ttl, int) else None)
+    try:
+        return KeyState(key, await runner.ask(node.address, Client.get(key)), None, expires_at)
+    except WrongKindError:
+        return KeyState(key, b"", None, expires_at, fields=b"not readable without a leader")
+
+
+def _fields(value: bytes) -> bytes:
+    shown = {shown_key(name): shown_key(data) for name, data in sorted(decode_hash(value).items())}
+    return json.dumps(shown, ensure_ascii=False).encode()
 
 
 def _deadline(ttl_seconds: float | None) -> float | None:
     return None if ttl_seconds is None else time.monotonic() + ttl_seconds
 
 
-async def follow(runner: Runner, node: NodeFacts, key: bytes) -> AsyncIterator[KeyState]:
+async def follow(
+    runner: Runner, node: NodeFacts, key: bytes, *, is_http_lock: bool = False
+) -> AsyncIterator[KeyState]:
     """Yield the state of a key now, and after each change. Raise `ClientError`.
 
     It ends if the node gives no revision. Unlike `Client.watch` it keeps the runner's connection
     for long polls, so that following another key needs no login, and it repeats no refused one.
     """
-    while (state := await read(runner, node, key)).revision is not None:
+    while (state := await read(runner, node, key, is_http_lock=is_http_lock)).revision is not None:
         yield state
         await asyncio.sleep(_FOLLOW_PAUSE_SECONDS)
         tag = vtp.Tag(state.revision, int(state.value is not None))

@@ -180,7 +180,7 @@ class ConsoleScreen(Screen[None]):
         """Return the tab bar. `joint` stands between digit and title; `None` omits the titles."""
         parts = []
         for digit, screen in self.console.tabs.items():
-            if screen is self:
+            if screen.title_text == self.title_text:
                 label, margin = f"{digit}{joint or ' '}{screen.title_text}", gap[1:]
                 parts.append(line((f"{margin}{label}{margin}", "bold reverse")))
             else:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 
 LIFETIME_HINT: Final = "For example 90, 10m, 1h30m, 7d, or never."
+_HASH_REMEDY: Final = "Change its fields with HSET on the Redis port."
 _EDITED_BYTES_MAX: Final = 64 * 1024
 # The editor would draw these raw, or save them as other line ends.
 _NOT_EDITABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
@@ -51,6 +52,8 @@ def new_form(console: ScreenContext) -> Form:
 
 def edit_form(console: ScreenContext, state: KeyState) -> Form:
     """Return the form that replaces a value if its revision is unchanged; or raise `InputError`."""
+    if state.fields is not None:
+        raise InputError(f"This key is a hash. {_HASH_REMEDY}")
     if state.revision is None:
         raise InputError(
             "Editing needs a revision to guard the save, and the server gives none now."
@@ -69,6 +72,8 @@ def edit_form(console: ScreenContext, state: KeyState) -> Form:
         assert isinstance(reply, vtp.AtomicResult)
         if not reply.succeeded:
             console.say("")
+            if reply.items[0].kind:
+                raise InputError(f"CONFLICT, not saved: the key is a hash now.\n{_HASH_REMEDY}")
             # The user has now seen this state, so the next save is guarded by it.
             revision = reply.items[0].revision
             raise InputError(_conflict(reply.items[0]))

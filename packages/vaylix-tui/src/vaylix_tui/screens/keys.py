@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError
+from vaylix_protocol.consul_keys import LOCK
 from vaylix_tui.facts.listings import shown_key, shown_value, text_start
 from vaylix_tui.facts.node import as_number
 from vaylix_tui.facts.text import Grade, duration, number, size
@@ -17,6 +18,7 @@ from vaylix_tui.nodes import keys
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
 from vaylix_tui.screens.table import TableScreen
+from vaylix_tui.screens.usage import UsageScreen
 from vaylix_tui.widgets.lines import DIM, KEY, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
@@ -49,6 +51,7 @@ class KeysScreen(TableScreen):
         Action(
             "slash", "Filter", "Filter by a part of the key, or a pattern with *", "find", "read"
         ),
+        Action("u", "Usage", "Show what takes the memory, as a tree", "usage", "read"),
         Action("n", "New", "Create a key", "new", "write", changes=True),
         Action("e", "Edit", "Edit the value", "edit", "write", changes=True),
         Action("t", "TTL", "Set the time to live of the key", "expire", "write", changes=True),
@@ -134,10 +137,10 @@ class KeysScreen(TableScreen):
         if text and "*" not in text:
             # A whole name needs no scan, which takes long among many keys.
             with suppress(ClientError):
-                if await runner.run(node.address, vtp.Exists(text.encode())) == vtp.Bool(
-                    value=True
-                ):
-                    found.add(text.encode())
+                for name in (text.encode(), text.encode() + LOCK):
+                    if await runner.run(node.address, vtp.Exists(name)) != vtp.Bool(value=True):
+                        break
+                    found.add(name)
         try:
             async with aclosing(keys.scan(runner, node, patterns)) as scan:
                 async for page in scan:
@@ -273,7 +276,10 @@ class KeysScreen(TableScreen):
         self._follow_selected(node, selected)
 
     async def _read(self, node: NodeFacts, wanted: list[bytes]) -> None:
-        reads = (keys.read(self.console.runner, node, key) for key in wanted)
+        reads = (
+            keys.read(self.console.runner, node, key, is_http_lock=self._is_http_lock(key))
+            for key in wanted
+        )
         for state in await asyncio.gather(*reads, return_exceptions=True):
             if isinstance(state, ClientError):
                 self.console.say(f"{node.name}: {state.message} ({state.code})", Grade.BAD)
@@ -282,6 +288,9 @@ class KeysScreen(TableScreen):
             else:
                 self._keep(state)
         self._draw()
+
+    def _is_http_lock(self, key: bytes) -> bool:
+        return shown_key(key + LOCK) in self._found
 
     def _keep(self, state: KeyState) -> None:
         """Store a state, unless the follower has delivered a newer one meanwhile."""
@@ -302,7 +311,9 @@ class KeysScreen(TableScreen):
     async def _follow(self, node: NodeFacts, key: bytes) -> None:
         # After a failure the key is polled, and the next poll tries to follow it again.
         with suppress(ClientError):
-            async for state in keys.follow(self.console.runner, node, key):
+            async for state in keys.follow(
+                self.console.runner, node, key, is_http_lock=self._is_http_lock(key)
+            ):
                 self._is_live = True
                 if not self.console.fleet.paused_at:
                     self._keep(state)
@@ -327,7 +338,7 @@ class KeysScreen(TableScreen):
         if state.value is None:
             return Row(name, (name, "–", "–", "(deleted or expired)"))
         ttl = "–" if state.ttl_seconds is None else duration(state.ttl_seconds)
-        return Row(name, (name, str(state.revision or "–"), ttl, _preview(state.value)))
+        return Row(name, (name, str(state.revision or "–"), ttl, _preview(state)))
 
     @property
     def _selected(self) -> KeyState | None:
@@ -340,12 +351,16 @@ class KeysScreen(TableScreen):
         state, (width, height) = self._selected, self.app.size
         lines = []
         if state is not None and state.value is not None:
-            kind, texts = shown_value(state.value, as_hex=self._as_hex, bytes_max=_SHOWN_BYTES_MAX)
+            kind, texts = shown_value(
+                state.content, as_hex=self._as_hex, bytes_max=_SHOWN_BYTES_MAX
+            )
             ttl = state.ttl_seconds
-            parts = [shown_key(state.key), size(len(state.value)), kind]
+            parts = [shown_key(state.key), size(len(state.value)), "hash" if state.fields else kind]
             parts.append("never expires" if ttl is None else f"expires in {duration(ttl)}")
             parts += ["live"] * self._is_live
             lines = [line((f"─ {' · '.join(parts)} ".ljust(width, "─"), KEY))]
+            if state.holder is not None:
+                lines += wrapped([line((f" held by {state.holder}", "bold"))], width)
             if state.revision and width < _REVISIONS_FROM_WIDTH:
                 lines.append(line((f" revision {state.revision}", DIM)))
             lines += wrapped((line(f" {each[: width * height]}") for each in texts[:height]), width)
@@ -356,7 +371,12 @@ class KeysScreen(TableScreen):
     def do_open(self) -> None:
         """Show the whole value."""
         if (state := self._selected) is not None:
-            self.console.read_value(shown_key(state.key), state.value or b"", as_hex=self._as_hex)
+            self.console.read_value(shown_key(state.key), state.content, as_hex=self._as_hex)
+
+    def do_usage(self) -> None:
+        """Show the tree; for a user with grants on prefixes, that of the first."""
+        self.console.say("")
+        self.app.switch_screen(UsageScreen(self.console.fleet.rights.readable[0].partition("*")[0]))
 
     def do_hex(self) -> None:
         """Toggle between text and hex."""
@@ -366,7 +386,7 @@ class KeysScreen(TableScreen):
     def do_copy(self) -> None:
         """Copy the value."""
         if (state := self._selected) is not None:
-            self.console.copy(shown_key(state.value or b""))
+            self.console.copy(shown_key(state.content))
 
     def do_new(self) -> None:
         """Create a key."""
@@ -409,6 +429,9 @@ class KeysScreen(TableScreen):
         self.prompt.open("delete prefix ", prefix, self.console.operations.delete_prefix, hint=hint)
 
 
-def _preview(value: bytes) -> str:
-    text = text_start(value, 400)
-    return f"0x{value[:200].hex()}" if text is None else text
+def _preview(state: KeyState) -> str:
+    if state.holder is not None:
+        return f"(lock) {state.holder}"
+    if (text := text_start(state.content, 400)) is None:
+        return f"0x{state.content[:200].hex()}"
+    return f"(hash) {text}" if state.fields else text

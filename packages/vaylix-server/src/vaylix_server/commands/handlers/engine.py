@@ -113,6 +113,7 @@ def serves(engine: Engine, extension: Opcode) -> bool:
         Opcode.READ_CHANGES,
         Opcode.DUMP_DOWNLOAD,
         Opcode.DUMP_UPLOAD,
+        Opcode.SCAN_SIZES,
     }
 
 

@@ -1,0 +1,98 @@
+"""Who holds a lock of the client or of the HTTP port. Pure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._connection.steps import send
+from vaylix_client._locks.owner_id import host_and_pid
+from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
+from vaylix_protocol.consul_keys import LOCK, SESSIONS, Lock
+
+if TYPE_CHECKING:
+    from vaylix_client._connection.steps import Steps
+    from vaylix_client._item import Item
+
+_SHOWN_LENGTH_MAX: Final = 80
+# Any client can write any value into the keys of the HTTP port.
+_UNREADABLE: Final = (ValueError, msgspec.DecodeError, RecursionError)
+
+
+class _Session(msgspec.Struct):
+    name: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Holder:
+    """What the holder of a lock says about itself; `None` is unknown. `str()` is safe to print.
+
+    - `host`: a `*` stands for the middle of a long name.
+    - `session`, `session_name`: of the HTTP port. `is_lock_delay` means that the session has ended.
+    - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
+    """
+
+    host: str | None = None
+    pid: int | None = None
+    value: str | None = None
+    session: str | None = None
+    session_name: str | None = None
+    is_lock_delay: bool = False
+    ttl: float | None = None
+
+    @classmethod
+    def of(cls, item: Item) -> Holder | None:
+        """Return the holder if the item is a lock of a client."""
+        if item.value is None or item.lock_value is None or item.ttl is None:
+            return None
+        host, pid = host_and_pid(item.value.partition(b":")[0])
+        value = item.lock_value.decode(errors="backslashreplace")
+        return cls(host=host, pid=pid, value=value, ttl=item.ttl)
+
+    def __str__(self) -> str:
+        texts = {"session": self.session, "name": self.session_name, "host": self.host}
+        parts = [f"{name} {text[:_SHOWN_LENGTH_MAX]!r}" for name, text in texts.items() if text]
+        if self.is_lock_delay:
+            parts = ["the lock delay of an ended session"]
+        parts = parts or ["a client that names no host"]
+        if self.pid:
+            parts.append(f"process {self.pid}")
+        if self.value:
+            parts.append(f"value {self.value[:_SHOWN_LENGTH_MAX]!r}")
+        return ", ".join([*parts, "no expiry" if self.ttl is None else f"{self.ttl:.1f} s left"])
+
+
+def session_holder(companion: Item) -> Holder | None:
+    """Return the holder that the item of `K␛lock` names."""
+    try:
+        lock = msgspec.json.decode(companion.value or b"", type=Lock)
+    except _UNREADABLE:
+        return None
+    ttl = None if companion.ttl is None else round(companion.ttl - lock.delay_ms / 1000, 3)
+    if not lock.session or (ttl is not None and ttl <= 0):
+        return Holder(is_lock_delay=True, ttl=companion.ttl)
+    return Holder(session=lock.session, ttl=ttl)
+
+
+def find_holder(item: Item) -> Steps[Holder | None]:
+    """Return the operation that finds the holder of an item, as far as the user may read it."""
+    if (holder := Holder.of(item)) is not None:
+        return holder
+    # A name without room for the suffix is no key of the HTTP port.
+    with suppress(QuotaExceededError):
+        holder = session_holder((yield from send(ReadCommands.read(item.key.encode() + LOCK))))
+    if holder is None or holder.session is None:
+        return holder
+    if item.value is None:
+        # Another port has deleted the key, which frees it.
+        return None
+    with suppress(PermissionDeniedError, QuotaExceededError, *_UNREADABLE):
+        record = yield from send(ReadCommands.read(SESSIONS + holder.session.encode()))
+        session = msgspec.json.decode(record.value or b"", type=_Session)
+        holder = replace(holder, host=session.node or None, session_name=session.name or None)
+    return holder
