@@ -1,14 +1,19 @@
 """What the comparison with Valkey cannot show of hashes: size, grants, upgrades and contention."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
-from support.resp import NULL_ARRAY, login_with, serve_resp
+from support.resp import NULL_ARRAY, RespServer, login_with, serve_resp, serve_valkey, words_of
+from support.resp_random import compare
 from vaylix_protocol import Ok, SetTyped
 from vaylix_protocol.hashes import KIND, Hash, encode_hash
+from vaylix_server import Settings
+from vaylix_server.testing import MemoryEngine, serve_in_memory
 
 FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
+ON_ENGINE = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="unused")
 FILL = ["HSET", "h", *(word for pair in FIELDS.items() for word in pair)]
 
 
@@ -185,3 +190,31 @@ async def test_concurrent_commands_and_scripts_lose_no_field_and_no_increment(tm
         clients = [await server.login() for _ in range(4)]
         await asyncio.gather(*map(work, clients, "abcd"))
         assert await clients[0].ask_all("HLEN h", "HGET h n") == [61, b"120"]
+
+
+@pytest.mark.medium
+async def test_a_data_engine_gives_the_replies_of_valkey(tmp_path):
+    commands = ["HSET h a 1 b 2", "EXPIREAT h 9000000000", "HINCRBY h a 1", "GET h", "MGET h"]
+    commands += ["COPY h c", "RENAME h g", "EXPIRETIME g", "DELIFEQ g x", "SET c v", "HLEN c"]
+    commands += [in_script("HDEL g b"), "HGETALL g", "TYPE g", "SCAN 0 COUNT 4096 TYPE hash"]
+    async with (
+        serve_valkey() as valkey,
+        serve_in_memory(tmp_path, ON_ENGINE, extra_plugins=[MemoryEngine()]) as memory,
+    ):
+        ours, theirs = await RespServer(memory).login(), await valkey.connect()
+        with closing(ours.writer):
+            for command in map(words_of, commands):
+                compare([command], [await ours.ask(command)], [await theirs.ask(command)])
+
+
+async def test_a_data_engine_without_kinds_refuses_a_hash(tmp_path):
+    class OfStrings(MemoryEngine):
+        stores_revisions, stores_kinds = True, False
+
+    async with serve_in_memory(tmp_path, ON_ENGINE, extra_plugins=[OfStrings()]) as memory:
+        client = await RespServer(memory).login()
+        with closing(client.writer):
+            refusal, *others = await client.ask_all("HSET h f v", "INCRBYFLOAT n 1", "EXISTS h")
+        assert refusal.text.endswith("[SRV-016]")
+        assert "engine" in refusal.text
+        assert others == [b"1", 0]
