@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import psycopg
 import pytest
 
+from support.cockroach import until
 from vaylix_postgres import PostgresStore, _cockroach, vaylix_data_engines
 from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, TrackedChange
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
@@ -117,6 +118,21 @@ async def test_a_server_that_freezes_within_its_writes_costs_the_others_one_time
             with pytest.raises(psycopg.errors.SerializationFailure):
                 frozen.commit()
         assert (await store.read([KEY])).entries[KEY].value == b"new"
+
+
+async def test_a_write_to_a_tiny_table_does_not_wait_for_another_key(cockroach):
+    database = cockroach.new_database()
+    url = cockroach.url(database, 0)
+    async with store_at(url) as store:
+        await write(store, b"old")
+        cockroach.sql("CREATE STATISTICS tiny FROM vaylix_entries", database, 0)
+        plan = "EXPLAIN (OPT, VERBOSE) SELECT id FROM vaylix_entries"
+        until(lambda: "[rows=1]" in str(cockroach.sql(plan, database, 0)))
+        with psycopg.connect(url, client_encoding="utf8") as other:
+            other.execute("UPDATE vaylix_entries SET value = 'locked' WHERE true")
+            other.execute("SELECT value FROM vaylix_entries")
+            async with asyncio.timeout(20):
+                await store.transact([b"free"], lambda _: {b"free": Entry(b"", 1, 0)})
 
 
 async def test_a_refused_write_is_known_to_have_changed_nothing(cockroach):

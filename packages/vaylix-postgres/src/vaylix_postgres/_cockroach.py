@@ -109,10 +109,17 @@ _SCAN: Final = _SELECT % (
     b"''::BYTES",
     b"id >= $1:::BYTES AND version <> 0 ORDER BY id LIMIT $2:::INT8",
 )
-_WRITE: Final = b"""
+# UPSERT joins its rows with the table to maintain the index. While the statistics show few keys,
+# the planner would scan the whole table for that, and conflict with every write. It takes no hint
+# there, but each of these true conditions lowers its estimate of the rows, until it looks them up.
+_PREFER_LOOKUPS: Final = b" AND ".join(b"length(id) > %d" % size for size in range(6))
+_WRITE: Final = (
+    b"""
 UPSERT INTO vaylix_entries SELECT * FROM ROWS FROM (
     unnest($1:::BYTES[]), unnest($2:::BYTES[]), unnest($3:::INT8[]), unnest($4:::INT8[]),
-    unnest($5:::INT8[]))"""
+    unnest($5:::INT8[])) AS written(id) WHERE """
+    + _PREFER_LOOKUPS
+)
 _REMOVE: Final = b"DELETE FROM vaylix_entries WHERE " + _NAMED
 _ADD_DUE: Final = b"UPSERT INTO vaylix_due SELECT unnest($1:::BYTES[])"
 _REMOVE_DUE: Final = b"DELETE FROM vaylix_due WHERE due = ANY($1:::BYTES[])"
