@@ -174,6 +174,18 @@ def test_ctrl_c_shows_whole_pages_as_a_sample(client, shell, monkeypatch):
         signal.signal(signal.SIGINT, before)
 
 
+@pytest.mark.parametrize(("count", "padding"), [(4200, 0), (1100, 1000)])
+def test_a_shard_that_exceeds_a_page_comes_in_parts(client, shell, count, padding):
+    # A text that is followed by its CRC has a constant CRC.
+    texts = (b"x" * padding + b"%d" % n for n in range(100_000))
+    names = (text + crc32(text).to_bytes(4, "little") for text in texts)
+    keys = list(filter(bytes.isascii, names))[:count]
+    for start in range(0, count, 100):
+        client.mset(dict.fromkeys(keys[start : start + 100], ""))
+    assert usage_of(shell, "--seconds", "0")["groups"][0]["keys"] < count
+    assert usage_of(shell)["groups"][0]["keys"] == count
+
+
 def test_usage_and_holder_show_nothing_beyond_the_grants(server, client, shell):
     fill(client, "app/{}", 6000)
     client.mset({"a?/1": "", "ab/secret": ""})

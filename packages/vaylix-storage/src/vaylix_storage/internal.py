@@ -3,7 +3,7 @@
 from vaylix_storage._text import as_utf8
 from vaylix_storage.keyspace._excerpt import sparse_prefix
 from vaylix_storage.keyspace._results import TypedItem, item_bytes, make_item
-from vaylix_storage.keyspace._scan import restricted_page, scan_page
+from vaylix_storage.keyspace._scan import restricted_page, shard_page
 from vaylix_storage.keyspace._table import SHARD_COUNT, revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
 from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
@@ -18,7 +18,7 @@ __all__ = [
     "restricted_page",
     "revision_advance",
     "revision_before",
-    "scan_page",
+    "shard_page",
     "sparse_prefix",
     "with_revision",
 ]

@@ -76,6 +76,27 @@ def scan_page(
     return ScanPage(0, sorted(page.found)), page.visits
 
 
+def shard_page(table: Table, cursor: int, prefix: bytes) -> tuple[ScanPage, int] | None:
+    """Return the keys of the next shard that have a prefix, and the cost in key visits.
+
+    They need no order, which saves most of the time of `scan_page`. Dead keys are among them.
+    Returns None for a cursor within a shard, and for a shard that exceeds a page.
+    """
+    shard_index, offset = divmod(position_at(cursor), 1 << _SHARD_SHIFT)
+    shard_index = table.next_filled(shard_index)
+    if shard_index >= SHARD_COUNT:
+        return ScanPage(0, []), 0
+    if offset or table.count_in(shard_index) > VISITS_MAX:
+        return None
+    shard = table.keys_in(shard_index)
+    keys = [key for key in shard if key.startswith(prefix)]
+    length_cost = sum([len(key) for key in keys]) >> _VISIT_SHIFT
+    if length_cost > VISITS_MAX:
+        return None
+    end = cursor_at(shard_index + 1 << _SHARD_SHIFT) if shard_index + 1 < SHARD_COUNT else 0
+    return ScanPage(end, keys), max(1, len(keys), len(shard) >> _SORT_SHIFT) + length_cost
+
+
 class _Page:
     """The keys that a SCAN has found so far, and how many it may still visit."""
 
