@@ -232,4 +232,6 @@ def main() -> None:
 def _send(message: bytes) -> None:
     rest = memoryview(frame(message))
     while rest:
-        rest = rest[os.write(_SOCKET, rest) :]
+        # Not within the slice: mypyc 2.4 evaluates the bounds of a memoryview twice.
+        sent = os.write(_SOCKET, rest)
+        rest = rest[sent:]
