@@ -36,11 +36,11 @@ _EXPIRE_CONDITIONS: Final = {each.name.encode(): each for each in port.ExpireCon
 
 def plain(reply: vtp.Reply) -> Value:
     """Return the reply as it is, with 0 and 1 for a boolean, and an ATOMIC's only result."""
-    if isinstance(reply, vtp.Value):
+    if type(reply) is vtp.Value:
         return reply.data
-    if isinstance(reply, vtp.Ok):
+    if type(reply) is vtp.Ok:
         return OK
-    if isinstance(reply, vtp.NotFound):
+    if type(reply) is vtp.NotFound:
         return None
     if isinstance(reply, vtp.Strings):
         return list(reply.values)

@@ -80,11 +80,15 @@ class JobService:
     def submit(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
         """Authorize, carry out and audit a job; `done` is as for `Pending`, at once or later.
 
-        The steps of a transaction were authorized when they were queued. For scripts the check of
-        their batch is enough, unless this connection has checks of its own, such as a rate limit.
+        The steps of a transaction were authorized when they were queued. For other jobs the check
+        of their batch is enough, unless a value may be too large or this connection has checks of
+        its own, such as a rate limit.
         """
         pending = Pending(client, job, done)
-        if not (job.is_exec or (job.has_script and client.accepts_runs)):
+        is_usual = job.has_script or (
+            job.key_count > 0 and job.size_bytes <= self.limits.value_bytes_max
+        )
+        if not (job.is_exec or (is_usual and client.accepts_runs)):
             if len(job.steps) == 1 or not allows_all(client, job.keys, may_write=job.may_write):
                 _exhaust(pending.authorize())
                 job = pending.job

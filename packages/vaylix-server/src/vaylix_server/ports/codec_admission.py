@@ -10,11 +10,14 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 import vaylix_protocol as vtp
+from vaylix_protocol.hashes import KIND
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.commands.translate import bounded, reply_bytes_max_of
 from vaylix_server.connections.admission import NativeAdmission
+from vaylix_server.state.machine import KINDS_VERSION
 from vaylix_server.write.run_cursor import RunCursor
+from vaylix_storage import commands as log
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -46,9 +49,30 @@ class CodecAdmission:
             return None
         try:
             logged = record.translate(command)
-            data = _ENCODE(bounded(logged, _REPLY_BYTES_MAX) if is_write(logged) else logged)
+            checked = self._without_kinds(logged) if type(logged) is log.Atomic else logged
+            data = _ENCODE(bounded(checked, _REPLY_BYTES_MAX) if is_write(checked) else checked)
         except Exception:  # noqa: BLE001 - a plugin may pass any object; `checked_command` tells.
             return None
         self._caller.refresh_rights()
         span = self._native.take(RunCursor(data, 1, _NO_SOURCE), 1, reads_apart=False)
         return None if span is None else (logged, len(data))
+
+    def _without_kinds(self, atomic: log.Atomic) -> log.Atomic:
+        """Replace each valid write of a hash by a SET, which has the same limits and permission.
+
+        Native code admits no `SetTyped`, since it cannot check the value. A port is trusted.
+        """
+        if self._caller.services.write_path.state_machine_version < KINDS_VERSION:
+            return atomic
+        parts = [
+            log.Set(part.key, part.value)
+            if type(part) is log.SetTyped and _is_valid(part)
+            else part
+            for part in atomic.commands
+        ]
+        return log.Atomic(atomic.guards, tuple(parts))
+
+
+def _is_valid(write: log.SetTyped) -> bool:
+    kind, expiry = write.kind, write.expires_at_ms
+    return type(kind) is int and kind == KIND and type(expiry) is int and 0 <= expiry < 2**63
