@@ -6,10 +6,12 @@ import random
 import pytest
 
 from support.resp import login_with, serve_resp
+from vaylix_resp._connection.codec import LEADING_COMMANDS_MAX
 from vaylix_resp._connection.pipeline import DIRECT_COMMANDS_MAX, SCRIPTS_MAX
 from vaylix_resp._jobs import evaluation
 from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.process import WorkerProcess
+from vaylix_storage.encoded import IS_NATIVE
 
 pytestmark = pytest.mark.medium
 
@@ -60,6 +62,19 @@ async def test_a_long_run_of_direct_commands_leaves_the_pipeline(tmp_path):
         for count, sync_count in ((DIRECT_COMMANDS_MAX, 1), (DIRECT_COMMANDS_MAX + 1, 2)):
             before = metrics_of(server).write_batches
             await client.ask_all("INCRBYFLOAT f 1", *["INCR c"] * count)
+            assert metrics_of(server).write_batches == before + sync_count
+
+
+@pytest.mark.skipif(
+    not IS_NATIVE, reason="the native module is not built here, or VAYLIX_PURE is set"
+)
+async def test_a_few_direct_commands_share_the_sync_of_the_evaluated_one_behind_them(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        for count, sync_count in ((LEADING_COMMANDS_MAX, 1), (LEADING_COMMANDS_MAX + 1, 2)):
+            before = metrics_of(server).write_batches
+            replies = await client.ask_all(*[f"INCR {count}"] * count, f"INCRBYFLOAT {count} 0")
+            assert replies == [*range(1, count + 1), b"%d" % count]
             assert metrics_of(server).write_batches == before + sync_count
 
 

@@ -30,12 +30,14 @@ if TYPE_CHECKING:
 
     from vaylix_resp._connection.router import Resume
     from vaylix_resp._direct.runs._native import Decoder
-    from vaylix_server.wire_protocols import Client, CodecEvent, ServiceContext
+    from vaylix_server.wire_protocols import Client, CodecEvent, RequestRun, ServiceContext
 
 # Commands and runs of one call. The rest waits as input, where backpressure reaches it.
 MESSAGES_PER_CALL_MAX: Final = 64
 # The steps of the parser in one call: about a millisecond.
 STEPS_PER_CALL_MAX: Final = 1024
+# So many direct commands before an evaluated one cost less in its pipeline than their own sync.
+LEADING_COMMANDS_MAX: Final = 4
 # A web page can make a browser send these to any port, with commands in the body.
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
 
@@ -102,9 +104,12 @@ class RespCodec:
         if decoder is not None and not self.one_at_a_time:
             run: object = decoder.take(data, 0)
             if run is not None:
-                events, offset = cast("list[CodecEvent]", [run]), decoder.end
-                if offset == len(data):
-                    return events
+                end: int = decoder.end
+                if end == len(data):
+                    return cast("list[CodecEvent]", [run])
+                taken = cast("RequestRun", run)
+                if taken.count > LEADING_COMMANDS_MAX:
+                    events, offset = [taken], end
         if not self._is_closed:
             self._parser.feed(data, offset)
         return self._decode(events)
@@ -164,8 +169,9 @@ class RespCodec:
             if decoder is not None and (not events or self._usable_decoder() is not None):
                 run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
                 if run is not None:
-                    parser.offset = decoder.end
-                    events.append(run)
+                    self._add_run(run, events, decoder)
+                    if self._is_paused:
+                        break
                     continue
             arguments = self._next_arguments(decoder)
             if arguments is None:
@@ -173,6 +179,20 @@ class RespCodec:
             if arguments and self._ends_call(arguments, events, decoder):
                 break
         return False
+
+    def _add_run(self, run: RequestRun, events: list[CodecEvent], decoder: Decoder) -> None:
+        """Add a run; or, for a short one before an evaluated command, a pipeline of them all."""
+        parser, end = self._parser, decoder.end
+        following = decoder.split(parser.data, end) if run.count <= LEADING_COMMANDS_MAX else None
+        first = None if following is None else decoder.split(parser.data, parser.offset)
+        pause = self._router.begin_before(first, following) if first and following else None
+        if pause is None:
+            parser.offset = end
+            events.append(run)
+        else:
+            parser.offset = decoder.end
+            events += self._noted([pause])
+            self._fill_pipeline(decoder)
 
     def _next_arguments(self, decoder: Decoder | None) -> list[bytes] | None:
         """Do as `Parser.next_command`; natively if the command is short and complete."""

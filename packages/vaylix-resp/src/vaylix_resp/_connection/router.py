@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import find_command
+from vaylix_resp._commands import COMMANDS, find_command
 from vaylix_resp._commands.databases import EVALS, with_stored_keys
 from vaylix_resp._commands.sizes import (
     arguments_max,
@@ -47,6 +47,7 @@ Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
 
 # A longer command is not worth preparing twice, which happens if it does not fit.
 _JOINING_WORDS_MAX: Final = 256
+_NEVER_DIRECT: Final = EVALS | {name for name, each in COMMANDS.items() if each.direct is None}
 _MULTI: Final = Fixed("MULTI", OK)
 _QUEUED: Final = Fixed("", QUEUED)
 _NOT_LOGGED_IN: Final = vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED)
@@ -108,6 +109,14 @@ class Router:
         if step is not None and transaction.is_open:
             return transaction.try_queue(step) and pipeline.add(_QUEUED)
         return step is not None and pipeline.add(step)
+
+    def begin_before(self, words: list[bytes], later: list[bytes]) -> Pause | None:
+        """Begin a pipeline with a direct command, if a later command would begin one anyway."""
+        if later[0].upper() not in _NEVER_DIRECT or not self._client.is_authenticated:
+            return None
+        step = self._joining_step(words)
+        # The values of several keys may exceed a limit of evaluations.
+        return self.pipeline.begin(step) if isinstance(step, Call) and len(step.keys) == 1 else None
 
     def _joining_step(self, words: list[bytes]) -> Step | None:
         size = payload_bytes(words)
