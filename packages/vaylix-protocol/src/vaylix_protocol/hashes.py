@@ -30,6 +30,7 @@ _PAGE_FIELDS_MAX: Final = 128
 # What a page adds to a value beside its bytes, at most.
 _PAGE_HEADER_BYTES: Final = 16
 _PAGED: Final = b"\x92"
+_ONE_START: Final = [0]
 _EMPTY_PAGE: Final = b"\x80"
 # The bytes of the length of a map, by its first byte; a shorter map has it in that byte.
 _LENGTH_BYTES: Final = {0xDE: 2, 0xDF: 4}
@@ -78,7 +79,7 @@ class Hash:
         self.size = len(value)
         """An upper bound of `len(value)` that needs no encoding; 0 without fields."""
         self._starts, self._pages = (
-            _DECODE_PAGED(value) if value[:1] == _PAGED else ([0], [value or _EMPTY_PAGE])
+            _DECODE_PAGED(value) if value[:1] == _PAGED else (_ONE_START, [value or _EMPTY_PAGE])
         )
 
     @property
@@ -113,6 +114,11 @@ class Hash:
 
     def updated(self, changes: Mapping[bytes, bytes | None]) -> tuple[Hash, int]:
         """Return the hash after changes, where None deletes, and how many fields it has gained."""
+        # The usual write, which sets fields of a small hash, needs no paging.
+        if len(self._pages) == 1 and None not in changes.values():
+            old = _DECODE_PAGE(self._pages[0])
+            if 0 < len(new := {**old, **changes}) <= _PAGE_FIELDS_MAX:
+                return Hash(_ENCODE(new)), len(new) - len(old)
         starts, pages, gained = self._starts.copy(), self._pages.copy(), 0
         for index, group in self._by_page(changes):
             page = _DECODE_PAGE(pages[index])

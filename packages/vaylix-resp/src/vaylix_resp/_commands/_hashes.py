@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands._numbers import (
@@ -62,7 +61,11 @@ def get_all(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 
 def _flattened(page: dict[bytes, bytes]) -> Iterable[bytes]:
-    return chain.from_iterable(page.items())
+    strings: list[bytes] = []
+    for name, value in page.items():
+        strings.append(name)
+        strings.append(value)
+    return strings
 
 
 def list_each(

@@ -98,8 +98,8 @@ def expire(
     entries: Entries, arguments: Sequence[bytes], *, unit_ms: int, is_relative: bool
 ) -> Value:
     """EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT key time [NX | XX | GT | LT]."""
-    name, key, time, *words = arguments
-    conditions = _conditions(words) if words else None
+    name, key, time = arguments[0], arguments[1], arguments[2]
+    conditions = _conditions(arguments[3:]) if len(arguments) > 3 else None
     time_ms = parse_integer(time) * unit_ms
     expires_at_ms = time_ms + (entries.now_ms if is_relative else 0)
     if time_ms < I64_MIN or expires_at_ms > I64_MAX:

@@ -34,6 +34,8 @@ def parse_integer(text: bytes) -> int:
     """Return a decimal of 64 bits in canonical form; raise `Error` for `007`, `+1` and the like."""
     if len(text) == 1 and 0 <= text[0] - _ZERO <= 9:
         return text[0] - _ZERO
+    if len(text) < 19 and text.isdigit() and text[0] != _ZERO:
+        return int(text)
     if _INTEGER.fullmatch(text) and I64_MIN <= (number := int(text)) <= I64_MAX:
         return number
     raise Error("ERR value is not an integer or out of range")

@@ -182,7 +182,10 @@ def _counter(name: str, arity: int, sign: int) -> DataCommand:
 
 
 def _expire(name: str, unit_ms: int, *, is_relative: bool) -> DataCommand:
-    evaluate = partial(keys.expire, unit_ms=unit_ms, is_relative=is_relative)
+    # Each write of a session calls this, and a `partial` would build a dict of its keywords.
+    def evaluate(entries: Entries, arguments: Sequence[bytes]) -> Value:
+        return keys.expire(entries, arguments, unit_ms=unit_ms, is_relative=is_relative)
+
     translate = partial(direct.expire, unit_ms=unit_ms, is_relative=is_relative)
     return DataCommand(name, -3, _WRITE_FAST, evaluate, translate, _expires, _none)
 

@@ -388,9 +388,10 @@ def _keys_of(
 def _fill_in(
     evaluation: Evaluation, parts: dict[Call, DirectPart], results: Sequence[vtp.Reply]
 ) -> Iterator[None]:
-    for (call, values, index), result in zip(evaluation.skipped, results, strict=False):
-        values[index] = parts[call][1](result)
-        yield
+    for position, (call, values, index) in enumerate(evaluation.skipped):
+        values[index] = parts[call][1](results[position])
+        if not position % SENT_STEPS_PER_TURN:
+            yield
 
 
 def _check(atomic: vtp.Atomic, size_bytes: int, limits: Limits) -> None:

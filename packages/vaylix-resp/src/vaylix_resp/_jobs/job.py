@@ -149,7 +149,8 @@ class Job:
         elif isinstance(step, Call):
             self._word_count += len(step.arguments)
             self.key_count += len(step.keys)
-            self.keys.update(step.keys)
+            for key in step.keys:
+                self.keys.add(key)
             self.may_write |= step.command.is_write
             self.calls.append(step)
         elif isinstance(step, Job):

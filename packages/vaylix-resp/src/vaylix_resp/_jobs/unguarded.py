@@ -33,6 +33,7 @@ def unguarded_calls(
     if not candidates:
         return {}
     keys = failed_keys | _evaluated_keys(jobs, set(candidates))
+    key_count = len(keys)
     parts: dict[Call, DirectPart] = {}
     for call in candidates:
         part = direct_part(call.arguments) if keys.isdisjoint(call.keys) else None
@@ -40,22 +41,26 @@ def unguarded_calls(
             keys.update(call.keys)
         else:
             parts[call] = part
-    for call in list(parts):
+    # Usually all candidates are parts, or their keys were evaluated anyway.
+    has_new_keys = len(keys) > key_count
+    for call in list(parts) if has_new_keys else []:
         if not keys.isdisjoint(call.keys):
             keys.update(call.keys)
             del parts[call]
     # Commands on several keys can form a chain, which is not worth following. Reads alone would
     # need an ATOMIC only for themselves.
-    is_apart = all(keys.isdisjoint(call.keys) for call in parts)
+    is_apart = not has_new_keys or all(keys.isdisjoint(call.keys) for call in parts)
     return parts if is_apart and any(call.command.is_write for call in parts) else {}
 
 
 def _evaluated_keys(jobs: list[Job], candidates: set[Call]) -> set[bytes]:
     keys: set[bytes] = set()
     for job in jobs:
-        keys.update(job.watched)
+        if job.watched:
+            keys.update(job.watched)
         for script in job.scripts:
-            keys.update(script.keys)
+            for key in script.keys:
+                keys.add(key)
         for call in job.calls:
             if call not in candidates:
                 keys.update(call.keys)

@@ -62,7 +62,8 @@ class CodecAdmission:
 
         Native code admits no `SetTyped`, since it cannot check the value. A port is trusted.
         """
-        if self._caller.services.write_path.state_machine_version < KINDS_VERSION:
+        version = self._caller.services.write_path.state_machine_version
+        if version < KINDS_VERSION or log.SetTyped not in map(type, atomic.commands):
             return atomic
         parts = [
             log.Set(part.key, part.value)

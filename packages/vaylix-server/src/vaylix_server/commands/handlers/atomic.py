@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 def _guard(guard: vtp.Guard) -> log.Guard:
-    if isinstance(guard, vtp.ValueGuard):
-        return log.ValueGuard(guard.key, guard.value)
-    return log.RevisionGuard(guard.key, guard.revision, guard.expires_at_ms)
+    if isinstance(guard, vtp.RevisionGuard):
+        return log.RevisionGuard(guard.key, guard.revision, guard.expires_at_ms)
+    return log.ValueGuard(guard.key, guard.value)
 
 
 def logged_part(part: vtp.AtomicPart) -> log.AtomicPart:
