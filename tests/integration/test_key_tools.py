@@ -245,39 +245,28 @@ async def test_a_data_engine_with_a_rate_limit_counts_and_deletes_keys(tmp_path)
     assert deletion.deleted == 2
 
 
-@pytest.mark.parametrize(
-    ("hostname", "host", "value"),
-    [
-        ("Worker-17.example.org", "worker-17", ""),
-        ("shop-7d4b9c8f6d-x2k9p", "shop*d-x2k9p", "\x1b\n"),
-    ],
-)
-def test_a_lock_names_its_holder_and_keeps_its_value(
-    client, shell, monkeypatch, hostname, host, value
-):
-    monkeypatch.setattr("socket.gethostname", lambda: hostname)
-    with client.lock("job", value=value, ttl=600):
-        assert re.fullmatch("[0-9a-f]{32}:" + value, client.get("job").decode())
+@pytest.mark.parametrize("host", ["Shop-7d4b9c8f6d-x2k9p." * 11 + "example.org", "\x1b[2J\n"])
+def test_a_lock_without_a_value_names_its_host_and_process(client, shell, monkeypatch, host):
+    monkeypatch.setattr("socket.gethostname", lambda: host)
+    with client.lock("job", ttl=600):
+        item = client.read("job")
+        assert item.value[32:].decode() == f":␛pid={os.getpid()} host={host}"
+        assert item.lock_value == b""
         holder = json.loads(shell("--output", "jsonl", "holder", "job")[1])
-        assert (holder["host"], holder["pid"], holder["value"]) == (host, os.getpid(), value)
+        assert (holder["host"], holder["pid"]) == (host, os.getpid())
         assert 300 < holder["ttl"] <= 600
         code, _, refusal = shell("lock", "job", "--wait", "0", "--", "true")
         assert code == 75
-        assert f"host '{host}', process {os.getpid()}" in refusal
-        assert refusal.strip().isprintable()
+        assert f"host {host!r}, process {os.getpid()}" in refusal
     assert shell("holder", "job")[0] == 5
 
 
-def test_a_random_owner_id_names_no_host(client, shell):
-    client.set("job", "3f" * 16 + ":", ex=600)
-    assert shell("holder", "job")[1].startswith("a client that names no host, ")
-
-
-def test_an_equal_owner_id_does_not_share_a_lock(client, shell, monkeypatch):
-    monkeypatch.setattr("vaylix_client._locks.lock_base.owner_id", lambda *_: "3f" * 16)
-    with client.lock("job") as lock:
-        assert shell("lock", "job", "--wait", "0", "--", "true")[0] == 75
-        assert client.read("job").revision == lock.token
+def test_a_given_value_stays_as_it_is_and_names_the_holder(client, shell):
+    with client.lock("job", value="db\x1b\n", ttl=600) as lock:
+        assert re.fullmatch(b"[0-9a-f]{32}:db\x1b\n", client.get("job"))
+        assert shell("holder", "job")[1].startswith(r"value 'db\x1b\n', ")
+        lock.set_value("")
+        assert shell("holder", "job")[1].startswith("a client that names no host, ")
 
 
 def test_the_shell_shows_the_fields_of_a_hash(client, shell):

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
-from typing import Protocol, Self, cast
+from typing import Final, Protocol, Self, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
+
+# A stored format: what follows the owner id of a lock whose caller gave no value.
+HOLDER_FORMAT: Final = "␛pid=%d host=%b".encode()
+HOLDER_PATTERN: Final = re.compile(
+    CLIENT_LOCK_OWNER.pattern + r"␛pid=(\d{1,10}) host=(?s:(.*))".encode()
+)
 
 
 class Guarded(Protocol):
@@ -48,8 +55,9 @@ class Item:
     @property
     def lock_value(self) -> bytes | None:
         """The `value` that the holder of this lock gave; `None` if the key is no held lock."""
-        owner = CLIENT_LOCK_OWNER.match(self.value or b"")
-        return None if owner is None else owner.string[owner.end() :]
+        value = self.value or b""
+        owner = HOLDER_PATTERN.match(value) or CLIENT_LOCK_OWNER.match(value)
+        return None if owner is None else value[owner.end() :]
 
     @property
     def guard(self) -> vtp.RevisionGuard:

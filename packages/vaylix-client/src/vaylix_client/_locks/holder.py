@@ -10,7 +10,7 @@ import msgspec
 
 from vaylix_client._commands.read_commands import ReadCommands
 from vaylix_client._connection.steps import send
-from vaylix_client._locks.owner_id import host_and_pid
+from vaylix_client._item import HOLDER_PATTERN
 from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
 from vaylix_protocol.consul_keys import LOCK, SESSIONS, Lock
 
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Steps
     from vaylix_client._item import Item
 
-_SHOWN_LENGTH_MAX: Final = 80
+# No host name is longer.
+_SHOWN_LENGTH_MAX: Final = 255
 # Any client can write any value into the keys of the HTTP port.
 _UNREADABLE: Final = (ValueError, msgspec.DecodeError, RecursionError)
 
@@ -32,7 +33,7 @@ class _Session(msgspec.Struct):
 class Holder:
     """What the holder of a lock says about itself; `None` is unknown. `str()` is safe to print.
 
-    - `host`: a `*` stands for the middle of a long name.
+    - `host`, `pid`: a lock of a client has either these or a `value`.
     - `session`, `session_name`: of the HTTP port. `is_lock_delay` means that the session has ended.
     - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
     """
@@ -50,20 +51,19 @@ class Holder:
         """Return the holder if the item is a lock of a client."""
         if item.value is None or item.lock_value is None or item.ttl is None:
             return None
-        host, pid = host_and_pid(item.value.partition(b":")[0])
-        value = item.lock_value.decode(errors="backslashreplace")
-        return cls(host=host, pid=pid, value=value, ttl=item.ttl)
+        if found := HOLDER_PATTERN.match(item.value):
+            return cls(host=found[2].decode(errors="replace"), pid=int(found[1]), ttl=item.ttl)
+        return cls(value=item.lock_value.decode(errors="backslashreplace"), ttl=item.ttl)
 
     def __str__(self) -> str:
         texts = {"session": self.session, "name": self.session_name, "host": self.host}
+        texts["value"] = self.value
         parts = [f"{name} {text[:_SHOWN_LENGTH_MAX]!r}" for name, text in texts.items() if text]
         if self.is_lock_delay:
             parts = ["the lock delay of an ended session"]
         parts = parts or ["a client that names no host"]
         if self.pid:
             parts.append(f"process {self.pid}")
-        if self.value:
-            parts.append(f"value {self.value[:_SHOWN_LENGTH_MAX]!r}")
         return ", ".join([*parts, "no expiry" if self.ttl is None else f"{self.ttl:.1f} s left"])
 
 

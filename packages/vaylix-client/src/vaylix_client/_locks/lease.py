@@ -1,6 +1,6 @@
 """One holding of a lock: its requests, when it is renewed, and when it is lost. Pure.
 
-1. The key holds an `owner_id`, a colon and the caller's value, and it expires. The revision of
+1. The key holds a random owner id, a colon and the caller's value, and it expires. The revision of
    that write is the token. A renewal changes only the expiry, and a new value only the revision.
 2. All later writes are guarded by revision and value: none can touch the lock of a successor.
 3. The server starts the time to live after the request was sent. So the lease counts from the

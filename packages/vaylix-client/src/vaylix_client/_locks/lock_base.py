@@ -9,9 +9,9 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.arguments import lifetime_ms, to_bytes
+from vaylix_client._item import HOLDER_FORMAT
 from vaylix_client._locks.lease import Lease
 from vaylix_client._locks.lock_steps import nested_error
-from vaylix_client._locks.owner_id import NONCE_BYTES, owner_id
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
 
@@ -79,8 +79,8 @@ class LockBase:
                 raise nested_error(self._lease)
             raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each holder")
         self._is_in_use, self._lease, self._pid = True, None, os.getpid()
-        owner = owner_id(socket.gethostname(), self._pid, os.urandom(NONCE_BYTES))
-        return Lease(self._key, owner, self._value, self._ttl_ms, caller)
+        value = self._value or HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
+        return Lease(self._key, os.urandom(16).hex(), value, self._ttl_ms, caller)
 
     @property
     def _is_inherited(self) -> bool:

@@ -241,8 +241,7 @@ class Acquisition:
 
     def _on_failed_guard(self, item: Item) -> Steps[None]:
         lease, self._leftover_revision = self._lease, 0
-        # Unless a request of ours may have stored it, an equal owner id is a coincidence.
-        if lease.owns(item.value) and (lease.token or self._unknown_since is not None):
+        if lease.owns(item.value):
             lease.on_acquired(item.revision)
             return
         lease.on_acquired(0)

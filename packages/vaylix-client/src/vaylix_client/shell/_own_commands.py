@@ -76,7 +76,7 @@ watch {WATCH_OPERANDS}
   Example: usage cache/""",
     "holder": f"""\
 {_HOLDER_USAGE}
-  Show host and process, or the HTTP session, that holds a lock, and the time left.
+  Show who holds a lock (host and process, its value, or an HTTP session), and the time left.
   Example: holder jobs/nightly""",
     "lock": f"""\
 {_LOCK_USAGE}

@@ -50,9 +50,7 @@ def run_transfer(
     if settings.read_only and not (isinstance(request, ExportRequest) or request.is_dry):
         screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
         return DENIED
-    nodes = tuple(
-        replace(each, asks_highest_limits=True, kinds=True) for each in settings.connections
-    )
+    nodes = tuple(replace(each, asks_highest_limits=True) for each in settings.connections)
     settings = replace(settings, connections=nodes)
     with ShellConnection(settings, screen, ask).log_in_client() as client, exit_on_termination():
         if isinstance(request, ExportRequest):
