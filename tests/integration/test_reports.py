@@ -55,6 +55,8 @@ async def test_reports_cover_all_nodes_and_name_one_that_is_down(tmp_path):
             clients = await report("clients")
         busiest = clients["clients"][0]
         assert (busiest["name"], busiest["node"]) == ("[red]billing", leader.name)
+        # The login of a new connection, such as those of the report, is spread over 5 s.
+        assert all(row["requests_per_second"] <= row["requests"] / 5 for row in clients["clients"])
         assert {row["node"] for row in clients["clients"]} == {leader.name, follower.name}
         assert [note.split(":")[0] for note in clients["notes"]] == [lost.name]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_server.limits.allocator import Trimmer
+from vaylix_server.status.clients import RATE_SAMPLE_SECONDS
 
 if TYPE_CHECKING:
     import asyncio
@@ -17,8 +18,6 @@ TICK_SECONDS = 0.1
 # While there are more expired keys to remove.
 BUSY_TICK_SECONDS = 0.005
 CLUSTER_TICK_SECONDS = 1.0
-# The rate of a client covers one to two of these periods.
-RATE_SAMPLE_SECONDS = 5.0
 # Removing so many takes about a millisecond.
 EXPIRED_KEYS_PER_TICK = 500
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol, TypeAlias
+
+# A rate covers one to two of these periods.
+RATE_SAMPLE_SECONDS: Final = 5.0
 
 
 class ClientStatus(NamedTuple):
@@ -46,9 +49,9 @@ class RequestRate:
         self._older, self._newer = self._newer, (now, count)
 
     def per_second(self, now: float, count: int) -> float:
-        """Return the rate over at least a second: the login of a new connection is no load."""
+        """Return the rate over at least a period: the login of a new connection is no load."""
         since, earlier_count = self._older
-        return (count - earlier_count) / max(1.0, now - since)
+        return (count - earlier_count) / max(RATE_SAMPLE_SECONDS, now - since)
 
 
 class OpenConnection(Protocol):
