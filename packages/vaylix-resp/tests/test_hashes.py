@@ -98,6 +98,18 @@ async def test_a_hash_may_fill_the_limit_of_a_value_and_a_write_beyond_it_change
         assert as_dict(await client.ask("HGETALL h")) == FIELDS
 
 
+async def test_at_the_memory_limit_a_hash_can_only_shrink(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("HSET h a 1 b 2 c 3")
+        server.memory.server.services.memory.is_full = True
+        assert await client.ask("HDEL h a") == 1
+        for command in ("HSET h d 4", "HSET new a 1", "COPY h new"):
+            assert (await client.ask(command)).word == "OOM"
+        assert await client.ask_all("MULTI", "HDEL h b", "EXEC") == ["OK", "QUEUED", [1]]
+        assert await client.ask_all("HDEL h c", "DBSIZE") == [1, 0]
+
+
 async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
     async with serve_resp(tmp_path) as server:
         client, value = await server.login(), encode_hash({b"f": b"v"})

@@ -98,3 +98,18 @@ async def test_a_data_engine_without_kinds_refuses_hashes(tmp_path):
     async with serve_in_memory(tmp_path, settings, extra_plugins=[EarlierEngine()]) as server:
         replies = await (await server.login()).ask_all([STORE, vtp.Atomic((), (STORE,))])
         assert all(reply.code == "SRV-016" and "hashes" in reply.message for reply in replies)
+
+
+async def test_the_memory_limit_admits_a_smaller_hash_only_in_place_of_the_stored_one(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        guards = (vtp.RevisionGuard(b"h", (await client.ask(vtp.Atomic((), (STORE,)))).revision),)
+        smaller = vtp.SetTyped(b"h", encode_hash({b"f": b""}), KIND)
+        server.server.services.memory.is_full = True
+        for refused in (
+            vtp.Atomic((), (smaller,)),
+            vtp.Atomic(guards, (vtp.Rename(b"h", b"copy"), smaller)),
+        ):
+            assert "memory limit" in (await client.ask(refused)).message
+        replies = [await client.ask(vtp.Atomic(guards, (smaller,))) for _ in range(2)]
+        assert [reply.succeeded for reply in replies] == [True, False]

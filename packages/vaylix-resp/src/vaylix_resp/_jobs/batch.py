@@ -399,7 +399,7 @@ def _check(atomic: vtp.Atomic, size_bytes: int, limits: Limits) -> None:
     if len(atomic.guards) > vtp.GUARDS_MAX:
         why = (
             f"the request depends on {len(atomic.guards)} keys through WATCH, scripts or commands "
-            f"such as APPEND, and one that writes may depend on {vtp.GUARDS_MAX}; name fewer keys"
+            f"such as HSET, and one that writes may depend on {vtp.GUARDS_MAX}; name fewer keys"
         )
         raise FailedError(over_quota(why))
     if len(atomic.commands) > limits.commands_max:

@@ -23,7 +23,6 @@ from vaylix_server.commands.handlers import data, engine, prefixes, transactions
 from vaylix_server.commands.kinds import refuse_values
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import record_of
-from vaylix_server.limits.memory import may_grow
 from vaylix_server.state.machine import BASELINE_VERSION, KINDS_VERSION
 from vaylix_server.wire_protocols import NamedRequest
 from vaylix_server.write.not_executed import VERSION_PENDING
@@ -182,7 +181,7 @@ class Dispatcher:
             return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
             return self._refuse_version(type(request.command), record.since)
-        if services.memory.is_full and may_grow(command):
+        if services.memory.is_full and services.memory.may_grow(command):
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(granted, rights):

@@ -44,15 +44,6 @@ _OVERSHOOT_SHARE: Final = 0.08
 _PROBLEM: Final = "memory_low"
 
 
-def may_grow(command: log.Command) -> bool:
-    """Return whether the limit refuses a command. It lets a lock be renewed and released."""
-    if isinstance(command, log.Atomic):
-        return command.once is not None or any(map(may_grow, command.commands))
-    if isinstance(command, log.ExecEach):
-        return any(map(may_grow, command.commands))
-    return OPERATIONS[type(command)].grows
-
-
 class MemoryLimit:
     """Says whether the data may grow. `poll` compares; the server calls it ten times a second."""
 
@@ -115,6 +106,33 @@ class MemoryLimit:
             return True
         self._fitting_bytes = data_bytes
         return is_at_ceiling
+
+    def may_grow(self, command: log.Command) -> bool:
+        """Return whether the limit refuses a command.
+
+        It lets a lock be renewed and released, and a hash lose fields.
+        """
+        if isinstance(command, log.Atomic):
+            # A guarded write replaces the entry that it is compared with, unless that is moved.
+            revisions = {g.key: g.revision for g in command.guards if type(g) is log.RevisionGuard}
+            if any(type(part) in (log.Rename, log.RenameNx) for part in command.commands):
+                revisions.clear()
+            return command.once is not None or any(
+                not self._shrinks(part, revisions.pop(part.key, 0))
+                if type(part) is log.SetTyped
+                else self.may_grow(part)
+                for part in command.commands
+            )
+        if isinstance(command, log.ExecEach):
+            return any(map(self.may_grow, command.commands))
+        return OPERATIONS[type(command)].grows
+
+    def _shrinks(self, write: log.SetTyped, revision: int) -> bool:
+        entry = self._keyspace.table.find(write.key, 0)
+        if entry is None or not 0 < revision <= entry.revision:
+            return False
+        # An older guard fails, and the sender tries again.
+        return revision < entry.revision or len(write.value) < len(entry.value)
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""

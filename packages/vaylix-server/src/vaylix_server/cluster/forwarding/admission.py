@@ -8,7 +8,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import FRAME_BYTES_MAX, GUARDS_MAX, ErrorCode, ErrorReply, error_reply
-from vaylix_server.limits.memory import MemoryLimit, may_grow
 from vaylix_storage import encoded
 from vaylix_storage.commands import Bounded, Exec
 from vaylix_storage.operations import is_write
@@ -18,6 +17,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.forwarding.codec import ForwardedRun
     from vaylix_server.cluster.messages import Quotas
     from vaylix_server.limits.maintenance import Maintenance
+    from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
@@ -119,6 +119,6 @@ class LeaderAdmission:
             return None
         if self._maintenance.is_on:
             return self._maintenance.refuse()
-        if self._memory.is_full and any(map(may_grow, parts)):
+        if self._memory.is_full and any(map(self._memory.may_grow, parts)):
             return self._memory.refuse()
         return self._write_path.data_refusal
