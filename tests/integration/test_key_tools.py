@@ -1,5 +1,6 @@
 """The shell's commands on many keys and on locks, against a real server."""
 
+import asyncio
 import json
 import os
 import pty
@@ -276,3 +277,15 @@ def test_the_shell_shows_the_fields_of_a_hash(client, shell):
     assert (item["value"], item["fields"]) == (None, {"a": "1", "b": "0xff"})
     (item,) = json.loads(shell("--output", "jsonl", "read", "--prefix", "c")[1])["items"]
     assert (item["value"], item["fields"][1]) == (None, {"key": "b", "value": {"base64": "/w=="}})
+
+
+def test_a_hash_takes_a_lifetime_with_a_fraction_of_a_second(server, client):
+    async def expire():
+        async with await aio.connect(url_of(server)) as other:
+            return await other.expire("cart", 2000.5)
+
+    client.set_typed("cart", HASH, KIND)
+    assert client.expire("cart", 1000.5) is True
+    assert 0 < client.ttl("cart") <= 1001
+    assert asyncio.run(expire()) is True
+    assert client.ttl("cart") > 1001

@@ -22,7 +22,7 @@ from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
 from vaylix_client._base.settings import ConnectOptions, Settings, resolve
 from vaylix_client._commands import dumps, watches, writes
 from vaylix_client._commands.admin_commands import AdminCommands
-from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
+from vaylix_client._commands.atomic import ONCE_SECONDS, ExpireCall, OnceCall, OnceKey, once_of
 from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client._commands.read_commands import ReadCommands
@@ -33,7 +33,7 @@ from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
 from vaylix_client._connection.session import Cause, end_of, time_limit
 from vaylix_client._connection.wire import check_login, is_login_decided
-from vaylix_client.errors import ClientError, NotLeaderError
+from vaylix_client.errors import ClientError, NotLeaderError, WrongKindError
 from vaylix_protocol import Auth, Exec
 
 if TYPE_CHECKING:
@@ -335,7 +335,13 @@ class Client(ClientState[Link], AsyncCommands):
         """
         if isinstance(call, OnceCall):
             return await self._run(writes.exactly_once(self._runtime(), call))
-        return await self._execute_until(call, inf)
+        try:
+            return await self._execute_until(call, inf)
+        except WrongKindError:
+            if not isinstance(call, ExpireCall):
+                raise
+            substitute: Call[T] = call.for_any_kind()
+        return await self._execute_until(substitute, inf)
 
     async def _execute_until(self, call: Call[T], deadline: float) -> T:
         attempts, failed_at = 0, 0.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Final, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
 from vaylix_client._base.arguments import positive_lifetime_ms, to_bytes
 from vaylix_client._call import Call, call_of, unexpected
@@ -48,6 +48,13 @@ class ExpireCall(Call[bool]):
     """An expiry in milliseconds: GETEX for every server, and `part` within ATOMIC."""
 
     part: ExpireMs
+
+    def for_any_kind(self) -> Call[Any]:
+        """Return the same as an ATOMIC, for a key that GETEX refuses as no string."""
+        command = Atomic((), (self.part,))
+        return call_of(
+            command, lambda reply: _result(command, reply).results[0] == Bool(value=True)
+        )
 
 
 def once_of(key: Key | None, lifetime: Lifetime, timeout: Lifetime | None) -> OnceKey | None:
