@@ -18,6 +18,7 @@ import time
 import uuid
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import redis
@@ -548,6 +549,34 @@ def test_hashes_come_from_redis_whole_or_are_counted(shell, valkey):
     assert "of type hash and too large: 1" in ended.out
     large = {"key": "large", "hash": fields, "expires_at_ms": LATER_MS}
     assert exported(shell("export")) == [large, *small]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("readable", ["a/*", "*"])
+def test_no_hash_stops_the_import_of_the_strings(shell, server, client, valkey, readable):
+    with redis_at(valkey) as source:
+        source.set("a/string", "1")
+        for key in ("a/free", "a/taken", "not/granted"):
+            source.hset(key, "a", "1")
+    client.set("a/taken", "mine")
+    url = confined(client, server, "a/*")
+    client.grant_permission("read", urlsplit(url).username, pattern=readable)
+    ended = shell("import", f"redis://127.0.0.1:{valkey}", url=url)
+    assert ended.code == 0
+    for remark in ("Imported 2 keys", "write their keys: 1", "(--on-conflict replace): 1"):
+        assert remark in ended.out
+    assert [each.get("value") for each in exported(shell("export"))] == [None, "1", "mine"]
+
+
+@pytest.mark.medium
+def test_a_redis_without_hscan_gives_its_strings(shell, tmp_path):
+    with valkey_on(tmp_path, "--rename-command", "HSCAN", "OTHER") as port:
+        with redis_at(port) as source:
+            source.hset("hash", "a", "1")
+            source.set("a", "1")
+        ended = shell("import", f"redis://127.0.0.1:{port}")
+    assert "Imported 1 key" in ended.out
+    assert "may not run HSCAN: 1" in ended.out
 
 
 @pytest.mark.medium

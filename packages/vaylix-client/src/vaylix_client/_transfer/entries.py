@@ -59,8 +59,8 @@ class Source:
 
     `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
     the keys that are not imported as they are, by reason; it is complete after the last entry.
-    `first_hash` is known for a file. With `hashes_are_optional`, a hash that the server cannot
-    store is reported like any other type that it lacks, and does not stop the import.
+    `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
+    counted, and does not stop the import of the strings.
     """
 
     name: str

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._transfer.consul_flags import store_flags
 from vaylix_client._transfer.entries import SIZES, largest_of, shown_key
-from vaylix_client.errors import ConflictError, QuotaExceededError, ServerError
+from vaylix_client.errors import (
+    ConflictError,
+    PermissionDeniedError,
+    QuotaExceededError,
+    ServerError,
+)
 from vaylix_protocol import ErrorCode, Item
 from vaylix_protocol.hashes import decode_hash
 
@@ -30,6 +35,11 @@ _EXPIRY_TOLERANCE_MS: Final = 2000
 _NO_HASHES: Final = (
     "the server stores no hashes; they need state machine version 9, "
     "and on a data engine `vaylix engine upgrade`"
+)
+_HASH_TOO_LARGE: Final = "left out, of type hash and too large"
+_HASH_DENIED: Final = "left out, of type hash, since the user may not read or write their keys"
+_HASH_CONFLICT: Final = (
+    "left out, of type hash, since they exist with another value (--on-conflict replace)"
 )
 
 
@@ -107,6 +117,12 @@ class Importer:
     def _is_required(self, entry: Entry) -> bool:
         return not (entry.kind and self._source.hashes_are_optional)
 
+    def _skips_denied(self, entry: Entry) -> bool:
+        if self._is_required(entry):
+            return False
+        self._source.remarks[_HASH_DENIED] += 1
+        return True
+
     def _fitting(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries within the limits, and report the others."""
         if not (oversized := self._oversized(entries)):
@@ -115,9 +131,7 @@ class Importer:
             self._report(f"too large: {self._place(entry)}: {why}")
         required = [entry for entry in oversized if self._is_required(entry)]
         self.tally.oversized += len(required)
-        self._source.remarks["left out, of type hash and too large"] += len(oversized) - len(
-            required
-        )
+        self._source.remarks[_HASH_TOO_LARGE] += len(oversized) - len(required)
         self._largest_oversized = largest_of([*self._largest_oversized, *required])
         return [entry for entry in entries if entry not in oversized]
 
@@ -127,7 +141,13 @@ class Importer:
         for size in SIZES:
             # From the largest to the first that fits, since a check can cost a request.
             for entry in sorted(entries, key=size, reverse=True):
-                if (why := found.get(entry) or self._server.refusal_of(entry)) is None:
+                try:
+                    why = found.get(entry) or self._server.refusal_of(entry)
+                except PermissionDeniedError:
+                    if self._is_required(entry):
+                        raise
+                    continue
+                if why is None:
                     break
                 found[entry] = why
                 if self._is_required(entry) and not (self._is_dry or self._skips_oversized):
@@ -147,7 +167,9 @@ class Importer:
                 return
             rejected: list[Entry] = []
             self.tally.is_exact = False
-            for batch, is_written in self._server.write(entries, overwrites=overwrites):
+            for batch, is_written in self._server.write(
+                entries, self._skips_denied, overwrites=overwrites
+            ):
                 if is_written:
                     self.tally.written += len(batch)
                 else:
@@ -157,12 +179,17 @@ class Importer:
     def _to_write(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries that must be written, and count the others."""
         server, tally, wanted = self._server, self.tally, []
-        for entry, item in zip(entries, server.read([each.key for each in entries]), strict=True):
+        by_key = {entry.key: entry for entry in entries}
+        for item in server.read(list(by_key), lambda key: self._skips_denied(by_key[key])):
+            entry = by_key[item.key]
             if 0 < entry.expires_at_ms <= server.now_ms:
                 tally.expired += 1
             elif item.value is None:
                 wanted.append(entry)
             elif not _has_value(item, entry):
+                if self._on_conflict == "fail" and not self._is_required(entry):
+                    self._source.remarks[_HASH_CONFLICT] += 1
+                    continue
                 tally.conflicts += 1
                 if self._on_conflict == "replace":
                     wanted.append(entry)

@@ -308,7 +308,7 @@ def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | st
         # The rest of a hash that is gone is empty, which must not pass for its end.
         if page == [b"0", []] and _each(client, b"TYPE", [key]) != [b"hash"]:
             return _GONE
-    if isinstance(page, redis.exceptions.NoPermissionError):
+    if isinstance(page, redis.exceptions.NoPermissionError) or "unknown command" in str(page):
         return "left out, of type hash, since the user may not run HSCAN"
     if "WRONGTYPE" not in str(page):
         raise page

@@ -77,22 +77,24 @@ class Server:
             if not (cursor := page.cursor):
                 return
 
-    def read(self, keys: Sequence[bytes]) -> Iterator[vtp.Item]:
-        """Yield the item of each key, in order."""
+    def read(
+        self, keys: Sequence[bytes], skips_denied: Callable[[bytes], bool] | None = None
+    ) -> Iterator[vtp.Item]:
+        """Yield the item of each key, in order, except the denied keys that `skips_denied`."""
         if not self.has_atomic:
             yield from self._read_singly(keys)
             return
         size = self._batch_keys
         batches = [keys[start : start + size] for start in range(0, len(keys), size)]
         for _, reply in self._exchange(
-            batches, lambda some: vtp.Read(tuple(some)), lambda key: key
+            batches, lambda some: vtp.Read(tuple(some)), lambda key: key, skips_denied
         ):
             assert isinstance(reply, vtp.Items)
             self.now_ms = reply.now_ms
             yield from reply.items
 
     def write(
-        self, entries: Sequence[Entry], *, overwrites: bool
+        self, entries: Sequence[Entry], skips_denied: Callable[[Entry], bool], *, overwrites: bool
     ) -> Iterator[tuple[Sequence[Entry], bool]]:
         """Yield each batch of the entries, and whether it was written.
 
@@ -115,7 +117,9 @@ class Server:
             return vtp.Atomic(tuple(guards), (*strings, *singles))
 
         batches = list(self._batches(entries))
-        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
+        for batch, reply in self._exchange(
+            batches, command_of, lambda entry: entry.key, skips_denied
+        ):
             if isinstance(reply, vtp.AtomicResult):
                 yield batch, reply.succeeded
             else:
@@ -210,6 +214,7 @@ class Server:
         batches: Sequence[Sequence[T]],
         command_of: Callable[[Sequence[T]], vtp.Command],
         key_of: Callable[[T], bytes],
+        skips_denied: Callable[[T], bool] | None = None,
     ) -> Iterator[tuple[Sequence[T], vtp.Reply]]:
         """Yield each batch with its reply, in order. A refused batch is sent again in halves.
 
@@ -223,10 +228,13 @@ class Server:
                     yield batch, self._settled(outcome, lambda: command_of(batch))  # noqa: B023
                 except (QuotaExceededError, PermissionDeniedError, InvalidCallError) as error:
                     if len(batch) == 1:
+                        is_denied = isinstance(error, PermissionDeniedError)
+                        if is_denied and skips_denied is not None and skips_denied(batch[0]):
+                            continue
                         error.hint = f"this concerns the key {shown_key(key_of(batch[0]))}"
                         raise
                     for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
-                        yield from self._exchange([half], command_of, key_of)
+                        yield from self._exchange([half], command_of, key_of, skips_denied)
 
     def _settled(
         self, outcome: vtp.Reply | ClientError, command: Callable[[], vtp.Command]
