@@ -116,6 +116,13 @@ def test_the_entry_point_gives_data_and_backups_to_the_user_that_serves(tmp_path
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize(("given", "used"), [("", "/nonexistent"), ("/own.crt", "/own.crt")])
+def test_the_entry_point_keeps_libpq_out_of_the_home_of_root(tmp_path, given, used):
+    variables = {"HOME": str(tmp_path), "VAYLIX_DATA_DIR": "~/data", "PGSSLCERT": given}
+    assert entry_point("printenv", "PGSSLCERT", **variables).stdout == f"{used}\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 @pytest.mark.parametrize("text", ['"data"\r', " 'data' ", "~/data"])
 def test_the_entry_point_prepares_the_directory_that_the_server_uses(tmp_path, monkeypatch, text):
     monkeypatch.chdir(tmp_path)
