@@ -97,6 +97,8 @@ async def test_cluster_maintenance_stops_the_writes_of_all_servers(serve):
         await change(a, vtp.ClusterMaintenanceOn("a copy"))
         assert (await client.ask(SET)).message.endswith("for the cluster: a copy")
         assert await client.ask(GET) == vtp.NotFound()
+        for part_of_an_export in (vtp.Scan(0), vtp.Read((b"k",))):
+            assert not isinstance(await client.ask(part_of_an_export), vtp.ErrorReply)
         async with serve("c") as c:
             assert (await (await c.login()).ask(vtp.CreateRole("r"))).code == MAINTENANCE
         assert await client.ask_all([vtp.ClusterMaintenanceOff(), SET]) == [OK, OK]
@@ -140,6 +142,17 @@ async def test_only_changed_credentials_replace_those_of_the_administrator(serve
         async with serve(name, password=configured) as server:
             assert await log_in(server, "vaylix", valid) == OK
             assert ("ALTER USER" in server.output.getvalue()) == (configured != valid)
+
+
+async def test_a_password_altered_before_the_sharing_is_no_rotation(serve, tmp_path, monkeypatch):
+    monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 0.01)
+    async with serve("b", share_users=False) as b:
+        await change(b, vtp.AlterUserPassword("vaylix", SECOND))
+        async with serve("a", password=SECOND):
+            while not (tmp_path / "b/data/shared-users").exists():
+                await asyncio.sleep(0.01)
+    async with serve("b") as b:
+        assert await log_in(b, "vaylix", SECOND) == OK
 
 
 async def test_a_server_does_not_join_if_that_would_lock_its_users_out(serve):

@@ -203,6 +203,11 @@ class SharedUsers:
                 refusal = await self.submit(ReconcileAdmin(settings.user, own.password_hash))
                 if refusal is not None:
                     raise EngineUnavailableError(refusal.message)
+            if not settings.uses_default_credentials and not await asyncio.to_thread(
+                verify_password, settings.password, own.password_hash
+            ):
+                # After a local ALTER USER, the new salt of the next start is no rotation.
+                record = b""
         if self._marker is not None and record != self._recorded:
             await asyncio.to_thread(replace_file_durably, RealVfs(), self._marker, record)
         self._recorded = record
