@@ -1,6 +1,7 @@
 """With shared users the database has all state: servers can be replaced, and a dump is complete."""
 
 import asyncio
+import time
 from dataclasses import replace
 
 import pytest
@@ -66,6 +67,8 @@ async def test_a_dump_restores_keys_and_users_and_tokens_grow(postgres, sharing,
         read, *listings = await admin.ask_all([READ, *LISTINGS])
         url = await asyncio.to_thread(postgres.restored_copy, sharing.data_engine_url)
         *_, latest = await admin.ask_all([SET, SET, READ])
+    # The sequence follows the clock only when it lags by more than a second.
+    await asyncio.sleep(latest.items[0].revision / 1_024_000 + 1.1 - time.time())
     restored = replace(sharing, data_engine_url=url, share_users=False)
     async with serve_in_memory(tmp_path / "empty", restored) as server:
         admin = await server.login(password=PASSWORD)
