@@ -189,8 +189,7 @@ def get_range(entries: Entries, arguments: Sequence[bytes]) -> Value:
     if last < first < 0:
         return b""
     first, last = (max(len(value) + index, 0) if index < 0 else index for index in (first, last))
-    # Compiled by mypyc 2.4, a slice of bytes that ends before its start raises.
-    return value[first : last + 1] if first <= last else b""
+    return value[first : last + 1]
 
 
 def set_range(entries: Entries, arguments: Sequence[bytes]) -> Value:

@@ -232,6 +232,4 @@ def main() -> None:
 def _send(message: bytes) -> None:
     rest = memoryview(frame(message))
     while rest:
-        # Not within the slice: mypyc 2.4 evaluates the bounds of a memoryview twice.
-        sent = os.write(_SOCKET, rest)
-        rest = rest[sent:]
+        rest = rest[os.write(_SOCKET, rest) :]
