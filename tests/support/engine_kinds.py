@@ -24,7 +24,8 @@ async def apply(store, command):
     await store.transact(KEYS, change)
 
 
-async def check_upgrade_beside_a_release(url, released_store, tmp_path):
+async def check_upgrade_beside_a_release(url, released_store, tmp_path, renewed_kind=hashes.KIND):
+    """`renewed_kind` is what a hash becomes when the release changes its expiry."""
     settings = Settings(
         data_engine="postgres",
         data_engine_url=url,
@@ -44,9 +45,10 @@ async def check_upgrade_beside_a_release(url, released_store, tmp_path):
         await new.upgrade(lambda _feature: None)
         assert "kinds" in unaware.missing_features - new.missing_features
         for writer in (old, unaware):
+            renewed = renewed_kind if writer is old else hashes.KIND
             for some, kind, expires in (
-                ([commands.Expire(KEY, 3600)], hashes.KIND, True),
-                ([commands.Expire(KEY, 3600), commands.Persist(KEY)], hashes.KIND, False),
+                ([commands.Expire(KEY, 3600)], renewed, True),
+                ([commands.Expire(KEY, 3600), commands.Persist(KEY)], renewed, False),
                 ([commands.Set(KEY, VALUE)], 0, False),
                 ([commands.Del((KEY,)), commands.Set(KEY, VALUE)], 0, False),
             ):

@@ -7,8 +7,7 @@ revision. A node whose clock is behind then does no harm.
 
 `vaylix_due` lists the rows that will be swept, since 19.2 has no partial index.
 
-A kind has no column, since the UPSERT of earlier servers would reset it with each change of the
-expiry. It has a row of version 0 next to that of its key, which one query reads with it.
+The UPSERT of earlier servers resets the kind, also if it changes only the expiry.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
 from vaylix_postgres._connection import Statement, StatementError
-from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, Row, number_of
+from vaylix_postgres._dialect import COMMIT, NUMBERS, REVISIONS_PER_MS, Dialect, Row, number_of
 from vaylix_postgres._prefixes import COCKROACH_PREFIXES
 from vaylix_postgres._shared import shared_upgrade
 from vaylix_postgres._upgrades import Upgrade, creation_statements
@@ -58,26 +57,37 @@ CREATE TABLE IF NOT EXISTS vaylix_entries (
     version INT8 NOT NULL,
     expires_at_ms INT8 NOT NULL,
     revision INT8 NOT NULL,
+    kind INT8,
+    kind_revision INT8,
     %b,
     INDEX vaylix_entries_key (key)
 )"""
     % _KEY_COLUMN
 )
-_HAS_KEY_INDEX: Final = b"""
-EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
-        WHERE index_name = 'vaylix_entries_key')"""
 _UPGRADES: Final = (
+    # First, since the queries of prefixes select the kind.
+    Upgrade(
+        "kinds",
+        is_done=b"""
+EXISTS (SELECT 1 FROM [SHOW COLUMNS FROM vaylix_entries] WHERE column_name = 'kind_revision')""",
+        statements=(
+            b"""
+ALTER TABLE vaylix_entries
+    ADD COLUMN IF NOT EXISTS kind INT8, ADD COLUMN IF NOT EXISTS kind_revision INT8""",
+        ),
+        at_creation=(),
+    ),
     Upgrade(
         "prefixes",
-        is_done=_HAS_KEY_INDEX,
+        is_done=b"""
+EXISTS (SELECT 1 FROM [SHOW INDEXES FROM vaylix_entries]
+        WHERE index_name = 'vaylix_entries_key')""",
         statements=(
             b"ALTER TABLE vaylix_entries ADD COLUMN IF NOT EXISTS " + _KEY_COLUMN,
             b"CREATE INDEX IF NOT EXISTS vaylix_entries_key ON vaylix_entries (key)",
         ),
         at_creation=(),
     ),
-    # They need no new schema, but wait for the operator: earlier servers read a hash as a string.
-    Upgrade("kinds", is_done=_HAS_KEY_INDEX, statements=()),
     shared_upgrade(b"EXISTS (SELECT 1 FROM [SHOW TABLES] WHERE table_name = 'vaylix_shared')"),
 )
 _WRITERS: Final = b"""
@@ -100,25 +110,33 @@ _PROBE_SCHEMA: Final = b"SELECT due FROM vaylix_due WHERE false"
 _BEGIN: Final = Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE")
 # `:::` states the type of a parameter. With the cast `::` it is taken for text, and must be UTF-8.
 _NAMED: Final = b"id = ANY($1:::BYTES[])"
-_SELECT: Final = b"SELECT id, %b, version, expires_at_ms, revision FROM vaylix_entries WHERE %b"
+_SELECT: Final = b"SELECT id, %b, " + NUMBERS + b" FROM vaylix_entries WHERE %b"
 _SOME_VALUES: Final = b"""
 CASE WHEN id = ANY($2:::BYTES[]) THEN ''::BYTES
      WHEN sum(CASE WHEN id = ANY($2:::BYTES[]) THEN 0 ELSE length(value) END) OVER () <= $3:::INT8
      THEN value END"""
-_SCAN: Final = _SELECT % (
-    b"''::BYTES",
-    b"id >= $1:::BYTES AND version <> 0 ORDER BY id LIMIT $2:::INT8",
+_SCAN: Final = b"""
+SELECT id, ''::BYTES, version, expires_at_ms, revision FROM vaylix_entries
+WHERE id >= $1:::BYTES AND version <> 0 ORDER BY id LIMIT $2:::INT8"""
+_READ_DUE: Final = (
+    b"SELECT id, ''::BYTES, version, expires_at_ms, revision FROM vaylix_entries WHERE " + _NAMED
 )
 # UPSERT joins its rows with the table to maintain the index. While the statistics show few keys,
 # the planner would scan the whole table for that, and conflict with every write. It takes no hint
 # there, but each of these true conditions lowers its estimate of the rows, until it looks them up.
 _PREFER_LOOKUPS: Final = b" AND ".join(b"length(id) > %d" % size for size in range(6))
-_WRITE: Final = (
+_UPSERT: Final = (
     b"""
-UPSERT INTO vaylix_entries SELECT * FROM ROWS FROM (
+UPSERT INTO vaylix_entries %b SELECT * FROM ROWS FROM (
     unnest($1:::BYTES[]), unnest($2:::BYTES[]), unnest($3:::INT8[]), unnest($4:::INT8[]),
-    unnest($5:::INT8[])) AS written(id) WHERE """
+    unnest($5:::INT8[])%b) AS written(id) WHERE """
     + _PREFER_LOOKUPS
+)
+# Naming the columns takes 5 % more of the database's CPU time.
+_WRITE: Final = _UPSERT % (b"", b"")
+_WRITE_WITH_KINDS: Final = _UPSERT % (
+    b"(id, value, version, expires_at_ms, revision, kind, kind_revision)",
+    b", unnest($6:::INT8[]), unnest($5:::INT8[])",
 )
 _REMOVE: Final = b"DELETE FROM vaylix_entries WHERE " + _NAMED
 _ADD_DUE: Final = b"UPSERT INTO vaylix_due SELECT unnest($1:::BYTES[])"
@@ -151,17 +169,6 @@ class Cockroach(Dialect):
     def key_of(self, stored: bytes) -> bytes:
         return stored[8:]
 
-    def rows_of(self, result: PGresult) -> dict[bytes, Row]:
-        rows: dict[bytes, Row] = {}
-        kinds: dict[bytes, Row] = {}
-        for stored, row in super().rows_of(result).items():
-            is_kind = row.expires_at_ms and not row.version
-            (kinds if is_kind else rows)[self.key_of(stored)] = row
-        for key, kind in kinds.items():
-            if key in rows and rows[key].revision == kind.revision:
-                rows[key] = rows[key]._replace(kind=kind.expires_at_ms)
-        return rows
-
     async def ensure_schema(self, connection: Connection) -> None:
         if is_new := not await _succeeds(connection, _PROBE_SCHEMA, _NO_TABLE):
             for sql in (_CREATE_ENTRIES, *creation_statements(_UPGRADES), _CREATE_DUE):
@@ -171,7 +178,7 @@ class Cockroach(Dialect):
             await _configure_zones(connection, is_new=is_new)
 
     def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
-        return (bytea_array([*map(self.stored_key, keys), *map(_kind_id, keys)]),)
+        return (bytea_array([self.stored_key(key) for key in keys]),)
 
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))
@@ -190,21 +197,19 @@ class Cockroach(Dialect):
         # Also above a revision that this batch has given to the key before it removed it.
         tombstone = Row(b"", 0, 0, max([_floor(rows, view.now_ms), *view.revisions]))
         written = {
-            key: Row(new.value, new.version, new.expires_at_ms, new.revision) if new else tombstone
+            key: Row(new.value, new.version, new.expires_at_ms, new.revision, new.kind)
+            if new
+            else tombstone
             for key, new in changes.items()
         }
-        by_id = {self.stored_key(key): row for key, row in written.items()}
-        ended_kinds = []
-        for key, new in changes.items():
-            if new and new.kind:
-                by_id[_kind_id(key)] = Row(b"", 0, new.kind, new.revision)
-            elif key in rows and rows[key].kind:
-                ended_kinds.append(_kind_id(key))
-        statements = [Statement(_REMOVE, (bytea_array(ended_kinds),))] if ended_kinds else []
-        for part in _parts(by_id):
-            values, *numbers, _kinds = zip(*part.values(), strict=True)
-            columns = (bytea_array(part), bytea_array(values), *map(bigint_array, numbers))
-            statements.append(Statement(_WRITE, columns))
+        statements = []
+        for part in _parts(written):
+            values, *numbers, kinds = zip(*part.values(), strict=True)
+            columns = (*self.named(part), bytea_array(values), *map(bigint_array, numbers))
+            if any(kinds):
+                statements.append(Statement(_WRITE_WITH_KINDS, (*columns, bigint_array(kinds))))
+            else:
+                statements.append(Statement(_WRITE, columns))
         before = self._dues({key: rows[key] for key in written if key in rows})
         after = self._dues(written)
         for sql, dues in ((_REMOVE_DUE, before - after), (_ADD_DUE, after - before)):
@@ -224,7 +229,7 @@ class Cockroach(Dialect):
         if not dues:
             return 0
         keys = [self.key_of(due[_DUE_HEAD_BYTES:]) for due in dues]
-        _, found = await connection.run(_BEGIN, Statement(self.read_no_values, self.named(keys)))
+        _, found = await connection.run(_BEGIN, Statement(_READ_DUE, self.named(keys)))
         # The others were written again meanwhile.
         dead = [
             self.key_of(due[_DUE_HEAD_BYTES:]) for due in self._dues(self.rows_of(found)) & dues
@@ -242,11 +247,6 @@ class Cockroach(Dialect):
             for key, row in rows.items()
             if row.expires_at_ms or not row.version
         }
-
-
-def _kind_id(key: bytes) -> bytes:
-    """Return the `id` of the row whose `expires_at_ms` holds the kind. No entry has this `id`."""
-    return bigint(position_of(key) ^ 1) + key
 
 
 def _floor(rows: Mapping[bytes, Row], now_ms: int) -> int:

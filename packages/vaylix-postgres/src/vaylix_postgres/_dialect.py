@@ -21,13 +21,20 @@ if TYPE_CHECKING:
 
 COMMIT: Final = Statement(b"COMMIT")
 REVISIONS_PER_MS: Final = 1024
+# The columns of `Row` after the value.
+NUMBERS: Final = b"version, expires_at_ms, revision, CASE kind_revision WHEN revision THEN kind END"
+# Supplies the columns of kinds while the table lacks them. The table's own take precedence, so a
+# server that has not yet noticed an upgrade does not take a hash for a string.
+BEFORE_KINDS: Final = b"""
+SELECT found.* FROM (VALUES (0::bigint, 0::bigint)) AS absent(kind, kind_revision),
+    LATERAL (%b) AS found"""
 
 
 class Row(NamedTuple):
     """A row of `vaylix_entries`. No entry has version 0, so such a row stands for none.
 
     A kind is stored with the revision of its value, and holds only while the row has that revision.
-    So the write of a server without kinds leaves a string, and its change of the expiry does not.
+    So the write of a server without kinds leaves a string.
     """
 
     value: bytes
@@ -43,10 +50,11 @@ class PrefixQueries(NamedTuple):
     # Follows BEGIN.
     settings: tuple[Statement, ...]
     now: Statement
-    # A digest of 52 bits, and the number of live keys.
+    # The sum of the digests of the live keys, in 52 bits, and their number.
     tag: bytes
-    # Live keys in order, each with the size of its value.
-    sizes: bytes
+    # Live keys in order: the columns of `Dialect.read`, the size of the value, and the digest.
+    # A value is NULL above the size in a fourth parameter.
+    listing: bytes
     # The number of rows, from the index alone.
     row_count: bytes
     # Like `Dialect.scan`, from the position in a fourth parameter on.
@@ -79,31 +87,38 @@ class Dialect(ABC):
 
     def read(self, keys: Sequence[bytes]) -> Statement:
         """Return the query for the entries under `keys`, with the values that are needed."""
-        named = self.named(keys)
-        if not isinstance(keys, EngineKeys):
-            return Statement(self.read_values, named)
-        if len(keys.without_value) == len(keys):
-            return Statement(self.read_no_values, named)
-        if len(keys) == 1:
-            return Statement(self.read_values, named)
-        skipped = bytea_array([self.stored_key(key) for key in keys.without_value])
-        return Statement(self.read_some_values, (*named, skipped, bigint(keys.value_bytes_max)))
+        query, parameters = self.read_values, self.named(keys)
+        if isinstance(keys, EngineKeys):
+            if len(keys.without_value) == len(keys):
+                query = self.read_no_values
+            elif len(keys) > 1:
+                skipped = bytea_array([self.stored_key(key) for key in keys.without_value])
+                query = self.read_some_values
+                parameters += (skipped, bigint(keys.value_bytes_max))
+        if "kinds" in self.missing_features:
+            query = BEFORE_KINDS % query
+        return Statement(query, parameters)
 
     def rows_of(self, result: PGresult) -> dict[bytes, Row]:
         """Decode the result of `read` or `scan`; a value that is NULL was beyond the limit."""
         rows: dict[bytes, Row] = {}
+        get, columns = result.get_value, range(2, result.nfields)
         for row in range(result.ntuples):
-            stored, value = result.get_value(row, 0), result.get_value(row, 1)
+            stored, value = get(row, 0), get(row, 1)
             assert stored is not None
             if value is None:
                 raise ValuesTooLargeError
-            numbers = [number_of(result, row, column) for column in range(2, result.nfields)]
-            rows[stored] = Row(value, *numbers)
+            numbers = [int.from_bytes(get(row, column) or b"") for column in columns]
+            rows[self.key_of(stored)] = Row(value, *numbers)
         return rows
 
     def stored_key(self, key: bytes) -> bytes:
         """Return what the first column holds for a key."""
         return key
+
+    def key_of(self, stored: bytes) -> bytes:
+        """Return the key for what the first column holds."""
+        return stored
 
     @abstractmethod
     async def ensure_schema(self, connection: Connection) -> None:

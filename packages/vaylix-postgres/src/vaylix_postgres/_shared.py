@@ -24,8 +24,9 @@ _FEATURE: Final = "shared users"
 _CREATE: Final = b"""
 CREATE TABLE IF NOT EXISTS vaylix_shared (
     id int8 PRIMARY KEY, revision int8 NOT NULL, content bytea NOT NULL)"""
+# Without a parameter, CockroachDB reuses the plan.
 _READ: Final = (
-    b"SELECT revision, CASE WHEN revision <> $1 THEN content END FROM vaylix_shared WHERE id = 1"
+    b"SELECT revision, CASE WHEN revision <> %d THEN content END FROM vaylix_shared WHERE id = 1"
 )
 _INSERT: Final = b"INSERT INTO vaylix_shared VALUES (1, $1, $2) ON CONFLICT (id) DO NOTHING"
 _UPDATE: Final = (
@@ -50,7 +51,7 @@ class SharedQuery:
         self._is_asked = known_revision is not None
         self.statements: tuple[Statement, ...] = ()
         if known_revision is not None and _FEATURE not in dialect.missing_features:
-            self.statements = (Statement(_READ, (bigint(known_revision),)),)
+            self.statements = (Statement(_READ % known_revision),)
 
     def row_of(self, results: Sequence[PGresult]) -> SharedRow | None:
         """Return the row, None if it was not asked for. `results` begin with that of the query."""

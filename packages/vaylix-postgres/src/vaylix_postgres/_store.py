@@ -28,7 +28,7 @@ from vaylix_postgres._arrays import bigint
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
 from vaylix_postgres._dialect import COMMIT, REVISIONS_PER_MS, Dialect, number_of, view_of
 from vaylix_postgres._pool import Pool
-from vaylix_postgres._prefixes import in_range, keys_within, tag_of
+from vaylix_postgres._prefixes import in_range, rows_within, tag_of, tag_of_listing
 from vaylix_postgres._shared import SharedQuery, known_revision_of, swap_statement
 from vaylix_postgres._upgrades import apply_upgrade
 from vaylix_postgres._url import conninfo_of
@@ -156,20 +156,29 @@ class PostgresStore:
     async def read_prefix(
         self, prefix: bytes, start: bytes, count: int, bytes_max: int
     ) -> PrefixPage:
-        """Return a page and the tag from one snapshot. Only the values that fit are fetched."""
+        """Return a page and the tag from one snapshot. Large values are fetched if they fit."""
 
         async def attempt(connection: Connection, dialect: Dialect) -> PrefixPage:
             queries = dialect.prefixes
-            *_, tag, sizes, now = await connection.run(
+            *_, listing, now = await connection.run(
                 *self._begin_prefixes(dialect),
-                Statement(queries.tag, in_range(prefix)),
-                Statement(queries.sizes, in_range(prefix, start, count + 1)),
+                # The values of the listing then stay within the limit together.
+                Statement(
+                    queries.listing,
+                    (*in_range(prefix, start, count + 1), bigint(bytes_max // (count + 1))),
+                ),
                 queries.now,
             )
-            keys = keys_within(sizes, count, bytes_max)
-            found, _ = await connection.run(dialect.read(keys), COMMIT)
-            view = view_of(dialect.rows_of(found), now, (), None)
-            return PrefixPage(view, has_more=len(keys) < sizes.ntuples, tag=tag_of(tag))
+            rows, large = rows_within(listing, count, bytes_max)
+            is_whole = start <= prefix and listing.ntuples <= count
+            tagging = () if is_whole else (Statement(queries.tag, in_range(prefix)),)
+            fetching = (dialect.read(large),) if large else ()
+            *results, _ = await connection.run(*tagging, *fetching, COMMIT)
+            if large:
+                rows |= dialect.rows_of(results[-1])
+            tag = tag_of_listing(listing) if is_whole else tag_of(results[0])
+            view = view_of(rows, now, (), None)
+            return PrefixPage(view, has_more=len(rows) < listing.ntuples, tag=tag)
 
         return await self._run(attempt)
 

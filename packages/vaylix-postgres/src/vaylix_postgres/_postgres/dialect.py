@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._arrays import bigint, bigint_array, bigints_of, bytea_array
 from vaylix_postgres._connection import Statement
-from vaylix_postgres._dialect import COMMIT, Dialect
+from vaylix_postgres._dialect import COMMIT, NUMBERS, Dialect
 from vaylix_postgres._postgres import revisions
 from vaylix_postgres._postgres.schema import UPGRADES, ensure_schema
 from vaylix_postgres._postgres.sweep import SWEEP
@@ -36,14 +36,7 @@ _USE_INDEXES: Final = Statement(b"SET LOCAL enable_seqscan = off")
 # No join, since each statement is planned anew. IS TRUE keeps the keys out of the index
 # condition, which would otherwise search for every combination of position and key.
 _NAMED: Final = b"position = ANY($1::bigint[]) AND (key = ANY($2::bytea[])) IS TRUE"
-_SELECT: Final = b"""
-SELECT key, %b, version, expires_at_ms, revision, CASE kind_revision WHEN revision THEN kind END
-FROM vaylix_entries WHERE %b"""
-# Supplies the columns of kinds while the table lacks them. The table's own take precedence, so a
-# server that has not yet noticed an upgrade does not take a hash for a string.
-_BEFORE_KINDS: Final = b"""
-SELECT found.* FROM (VALUES (0::bigint, 0::bigint)) AS absent(kind, kind_revision),
-    LATERAL (%b) AS found"""
+_SELECT: Final = b"SELECT key, %b, " + NUMBERS + b" FROM vaylix_entries WHERE %b"
 # Values beyond the limit are NULL. The length of a value is known without fetching it.
 _READ_SOME_VALUES: Final = _SELECT % (
     b"""
@@ -110,12 +103,6 @@ class Postgres(Dialect):
 
     def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
         return bigint_array([position_of(key) for key in keys]), bytea_array(keys)
-
-    def read(self, keys: Sequence[bytes]) -> Statement:
-        query, parameters = super().read(keys)
-        if "kinds" in self.missing_features:
-            query = _BEFORE_KINDS % query
-        return Statement(query, parameters)
 
     def scan(self, position: int, count: int) -> Statement:
         return Statement(_SCAN, (bigint(position), bigint(count)))

@@ -22,6 +22,7 @@ async def pages_keep_their_bounds(writer: EngineStore, reader: PrefixStore) -> N
     await _write(writer, {b"p/gone": None, b"p/expired": make_entry(b"", 1, 1, 3)})
     for start, count, bytes_max, wanted, has_more in (
         (b"p/", 4, 999, keys, False),
+        (b"p/", 99, 999, keys, False),
         (b"p/", 3, 999, keys[:3], True),
         (b"p/", 9, 205, keys[:2], True),
         (b"p/a", 9, 0, keys[2:3], True),

@@ -144,6 +144,8 @@ class _Queue:
             self._paused_until = now() + min(_PAUSE_FACTOR * (now() - began), _PAUSE_SECONDS_MAX)
             if isinstance(found, vtp.ErrorReply):
                 return found
+            if (error := await self._engine.prefixes.refresh_users()) is not None:
+                return error
             tags |= {(prefix, True): tag for prefix, tag in found.items()}
         if keys := {each.name for each in selectors if not each.is_prefix}:
             revisions = await self._engine.live_revisions(keys)

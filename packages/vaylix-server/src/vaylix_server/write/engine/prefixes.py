@@ -15,7 +15,7 @@ from vaylix_storage import Tag as StoredTag
 from vaylix_storage.internal import item_bytes, make_item
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import Callable, Coroutine, Sequence
 
     from vaylix_server.interfaces import PrefixPage, PrefixStore
     from vaylix_server.write.engine.path import EnginePath
@@ -31,14 +31,14 @@ _T = TypeVar("_T")
 
 
 class EnginePrefixes:
-    """For the loop's thread only. After each query, `refresh_users` makes the rights as new."""
+    """For the loop's thread only. After each page, `refresh_users` makes the rights as new."""
 
     def __init__(
         self,
         store: PrefixStore,
         path: EnginePath,
         *,
-        refresh_users: Callable[[], Awaitable[None]],
+        refresh_users: Callable[[], Coroutine[None, None, None]],
         on_trouble: Callable[[BaseException], None],
     ) -> None:
         self._store = store
@@ -57,7 +57,7 @@ class EnginePrefixes:
         return await asyncio.shield(self._queued[command])
 
     async def tags(self, prefixes: Sequence[bytes]) -> dict[bytes, Tag | None] | ErrorReply:
-        """Return the tag of each prefix, None for one with too many keys."""
+        """Return the tag of each prefix, None if it has too many keys. Then `refresh_users`."""
         tags: dict[bytes, Tag | None] = {}
         for first in range(0, len(prefixes), TAGS_MAX):
             found = await self._in_time(self._fetch_tags(prefixes[first : first + TAGS_MAX]))
@@ -65,6 +65,10 @@ class EnginePrefixes:
                 return found
             tags |= found
         return tags
+
+    async def refresh_users(self) -> ErrorReply | None:
+        """Make the rights as new as the tags that were read; return the error, if there is one."""
+        return await self._in_time(self._refresh_users())
 
     async def _fetch_page(self, command: ReadPrefix) -> ItemPage:
         prefix, bytes_max = command.prefix, command.reply_bytes_max
@@ -84,7 +88,6 @@ class EnginePrefixes:
 
     async def _fetch_tags(self, prefixes: Sequence[bytes]) -> dict[bytes, Tag | None]:
         tags = await self._store.prefix_tags(prefixes)
-        await self._refresh_users()
         return dict(zip(prefixes, tags, strict=True))
 
     async def _in_time(self, query: Coroutine[None, None, _T]) -> _T | ErrorReply:
