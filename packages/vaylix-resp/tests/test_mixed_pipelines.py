@@ -100,7 +100,7 @@ async def test_a_direct_command_in_a_pipeline_has_no_limit_of_evaluations(tmp_pa
 COMMANDS = (
     *("GET {}", "SET {} 5", "SETEX {} 900 text", "INCR {}", "DEL {}", "EXISTS {}", "MGET {} {}"),
     *("APPEND {} 1", "INCRBYFLOAT {} 1", "RENAME {} {}", "PEXPIRE {} 900000", "SET {} 1 NX"),
-    *("HSET {} f 1", "HGETALL {}", "TYPE {}"),
+    *("HSET {} f 1", "HGETALL {}", "TYPE {}", "HGET {} g", "GETDEL {}", "SET {} 2 XX GET"),
 )
 RARE = ("GET", "SET own:0 " + "v" * 301, "PING", "WATCH own:0", "DISCARD", "SET other 1")
 
@@ -133,7 +133,9 @@ async def test_a_pipeline_has_the_replies_and_audit_records_of_single_commands(
                 replies = await client.ask_all(*commands)
         events = [json.loads(line) for line in path.read_text().splitlines()]
         records = [
-            (e["opcode"], e["error_code"] or "") for e in events if e["event_type"] == "command"
+            (e["opcode"], e["status"], e["error_code"] or "")
+            for e in events
+            if e["event_type"] == "command"
         ]
         outcomes.append((replies, sorted(records)))
     assert outcomes[0][0] == outcomes[1][0]

@@ -469,6 +469,10 @@ class ServerStatus:
     def name_client(self, client: Client, name: str) -> None:
         """Let SHOW CLIENTS and SHOW SLOW list a connection under a name, which may be any text."""
 
+    def record_miss(self, client: Client, name: str) -> None:
+        """Do as `Client.record` for a command that the audit log shows as `not_found`."""
+        client.record(name)
+
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
         return False

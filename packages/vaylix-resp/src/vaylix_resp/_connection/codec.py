@@ -48,7 +48,8 @@ class RespService:
     def __init__(self, context: ServiceContext) -> None:
         self.settings = context.settings
         self.status = context.status
-        self.jobs: Jobs = JobService(Limits.of(context.settings), context.budget, context.warn)
+        status = self.status if self.settings.audit_commands else None
+        self.jobs: Jobs = JobService(Limits.of(self.settings), context.budget, context.warn, status)
         self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
 
     async def start(self) -> None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp._direct.translation import is_null_a_miss
 from vaylix_resp._jobs.job import Call, Fixed, Job, Script
 from vaylix_resp._wire.values import NULL_ARRAY, Error, error_of
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._wire.values import Value
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import Client, ServerStatus
 
 _INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")
 
@@ -23,11 +24,18 @@ class Pending:
     """A job that has not been answered yet. Its generators yield after each step.
 
     `done` gets the reply to EXEC, or those to the first commands of any other job: at least one.
+    `status` is given if all commands are audited.
     """
 
-    __slots__ = ("_done", "client", "deadline", "is_answered", "job", "username")
+    __slots__ = ("_done", "_status", "client", "deadline", "is_answered", "job", "username")
 
-    def __init__(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        job: Job,
+        done: Callable[[list[Value]], None],
+        status: ServerStatus | None = None,
+    ) -> None:
         self.client = client
         self.username = client.username
         self.job = job
@@ -36,6 +44,7 @@ class Pending:
         # Whether its reply is decided. The generator that sends it may still have to run.
         self.is_answered = False
         self._done = done
+        self._status = status
 
     def authorize(self) -> Iterator[None]:
         """Ask the server about each step. A refusal is that step's reply, or aborts an EXEC."""
@@ -83,13 +92,16 @@ class Pending:
             self._answer([NULL_ARRAY], None)
             return
         record, steps = self.client.record, self.job.steps
+        status = None if self.job.is_exec else self._status
         for index, value in enumerate(values):
             step = steps[index]
             if isinstance(step, Job):
                 results = value if isinstance(value, list) else [value] * len(step.steps)
                 for queued, result in zip(step.steps, results, strict=True):
                     record(queued.name, audited(result))
-            if step.name:
+            if status is not None and _is_miss(step, value):
+                status.record_miss(self.client, step.name)
+            elif step.name:
                 record(step.name, audited(value))
             yield
         self._answer([values] if self.job.is_exec else values, None)
@@ -99,6 +111,10 @@ class Pending:
             self.client.record("EXEC", refusal)
         self.is_answered = True
         self._done(replies)
+
+
+def _is_miss(step: Step, value: Value) -> bool:
+    return value is None and isinstance(step, Call) and is_null_a_miss(step.arguments)
 
 
 def _aborted(refusal: ErrorReply) -> Error:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from vaylix_resp._jobs.batch import Limits, Replies
     from vaylix_resp._jobs.job import Job
     from vaylix_resp._wire.values import Value
-    from vaylix_server.wire_protocols import Client, MemoryBudget
+    from vaylix_server.wire_protocols import Client, MemoryBudget, ServerStatus
 
 # Not Final: tests lower these. How many steps share a batch, which a conflict repeats as a whole.
 BATCH_STEPS_MAX = 512
@@ -61,10 +61,18 @@ class Jobs(Protocol):
 class JobService:
     """Carries out the jobs of all connections. For the event loop only."""
 
-    def __init__(self, limits: Limits, budget: MemoryBudget, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        limits: Limits,
+        budget: MemoryBudget,
+        warn: Callable[[str], None],
+        status: ServerStatus | None = None,
+    ) -> None:
         self.limits = limits
         self._budget = budget
         self._warn = warn
+        # See `Pending`.
+        self._status = status
         # How many keys jobs may name together, or a connection may watch.
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
         # A queue exists while a task serves it.
@@ -84,7 +92,7 @@ class JobService:
         of their batch is enough, unless a value may be too large or this connection has checks of
         its own, such as a rate limit.
         """
-        pending = Pending(client, job, done)
+        pending = Pending(client, job, done, self._status)
         is_usual = job.has_script or (
             job.key_count > 0 and job.size_bytes <= self.limits.value_bytes_max
         )

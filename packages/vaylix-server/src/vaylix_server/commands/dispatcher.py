@@ -82,7 +82,7 @@ class Dispatcher:
         handle = record.handle_with_engine if self._has_engine else record.handle
         return refusal or handle(self._caller, command, request.payload_bytes)
 
-    def record(self, name: str, refusal: ErrorReply | None) -> None:
+    def record(self, name: str, refusal: ErrorReply | None, *, is_miss: bool = False) -> None:
         """Count, log and audit a command."""
         metrics = self._services.metrics
         self._count(name)
@@ -90,7 +90,7 @@ class Dispatcher:
         if refusal is not None:
             metrics.count_error(refusal.code)
         if self.audit is not None:
-            self.audit.note(name, refusal)
+            self.audit.note(name, refusal, is_miss=is_miss)
 
     def _count(self, name: str) -> None:
         """Count, log and charge to the rate limit a command that is no request of its own."""

@@ -96,6 +96,10 @@ class LiveStatus(ServerStatus):
         """See `ServerStatus`."""
         cast("CodecClient", client).rename(name)
 
+    def record_miss(self, client: Client, name: str) -> None:
+        """See `ServerStatus`."""
+        cast("CodecClient", client).record(name, is_miss=True)
+
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
         if self._services.settings.disable_auth:
