@@ -17,13 +17,14 @@ if TYPE_CHECKING:
     from types import TracebackType
 
 
-# New containers, less those released, before the youngest generation is collected.
-_YOUNG_MAX = 1_000
+# New containers, less those released, before the youngest generation is collected. A batch of
+# evaluated Redis commands holds a few thousand for a moment, and must not start a collection.
+_YOUNG_MAX = 4_000
 # The same while containers may hold thousands of items, each of which is visited then: 40 us for
 # two thousand.
 _LARGE_YOUNG_MAX = 50
 # Young collections before the next generation is collected, and a threshold never reached.
-_YOUNG_COLLECTIONS_MAX = 100
+_YOUNG_COLLECTIONS_MAX = 25
 _NEVER = 1_000_000_000
 
 
