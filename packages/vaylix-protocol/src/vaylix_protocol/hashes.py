@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from itertools import groupby, pairwise
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 import msgspec
@@ -116,9 +116,11 @@ class Hash:
         """Return the hash after changes, where None deletes, and how many fields it has gained."""
         # The usual write, which sets fields of a small hash, needs no paging.
         if len(self._pages) == 1 and None not in changes.values():
-            old = _DECODE_PAGE(self._pages[0])
-            if 0 < len(new := {**old, **changes}) <= _PAGE_FIELDS_MAX:
-                return Hash(_ENCODE(new)), len(new) - len(old)
+            fields: dict[bytes, Any] = _DECODE_PAGE(self._pages[0])
+            count = len(fields)
+            fields.update(changes)
+            if 0 < len(fields) <= _PAGE_FIELDS_MAX:
+                return Hash(_ENCODE(fields)), len(fields) - count
         starts, pages, gained = self._starts.copy(), self._pages.copy(), 0
         for index, group in self._by_page(changes):
             page = _DECODE_PAGE(pages[index])

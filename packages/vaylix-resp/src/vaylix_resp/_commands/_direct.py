@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, TypeAlias
 
 import vaylix_protocol as vtp
@@ -24,6 +24,7 @@ Direct: TypeAlias = tuple[vtp.Command, Shape]
 Translate: TypeAlias = Callable[[Sequence[bytes]], Direct | None]
 
 # With these digits no expiry overflows, in seconds or in milliseconds.
+_TIME_DIGITS_MAX: Final = 15
 _TIME: Final = re.compile(rb"[1-9][0-9]{0,14}")
 # Backpressure counts the bytes of a request. If short ones created large values, the data would
 # pass the memory limit by far between two of its checks.
@@ -93,9 +94,16 @@ def on_keys(command: Callable[[tuple[bytes, ...]], vtp.Command]) -> Translate:
 
 
 def _expiration(unit: bytes, amount: bytes) -> vtp.Expiration | None:
-    if unit not in _UNITS or not _TIME.fullmatch(amount):
-        return None
-    return vtp.Expiration(_UNITS[unit], int(amount))
+    is_short = unit in _UNITS and len(amount) <= _TIME_DIGITS_MAX
+    return _CACHED_EXPIRATION(unit, amount) if is_short else None
+
+
+def _parse_expiration(unit: bytes, amount: bytes) -> vtp.Expiration | None:
+    return vtp.Expiration(_UNITS[unit], int(amount)) if _TIME.fullmatch(amount) else None
+
+
+# An application uses few lifetimes.
+_CACHED_EXPIRATION: Final = lru_cache(maxsize=64)(_parse_expiration)
 
 
 def set_value(arguments: Sequence[bytes]) -> Direct | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
@@ -16,7 +15,7 @@ from vaylix_resp._commands import _strings as strings
 from vaylix_resp._commands._direct import Translate, on_keys, positional
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._wire.values import Value
@@ -77,7 +76,7 @@ def find_command(arguments: Sequence[bytes]) -> DataCommand | None:
 
     Raises `Error` for a wrong number of arguments.
     """
-    command = COMMANDS.get(arguments[0].upper())
+    command = COMMANDS.get(arguments[0]) or COMMANDS.get(arguments[0].upper())
     if command is None or command.has_arity(arguments):
         return command
     raise strings.wrong_arity(command.name)
@@ -274,6 +273,4 @@ _ALL: Final = (
 )
 # fmt: on
 # By name in upper case.
-COMMANDS: Final[Mapping[bytes, DataCommand]] = MappingProxyType(
-    {command.name.encode(): command for command in _ALL}
-)
+COMMANDS: Final[dict[bytes, DataCommand]] = {command.name.encode(): command for command in _ALL}

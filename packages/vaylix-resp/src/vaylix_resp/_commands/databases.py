@@ -42,7 +42,7 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     Call it once for each command: a stored key would be mapped again. The database of MOVE becomes
     the stored key of its destination. Raises `Error` for more keys than it can map quickly.
     """
-    name = arguments[0].upper()
+    name = arguments[0] if arguments[0] in COMMANDS else arguments[0].upper()
     if not database and (at := _sole_key_position(name, arguments)) and is_own_name(arguments[at]):
         return arguments
     if name in (b"COPY", b"MOVE") and len(arguments) > 2:

@@ -63,5 +63,6 @@ def _evaluated_keys(jobs: list[Job], candidates: set[Call]) -> set[bytes]:
                 keys.add(key)
         for call in job.calls:
             if call not in candidates:
-                keys.update(call.keys)
+                for key in call.keys:
+                    keys.add(key)
     return keys

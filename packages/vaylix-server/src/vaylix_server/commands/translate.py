@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 # Request id and status, which stand before the payload of a reply.
 _REPLY_HEAD_BYTES: Final = 17
+_OK: Final = Answer.OK
 _COUNTING: Final = frozenset(kind for kind, each in OPERATIONS.items() if each.returns.is_count)
 
 
@@ -93,10 +94,11 @@ def readable_part(command: log.Command, result: Outcome, readable: KeyCover | No
 
 def reply_of(command: log.Command, result: Result) -> vtp.Reply:
     """Return the reply for the result of a command."""
-    if isinstance(result, Answer):
-        return vtp.Ok() if result is Answer.OK else vtp.NotFound()
+    # `isinstance` is slow to say no for an enum.
     if isinstance(result, bytes):
         return vtp.Value(result)
+    if isinstance(result, Answer):
+        return vtp.Ok() if result is _OK else vtp.NotFound()
     if isinstance(result, bool):
         return vtp.Bool(result)
     if isinstance(result, int):

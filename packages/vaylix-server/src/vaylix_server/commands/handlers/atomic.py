@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -16,6 +16,8 @@ from vaylix_storage import request_digest
 from vaylix_storage.operations import is_write, keys_of, returns_data
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_server.commands.caller import Caller
 
 
@@ -25,20 +27,27 @@ def _guard(guard: vtp.Guard) -> log.Guard:
     return log.ValueGuard(guard.key, guard.value)
 
 
+def _expire(part: vtp.ExpireMs) -> log.Expire | log.ExpireAt:
+    return (log.ExpireAt if part.is_absolute else log.Expire)(part.key, part.ms)
+
+
+_TRANSLATIONS: Final[dict[object, Callable[[Any], Any]]] = {
+    kind: each.translate for kind, each in data.COMMANDS.items() if isinstance(each, DataCommand)
+}
+_TRANSLATIONS[vtp.ExpireMs] = _expire
+
+
 def logged_part(part: vtp.AtomicPart) -> log.AtomicPart:
     """Translate a command within ATOMIC."""
-    if isinstance(part, vtp.ExpireMs):
-        return (log.ExpireAt if part.is_absolute else log.Expire)(part.key, part.ms)
-    record = data.COMMANDS[type(part)]
-    assert isinstance(record, DataCommand)
-    return cast("log.AtomicPart", record.translate(part))
+    logged: log.AtomicPart = _TRANSLATIONS[type(part)](part)
+    return logged
 
 
 def _translate(command: vtp.Atomic) -> log.Atomic:
     """Translate ATOMIC; the digest needs the user, and is added once the request is admitted."""
     once = None if command.once is None else log.Once(command.once.key, command.once.ttl_ms, b"")
-    parts = tuple(map(logged_part, command.commands))
-    return log.Atomic(tuple(map(_guard, command.guards)), parts, once)
+    parts = tuple([logged_part(part) for part in command.commands])
+    return log.Atomic(tuple([_guard(guard) for guard in command.guards]), parts, once)
 
 
 def _fault(command: log.Atomic, once: log.Once) -> str | None:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 
 _QUEUED: Final = vtp.Value(b"QUEUED")
+_MILLISECONDS: Final = vtp.TimeUnit.MILLISECONDS
 _CONDITIONS: Final = {
     vtp.SetCondition.NONE: log.SetCondition.NONE,
     vtp.SetCondition.NX: log.SetCondition.NX,
@@ -36,7 +37,7 @@ _CONDITIONS: Final = {
 def _ttl_ms(expiration: vtp.Expiration | None) -> int | None:
     if expiration is None:
         return None
-    if expiration.unit is vtp.TimeUnit.MILLISECONDS:
+    if expiration.unit is _MILLISECONDS:
         return expiration.amount
     return log.milliseconds(expiration.amount)
 
