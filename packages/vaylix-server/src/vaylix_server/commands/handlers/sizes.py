@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 _SCAN_KEYS: Final = 512
 # Key visits, as SCAN counts them.
-_PAGE_VISITS: Final = 4096
-_TURN_VISITS: Final = 128
+_PAGE_VISITS: Final = 1024
+_TURN_VISITS: Final = 32
 # The native table copies the value of an entry, which costs a visit for so many bytes.
 _VISIT_BYTES: Final = 8192
 
