@@ -126,13 +126,13 @@ def test_a_second_interrupt_does_not_wait_for_a_read_that_hangs() -> None:
     assert done.returncode == 130
 
 
-def test_a_listing_reads_one_page_ahead(store) -> None:
+def test_a_listing_reads_two_pages_ahead(store) -> None:
     page, listed, is_ahead = fetching.AHEAD_NAMES, [], threading.Event()
 
     def names():
-        for number in range(3 * page + 1):
+        for number in range(4 * page + 1):
             listed.append(number)
-            if len(listed) == 2 * page:
+            if len(listed) == 3 * page:
                 is_ahead.set()
             yield number
 
@@ -140,5 +140,5 @@ def test_a_listing_reads_one_page_ahead(store) -> None:
     listing = store.files.list()
     assert next(listing) == 0
     assert is_ahead.wait(60)
-    assert len(listed) == 2 * page
-    assert list(listing) == list(range(1, 3 * page + 1))
+    assert len(listed) == 3 * page
+    assert list(listing) == list(range(1, 4 * page + 1))

@@ -6,6 +6,7 @@ import errno
 import os
 import re
 from contextlib import suppress
+from itertools import islice
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 
 _READ_BYTES: Final = 1024 * 1024
+# Listed at once: after each system call, a thread waits up to 5 ms for the GIL of a busy caller.
+_LISTED_FILES: Final = 16_384
 # A file is written here and then renamed.
 _STAGING: Final = ".uploads"
 _STAGED_NAME: Final = re.compile(r"[0-9a-f]{32}\.tmp")
@@ -76,6 +79,11 @@ class DirectoryStore:
 
     def list(self, prefix: str) -> Iterator[StoredFile]:
         """Yield the files in a folder and below it."""
+        files = self._walk(prefix)
+        while page := tuple(islice(files, _LISTED_FILES)):
+            yield from page
+
+    def _walk(self, prefix: str) -> Iterator[StoredFile]:
         # A folder or file can be removed at any time, by another node.
         with suppress(FileNotFoundError):
             for entry in _scan(self._root / prefix):
@@ -87,7 +95,7 @@ class DirectoryStore:
                         continue
                     yield StoredFile(name, stat.st_size, stat.st_mtime_ns // 1_000_000)
                 elif entry.is_dir(follow_symlinks=False) and name not in (_STAGING, "lost+found"):
-                    yield from self.list(f"{name}/")
+                    yield from self._walk(f"{name}/")
 
     def delete(self, name: str) -> None:
         """Remove a file, and its folder if that is then empty."""

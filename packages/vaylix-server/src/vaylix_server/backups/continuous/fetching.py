@@ -73,7 +73,7 @@ class RetryingFiles(BackupFiles):
     def list(self, prefix: str = "") -> Iterator[StoredFile]:
         """Yield all files of a folder. A listing has no order, so a retry yields some again.
 
-        A thread requests the next page while the caller checks the names of this one.
+        A thread requests the next two pages while the caller checks the names of this one.
         """
         listing, pool = self._list(prefix), ThreadPoolExecutor(1, "vaylix-list")
 
@@ -81,12 +81,13 @@ class RetryingFiles(BackupFiles):
             return tuple(islice(listing, AHEAD_NAMES))
 
         try:
-            ahead = pool.submit(next_page)
-            while page := ahead.result():
-                ahead = pool.submit(next_page)
+            # With a single task, the thread would wait for the GIL before each request.
+            ahead = deque([pool.submit(next_page), pool.submit(next_page)])
+            while page := ahead.popleft().result():
+                ahead.append(pool.submit(next_page))
                 yield from page
         finally:
-            pool.shutdown(wait=False)
+            pool.shutdown(wait=False, cancel_futures=True)
 
     def _list(self, prefix: str) -> Iterator[StoredFile]:
         failed_at, furthest = None, 0
