@@ -82,8 +82,8 @@ def _configured_engine(tool: str) -> tuple[Settings, Plugins, DataEngine]:
     settings = server_configuration().settings
     if settings.data_engine is None or settings.data_engine_url is None:
         raise SettingsError(
-            "no data engine is set; pass the server's --config, or put --data-engine and "
-            f"--data-engine-url-file in front of `engine {tool}`"
+            "no data engine is set; pass the server's --config, or run "
+            f"`vaylix --data-engine NAME --data-engine-url-file PATH engine {tool}`"
         )
     plugins = load_plugins(disabled=settings.disabled_plugins)
     return settings, plugins, plugins.data_engine(settings.data_engine)
