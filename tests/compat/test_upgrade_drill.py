@@ -29,7 +29,6 @@ from compat.test_rolling_upgrade import (
     wait_until,
     wrapper_of,
 )
-from support.compared_nodes import wait_for_agreement
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive, pytest.mark.usefixtures("compared_nodes")]
@@ -90,6 +89,7 @@ def consul_setter(port):
 
 
 SETTERS = {"vtp2": vtp2_setter, "resp": resp_setter, "consul": consul_setter}
+FAILURES = (OSError, redis.RedisError, http.client.HTTPException)
 
 
 class Load:
@@ -106,7 +106,7 @@ class Load:
         for port in itertools.cycle(ports.values()):
             if self._stopping.wait(0.02):
                 return
-            with suppress(OSError, redis.RedisError), SETTERS[protocol](port) as set_key:
+            with suppress(*FAILURES), SETTERS[protocol](port) as set_key:
                 while not self._stopping.wait(0.01) and set_key(key := next(keys)):
                     self.acknowledged[protocol].append(key)
 
@@ -135,6 +135,28 @@ def restart_all(source, target, load):
     for name in NAMES:
         move(name, source, target)
         load.wait_for_more_writes()
+
+
+def wait_for_health(cluster, condition):
+    def holds():
+        with suppress(OSError):
+            return all(condition(cluster.health(name)) for name in NAMES)
+        return False
+
+    wait_until(holds)
+
+
+def wait_for_agreement(cluster):
+    """Return when every node has compared all that the leader has applied by now."""
+    with cluster.admin(cluster.wait_for_leader()) as client:
+        index = int(dict(client.ask(vtp.Health()).pairs)[b"last_applied_index"])
+    wait_for_health(cluster, lambda health: int(health.get("data_agreed_index", -1)) >= index)
+
+
+def check_sources(directory):
+    """Check that the stopped nodes of the release ran its code, and not the installed one."""
+    files = [file for path in directory.glob("*.sources") for file in path.read_text().splitlines()]
+    assert {Path(file).is_relative_to(directory) for file in files} == {True}
 
 
 def check_held(cluster):
@@ -209,8 +231,9 @@ def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  
             restart_all(held, old, load)
             restart_all(old, held, load)
             check_held(held)
+            check_sources(release)
             restart_all(held, new, load)
-            wait_until(lambda: all("set_typed" in new.health(name)["extensions"] for name in NAMES))
+            wait_for_health(new, lambda health: "set_typed" in health["extensions"])
             wait_for_agreement(new)
             for (session, fields), name in zip(SESSIONS.items(), itertools.cycle(NAMES)):
                 with new.redis(name) as client:
