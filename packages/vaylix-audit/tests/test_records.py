@@ -303,7 +303,13 @@ def test_a_verification_without_records_validates_every_line_alike():
 
 @pytest.mark.parametrize(
     ("details", "is_valid"),
-    [('"a":"2","b":"1"', True), ('"b":"1","a":"2"', False), ('"a":"1","a":"2"', False)],
+    [
+        ('"a":"2","b":"1"', True),
+        ('"b":"1","a":"2"', False),
+        ('"a":"1","a":"2"', False),
+        # On Python 3.11.2, a possessive group would keep the unfinished pair.
+        ('"a":"1","b":"', False),
+    ],
 )
 def test_a_hash_covers_the_details_in_order_and_not_as_written(details, is_valid) -> None:
     record, line = chain_event(MAINTENANCE, 1, GENESIS_HASH)
