@@ -247,9 +247,9 @@ async def test_a_data_engine_with_a_rate_limit_counts_and_deletes_keys(tmp_path)
 
 
 @pytest.mark.parametrize("host", ["Shop-7d4b9c8f6d-x2k9p." * 11 + "example.org", "\x1b[2J\n"])
-def test_a_lock_without_a_value_names_its_host_and_process(client, shell, monkeypatch, host):
+def test_a_lock_with_identify_names_its_host_and_process(client, shell, monkeypatch, host):
     monkeypatch.setattr("socket.gethostname", lambda: host)
-    with client.lock("job", ttl=600):
+    with client.lock("job", ttl=600, identify=True):
         item = client.read("job")
         assert item.value[32:].decode() == f":␛pid={os.getpid()} host={host}"
         assert item.lock_value == b""
@@ -262,12 +262,25 @@ def test_a_lock_without_a_value_names_its_host_and_process(client, shell, monkey
     assert shell("holder", "job")[0] == 5
 
 
+def test_a_plain_lock_stores_only_its_owner_id_as_released_clients_expect(client):
+    with client.lock("job"):
+        assert re.fullmatch(b"[0-9a-f]{32}:", client.get("job"))
+
+
+@pytest.mark.medium
+def test_a_job_of_the_shell_names_its_process(server):
+    program = (Path(sys.executable).with_name("vaylix-client"), f"--url={url_of(server)}")
+    command = (*program, "lock", "job", "--", *program, "holder", "job")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as job:
+        assert f"process {job.pid}," in job.stdout.read()
+
+
 def test_a_given_value_stays_as_it_is_and_names_the_holder(client, shell):
-    with client.lock("job", value="db\x1b\n", ttl=600) as lock:
+    with client.lock("job", value="db\x1b\n", ttl=600, identify=True) as lock:
         assert re.fullmatch(b"[0-9a-f]{32}:db\x1b\n", client.get("job"))
         assert shell("holder", "job")[1].startswith(r"value 'db\x1b\n', ")
         lock.set_value("")
-        assert shell("holder", "job")[1].startswith("a client that names no host, ")
+        assert shell("holder", "job")[1].startswith("a client that gave neither value nor ")
 
 
 def test_the_shell_shows_the_fields_of_a_hash(client, shell):

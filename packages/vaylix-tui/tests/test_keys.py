@@ -223,7 +223,7 @@ async def test_the_tree_opens_a_prefix_and_a_stopped_scan_stays_a_sample(tmp_pat
 async def test_a_lock_shows_its_holder(tmp_path):
     async with keys_of(tmp_path, {"a": "", "a␛lock": '["s-1",0]'}) as (driver, client):
         await driver.see("held by session 's-1', no expiry")
-        async with client.lock("job"):
+        async with client.lock("job", identify=True):
             await driver.press("r")
             await driver.see(f"process {os.getpid()}")
 

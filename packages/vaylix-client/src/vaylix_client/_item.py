@@ -9,7 +9,7 @@ from typing import Final, Protocol, Self, cast
 import vaylix_protocol as vtp
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
-# A stored format: what follows the owner id of a lock whose caller gave no value.
+# A stored format: what follows the owner id of a lock with `identify` and no value.
 HOLDER_FORMAT: Final = "␛pid=%d host=%b".encode()
 HOLDER_PATTERN: Final = re.compile(
     CLIENT_LOCK_OWNER.pattern + r"␛pid=(\d{1,10}) host=(?s:(.*))".encode()

@@ -75,6 +75,7 @@ class AsyncOperations(AsyncExecutor):
         ttl: Lifetime = DEFAULT_TTL_SECONDS,
         wait: Lifetime | None = None,
         value: Value = b"",
+        identify: bool = False,
     ) -> Lock:
         """Return the lock with the key `name`: `async with client.lock(name) as lock:`.
 
@@ -82,9 +83,19 @@ class AsyncOperations(AsyncExecutor):
         extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
         ever. Others see `value` as `lock_value` of the key's item. It is not reentrant.
         Waiters that share this client or pool get it in the order of their arrival.
+        With `identify`, a lock without a `value` tells operators its host and process.
         """
         runtime, keeper = self._runtime(), self._lock_keeper
-        return Lock(self._run, runtime, keeper, name=name, ttl=ttl, wait=wait, value=value)
+        return Lock(
+            self._run,
+            runtime,
+            keeper,
+            name=name,
+            ttl=ttl,
+            wait=wait,
+            value=value,
+            identify=identify,
+        )
 
     async def read_prefix(self, prefix: Key) -> list[Item]:
         """Return the sorted items below a literal prefix, all of one state.

@@ -33,7 +33,7 @@ class _Session(msgspec.Struct):
 class Holder:
     """What the holder of a lock says about itself; `None` is unknown. `str()` is safe to print.
 
-    - `host`, `pid`: a lock of a client has either these or a `value`.
+    - `host`, `pid`: a lock of a client may have either these or a `value`.
     - `session`, `session_name`: of the HTTP port. `is_lock_delay` means that the session has ended.
     - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
     """
@@ -61,7 +61,7 @@ class Holder:
         parts = [f"{name} {text[:_SHOWN_LENGTH_MAX]!r}" for name, text in texts.items() if text]
         if self.is_lock_delay:
             parts = ["the lock delay of an ended session"]
-        parts = parts or ["a client that names no host"]
+        parts = parts or ["a client that gave neither value nor identify=True"]
         if self.pid:
             parts.append(f"process {self.pid}")
         return ", ".join([*parts, "no expiry" if self.ttl is None else f"{self.ttl:.1f} s left"])

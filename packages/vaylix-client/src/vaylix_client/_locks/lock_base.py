@@ -27,9 +27,12 @@ TTL_SECONDS_MAX: Final = 1_000_000
 class LockBase:
     """The arguments of a lock, and its latest lease. One holder at a time may use it."""
 
-    def __init__(self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value) -> None:
+    def __init__(
+        self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value, *, identify: bool
+    ) -> None:
         self._key = to_bytes(name)
         self._value = to_bytes(value)
+        self._names_process = identify and not self._value
         ttl_seconds = _seconds(ttl)
         # Written the other way round, the comparisons would let NaN pass.
         if not TTL_SECONDS_MIN <= ttl_seconds <= TTL_SECONDS_MAX:
@@ -79,7 +82,9 @@ class LockBase:
                 raise nested_error(self._lease)
             raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each holder")
         self._is_in_use, self._lease, self._pid = True, None, os.getpid()
-        value = self._value or HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
+        value = self._value
+        if self._names_process:
+            value = HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
         return Lease(self._key, os.urandom(16).hex(), value, self._ttl_ms, caller)
 
     @property

@@ -67,8 +67,9 @@ class Lock(LockBase):
         ttl: Lifetime,
         wait: Lifetime | None,
         value: Value,
+        identify: bool = False,
     ) -> None:
-        super().__init__(name, ttl, wait, value)
+        super().__init__(name, ttl, wait, value, identify=identify)
         self._run = run
         self._runtime = runtime
         self._keeper = keeper

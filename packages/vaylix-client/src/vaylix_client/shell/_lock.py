@@ -39,7 +39,9 @@ def run_locked(
         # Before and after the job, a signal must not leave the lock behind.
         stack.enter_context(exit_on_termination())
         value = os.fsencode(request.value)
-        with client.lock(request.name, ttl=request.ttl, wait=request.wait, value=value) as lock:
+        with client.lock(
+            request.name, ttl=request.ttl, wait=request.wait, value=value, identify=True
+        ) as lock:
             lease = lock._acquired()  # noqa: SLF001 - the same family of classes
             return run_job(
                 request.command,
