@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import time
 import uuid
@@ -237,6 +238,10 @@ def test_the_redis_port_runs_scripts_when_it_is_turned_on(engine, tmp_path):
         (port,) = re.findall(r"serving resp at \S+:(\d+)", "".join(container.lines))
         with redis.Redis("127.0.0.1", int(port), password="vaylix") as client:
             assert client.eval("return redis.call('incr', KEYS[1])", 1, "visits") == 1
+        # Debian's Python mishandles possessive groups, so the parser must not depend on them.
+        with socket.create_connection(("127.0.0.1", int(port)), timeout=60) as connection:
+            connection.sendall(b'PING a"\r\n')
+            assert b"unbalanced quotes" in connection.recv(4096)
 
 
 def test_the_image_has_the_console_and_the_libraries_for_imports(engine):

@@ -63,6 +63,7 @@ _FIELDS: Final = (
 )
 # A line as it is written here, without escapes and the largest numbers. Its groups are the
 # sequence, the previous hash, the field of its own hash, that hash, and the details.
+# No group is possessive, since Python 3.11.2 would keep a partial match of it.
 _USUAL_LINE: Final = re.compile(
     (
         r'\{"audit_version":1,"sequence":(NUMBER),"previous_hash":"(\w{64})",'
@@ -70,7 +71,7 @@ _USUAL_LINE: Final = re.compile(
         r'"connection_id":NUMBER,"peer":(?:TEXT|null),"username":(?:TEXT|null),'
         r'"request_id":"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}","opcode":TEXT,'
         r'"status":"(?:ok|error|not_found)","error_code":(?:TEXT|null),"latency_ms":NUMBER,'
-        r'"event_type":TEXT,"details":\{(TEXT:TEXT(?:,TEXT:TEXT)*+)?\}\}'
+        r'"event_type":TEXT,"details":\{(TEXT:TEXT(?:,TEXT:TEXT)*)?\}\}'
     )
     .replace("NUMBER", "(?:0|[1-9][0-9]{0,18})")
     .replace("TEXT", r'"[ !#-\[\]-~]*+"')

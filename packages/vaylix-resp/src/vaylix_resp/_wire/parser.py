@@ -21,9 +21,9 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 41
 _ARRAY: Final = ord("*")
 _BULK: Final = ord("$")
 _LENGTH: Final = re.compile(rb"(0|-?[1-9][0-9]{0,17})\r")
-# A quote may begin inside a word, and ends it.
+# A quote may begin inside a word, and ends it. Python 3.11.2 mishandles `(?:...)?+` here.
 _WORD: Final = re.compile(
-    rb"""([^ \t\r\n"']*+)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?+(?:\s++|\Z)""", re.DOTALL
+    rb"""([^ \t\r\n"']*+)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?(?:\s++|\Z)""", re.DOTALL
 )
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
