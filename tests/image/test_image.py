@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import re
+import runpy
 import shutil
 import socket
 import subprocess
@@ -20,6 +21,7 @@ import trustme
 import yaml
 
 import vaylix_protocol as vtp
+from support.processes import eventually
 from vaylix_server.testing import SocketClient, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -253,8 +255,38 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
         assert finished.returncode == 0, finished.stdout
 
 
-def test_the_image_has_the_data_engine(engine):
-    assert "(vaylix-postgres): in use" in engine.run("vaylix", "vaylix", "plugins", "list").stdout
+@pytest.fixture
+def postgres():
+    yield from runpy.run_path(str(ROOT / "packages/vaylix-postgres/tests/conftest.py"))["_serve"]()
+
+
+def log_in(client, password):
+    eventually(lambda: client.ask(vtp.Auth("vaylix", password)) == vtp.Ok())
+
+
+def test_the_servers_of_the_engine_compose_file_share_keys_and_users(engine, postgres, tmp_path):
+    text = (ROOT / "deploy/compose.engine.yaml").read_text(encoding="utf-8")
+    variables = yaml.safe_load(text)["services"]["vaylix"]["environment"]
+    variables |= {"VAYLIX_PASSWORD": "the first", "VAYLIX_DATA_ENGINE_URL": postgres.new_database()}
+    postgres.home.chmod(0o755)
+    mount = f"--volume={postgres.home}:{postgres.home}"
+
+    @contextlib.contextmanager
+    def new_server(name):
+        (tmp_path / name).mkdir()
+        with (
+            Container(engine, tmp_path / name, mount, **variables) as container,
+            SocketClient(container.address) as client,
+        ):
+            yield client
+
+    with new_server("first") as client:
+        log_in(client, "the first")
+        assert client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        assert client.ask(vtp.AlterUserPassword("vaylix", "changed-password-2")) == vtp.Ok()
+    with new_server("second") as client:
+        log_in(client, "changed-password-2")
+        assert client.ask(vtp.Get(b"k")) == vtp.Value(b"v")
 
 
 def test_the_image_has_the_store_for_s3_and_certificates_to_trust(engine):
