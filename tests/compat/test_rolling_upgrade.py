@@ -20,6 +20,7 @@ import pytest
 import vaylix_protocol as vtp
 from compat.record import export, git
 from support.compared_nodes import wait_for_agreement
+from support.exhaustive import exhaustive
 from support.processes import logged
 from vaylix_client.blocking import connect
 from vaylix_protocol.hashes import KIND, encode_hash
@@ -165,7 +166,9 @@ def shorten_log(client: SocketClient) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
+@pytest.mark.parametrize(
+    "commit", [*exhaustive(*RELEASES[:-1]), RELEASES[-1]], ids=lambda commit: commit[:7]
+)
 def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Path) -> None:
     serving = () if commit == WITHOUT_REVISIONS else ("--follower-mode=serve",)
     old, _, ports = old_and_new(release, tmp_path, *SHORT_LOG, *serving)
@@ -275,7 +278,9 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[-2:], ids=lambda commit: commit[:7])
+@pytest.mark.parametrize(
+    "commit", [*exhaustive(RELEASES[-2]), RELEASES[-1]], ids=lambda commit: commit[:7]
+)
 def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, ports = old_and_new(release, tmp_path)
     with old, ExitStack() as stack:

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.exhaustive import exhaustive
 from support.faulty_volume import FaultyVolume
 from support.tool_runs import Run
 from vaylix_server.settings import Settings
@@ -312,7 +313,7 @@ async def state_in(home: Path) -> State:
         return await read_state(await server.handshake())
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:2], *exhaustive(*SEEDS[2:])])
 async def test_every_backup_that_was_reported_good_restores(
     seed: int, tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.exhaustive import exhaustive
 from vaylix_server.testing import ServerProcess
 
 WRITERS = 4
@@ -63,7 +64,7 @@ def loaded_server(data: Path, *flags: str) -> Iterator[None]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("flags", [(), CHURN_FLAGS], ids=["one segment", "churn"])
+@pytest.mark.parametrize("flags", [*exhaustive(()), CHURN_FLAGS], ids=["one segment", "churn"])
 def test_a_busy_directory_is_never_called_corrupt(tmp_path: Path, flags: tuple[str, ...]) -> None:
     data = tmp_path / "data"
     verify = ("storage", "verify", "--live")

@@ -179,6 +179,7 @@ def check_refusal(reply: ErrorReply, error: str, data: Path) -> None:
 
 
 @pytest.mark.parametrize(("fault", "target", "error"), SNAPSHOT_FAULTS)
+@pytest.mark.exhaustive
 def test_a_snapshot_that_fails_is_refused_and_writes_and_the_next_one_go_on(
     tmp_path: Path, fault: str, target: str, error: str
 ) -> None:
@@ -205,6 +206,7 @@ def test_a_snapshot_that_fails_is_refused_and_writes_and_the_next_one_go_on(
 
 
 @pytest.mark.parametrize(("fault", "target", "error"), SNAPSHOT_FAULTS)
+@pytest.mark.exhaustive
 def test_a_snapshot_that_failed_can_be_asked_for_again_when_nothing_was_written_since(
     tmp_path: Path, fault: str, target: str, error: str
 ) -> None:

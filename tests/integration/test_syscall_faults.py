@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.exhaustive import exhaustive
 from support.strace import STRACE, needs_strace
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.testing import ServerProcess, SocketClient
@@ -29,7 +30,7 @@ pytestmark = pytest.mark.long
     ("call", "error"),
     [("fdatasync", "EIO"), ("fdatasync", "ENOSPC"), ("pwrite64", "ENOSPC"), ("pwrite64", "EIO")],
 )
-@pytest.mark.parametrize("position", [1, 2, 3, 9, 20])
+@pytest.mark.parametrize("position", [3, *exhaustive(1, 2, 9, 20)])
 def test_nothing_is_acknowledged_after_the_first_failure(
     tmp_path: Path, call: str, error: str, position: int
 ) -> None:
@@ -151,6 +152,7 @@ def check_that_it_stays_refused(server: ServerProcess, acknowledged: int, why: s
         ("pwrite64:3", "next.tmp", "EIO"),
     ],
 )
+@pytest.mark.exhaustive
 def test_nothing_is_acknowledged_after_one_failure_though_the_disk_works_again(
     tmp_path: Path, fault: str, files: str, error: str
 ) -> None:
@@ -220,6 +222,7 @@ def reason_of(client: SocketClient) -> bytes:
 @needs_strace
 @pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
 @pytest.mark.parametrize("fault", ["fdatasync:1", "pwrite64:1", "pwrite64:2"])
+@pytest.mark.exhaustive
 def test_a_start_is_refused_after_one_failure_of_its_log(
     tmp_path: Path, fault: str, error: str
 ) -> None:
@@ -239,7 +242,7 @@ def test_a_start_is_refused_after_one_failure_of_its_log(
 
 @needs_strace
 @pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
-@pytest.mark.parametrize("position", [1, 2, 4, 7, 12])
+@pytest.mark.parametrize("position", [4, *exhaustive(1, 2, 7, 12)])
 def test_a_rename_that_fails_loses_nothing(tmp_path: Path, error: str, position: int) -> None:
     """Segments, snapshots and manifests get their names by renames; any of them may fail."""
     data = tmp_path / "data"

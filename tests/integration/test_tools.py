@@ -336,6 +336,7 @@ def test_a_migrated_directory_is_served(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", FIXTURE_NAMES)
+@pytest.mark.exhaustive
 def test_what_the_published_server_left_is_served_or_reported(name: str, tmp_path: Path) -> None:
     """Every fixture: its keys with value, version and expiry, or an error and nothing changed."""
     data = tmp_path / "data"

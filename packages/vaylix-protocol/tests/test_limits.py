@@ -203,6 +203,7 @@ def test_the_largest_page_that_can_be_asked_for_is_read() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_as_many_entries_as_a_frame_can_hold_take_bounded_memory() -> None:
     pair = ConnectedPair()
     pair.client.send_request(REQUEST_ID, List())

@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.long, pytest.mark.usefixtures("core_from_sources")]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
+@pytest.mark.exhaustive
 def test_a_planted_bug_is_detected_and_its_seed_passes_without_it(
     bug: PlantedBug,
 ) -> None:

@@ -522,6 +522,7 @@ FAULT_NAMES = [f"{fault[0]}, {fault[2].__name__}" for fault in FAULTS]
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS, ids=FAULT_NAMES)
+@pytest.mark.exhaustive
 def test_the_proof_finds(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
     target, replacement, step = fault
     before = machine_before(STEPS.index(step))
@@ -533,6 +534,7 @@ def test_the_proof_finds(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_the_proof_finds_a_key_that_is_dropped_though_the_archive_needs_it() -> None:
     machine = copy_of(machine_before(STEPS.index(let_the_archive_expire)))
     vfs = machine.vfs

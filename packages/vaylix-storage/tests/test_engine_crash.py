@@ -142,6 +142,7 @@ def start_and_cut_power(vfs: MemoryVfs, history: History) -> None:
 
 
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
+@pytest.mark.exhaustive
 def test_power_cut_at_every_call(data: Survival, names: Survival) -> None:
     assert stop_at_every_call(MemoryVfs, lambda vfs: vfs.power_cut(data, names)) > 100
 
@@ -150,6 +151,7 @@ def test_kill_at_every_call() -> None:
     stop_at_every_call(MemoryVfs, MemoryVfs.kill)
 
 
+@pytest.mark.exhaustive
 def test_power_cut_after_a_kill_and_a_start() -> None:
     """What a start has found and served must survive the power cut that follows."""
     stop_at_every_call(MemoryVfs, MemoryVfs.kill, start_and_cut_power)

@@ -237,6 +237,7 @@ def test_the_copies_never_replace_others(sample: Sample) -> None:
 
 @pytest.mark.parametrize("cut", [None, *Survival])
 @pytest.mark.parametrize("failing", [False, True])
+@pytest.mark.exhaustive
 def test_a_crash_at_every_call_can_be_repaired(*, cut: Survival | None, failing: bool) -> None:
     """Before the change all is as it was, and at every moment a copy holds what has changed."""
     for attempt in stops(MemoryVfs.fail_at if failing else MemoryVfs.crash_at):
