@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from vaylix_replication import SnapshotMeta
+from vaylix_node.internal.raft.log import decode_snapshot_meta
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
@@ -39,14 +39,14 @@ def encode_state(snapshot: bytes | Iterable[bytes]) -> Generator[bytes, None, No
 
 def with_command_index(entry: bytes, index: int) -> bytes:
     """Return the block of the section "entry"."""
-    meta = msgspec.msgpack.decode(entry, type=SnapshotMeta)
+    meta = decode_snapshot_meta(entry)
     # Version 0.1 accepts no further field, and ignores this one: a transfer sets its own id.
     return msgspec.msgpack.encode(replace(meta, snapshot_id=index.to_bytes(_LENGTH_BYTES)))
 
 
 def read_command_index(entry: bytes, default: int) -> int:
     """Return the index of the last command; a snapshot of version 0.1 does not have it."""
-    stored = msgspec.msgpack.decode(entry, type=SnapshotMeta).snapshot_id
+    stored = decode_snapshot_meta(entry).snapshot_id
     return int.from_bytes(stored) if stored else default
 
 

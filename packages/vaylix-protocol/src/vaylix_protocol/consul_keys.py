@@ -33,6 +33,9 @@ class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
     was_held: bool
 
 
+_DECODE_META: Final = msgspec.json.Decoder(Meta).decode
+
+
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The holder, which is empty after it was destroyed, and its lock delay."""
 
@@ -43,6 +46,6 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def meta_of(value: bytes | None) -> Meta | None:
     """Return the content of `K␛meta`, or None if that is absent or damaged."""
     try:
-        return None if value is None else msgspec.json.decode(value, type=Meta)
+        return None if value is None else _DECODE_META(value)
     except (ValueError, msgspec.DecodeError, RecursionError):
         return None

@@ -13,7 +13,7 @@ a learner, and the last voter never leaves.
 """
 
 from enum import IntEnum
-from typing import Annotated, Self
+from typing import Annotated, Final, Self
 
 import msgspec
 
@@ -47,6 +47,9 @@ class Member(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
     def __post_init__(self) -> None:
         check_name(self.node_id)
+
+
+_DECODE_MEMBER: Final = msgspec.msgpack.Decoder(Member).decode
 
 
 class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -157,7 +160,7 @@ def _make_member(change: Join | JoinAsLearner, kind: MemberKind, identity: str) 
     """Return a member that every peer can decode."""
     try:
         member = Member(change.node_id, change.address, kind, identity)
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(member), type=Member)
+        return _DECODE_MEMBER(msgspec.msgpack.encode(member))
     except (InvalidNameError, msgspec.MsgspecError, UnicodeError) as error:
         raise MembershipRefusedError(str(error)) from error
 

@@ -29,6 +29,10 @@ class _Session(msgspec.Struct):
     node: str
 
 
+_DECODE_LOCK: Final = msgspec.json.Decoder(Lock).decode
+_DECODE_SESSION: Final = msgspec.json.Decoder(_Session).decode
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holder:
     """What the holder of a lock says about itself; `None` is unknown. `str()` is safe to print.
@@ -70,7 +74,7 @@ class Holder:
 def session_holder(companion: Item) -> Holder | None:
     """Return the holder that the item of `K␛lock` names."""
     try:
-        lock = msgspec.json.decode(companion.value or b"", type=Lock)
+        lock = _DECODE_LOCK(companion.value or b"")
     except _UNREADABLE:
         return None
     ttl = None if companion.ttl is None else round(companion.ttl - lock.delay_ms / 1000, 3)
@@ -93,6 +97,6 @@ def find_holder(item: Item) -> Steps[Holder | None]:
         return None
     with suppress(PermissionDeniedError, QuotaExceededError, *_UNREADABLE):
         record = yield from send(ReadCommands.read(SESSIONS + holder.session.encode()))
-        session = msgspec.json.decode(record.value or b"", type=_Session)
+        session = _DECODE_SESSION(record.value or b"")
         holder = replace(holder, host=session.node or None, session_name=session.name or None)
     return holder

@@ -6,7 +6,7 @@ have changed since it was admitted.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
@@ -112,6 +112,7 @@ UserCommand: TypeAlias = (
     | RevokePermission
 )
 AccessCommand: TypeAlias = ReconcileAdmin | UserCommand
+_DECODE_COMMANDS: Final = msgspec.msgpack.Decoder(list[AccessCommand]).decode
 
 
 def encode_access_commands(commands: Sequence[AccessCommand]) -> bytes:
@@ -121,4 +122,4 @@ def encode_access_commands(commands: Sequence[AccessCommand]) -> bytes:
 
 def decode_access_commands(payload: bytes) -> list[AccessCommand]:
     """Decode the payload of an ACCESS batch; raises `msgspec.DecodeError` on anything else."""
-    return msgspec.msgpack.decode(payload, type=list[AccessCommand])
+    return _DECODE_COMMANDS(payload)

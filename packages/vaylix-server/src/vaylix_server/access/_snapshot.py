@@ -8,6 +8,8 @@ One MessagePack array, sorted, so that equal states have equal bytes:
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from vaylix_server.access._permissions import Grant, Permission
@@ -35,6 +37,9 @@ class _Section(msgspec.Struct, frozen=True, array_like=True):
     cluster_secret: bytes = b""
 
 
+_DECODE_SECTION: Final = msgspec.msgpack.Decoder(_Section).decode
+
+
 def encode_access_state(state: AccessState) -> bytes:
     """Return the section."""
     users = [
@@ -51,7 +56,7 @@ def encode_access_state(state: AccessState) -> bytes:
 
 def decode_access_state(section: bytes) -> AccessState:
     """Return the state of a section; raises `msgspec.MsgspecError` on anything else."""
-    content = msgspec.msgpack.decode(section, type=_Section)
+    content = _DECODE_SECTION(section)
     return AccessState(
         users={
             row.name: User(row.password_hash, frozenset(row.roles), row.disabled)

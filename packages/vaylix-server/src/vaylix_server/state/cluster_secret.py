@@ -23,6 +23,7 @@ from vaylix_replication import Configuration
 _SECRET_BYTES: Final = 32
 _MARK: Final = b"\xff"
 _Fields = tuple[str, int, bytes, tuple[str, ...], bool]
+_DECODE_FIELDS: Final = msgspec.msgpack.Decoder(_Fields).decode
 
 
 class ClusterSecret(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,9 +58,7 @@ class ClusterSecret(msgspec.Struct, frozen=True, kw_only=True):
         current, rest = payload[:_SECRET_BYTES], payload[_SECRET_BYTES:]
         if not rest.startswith(_MARK):
             return cls(cluster_id=rest.decode(errors="replace"), current=current)
-        cluster_id, serial, previous, members, is_exposed = msgspec.msgpack.decode(
-            rest[1:], type=_Fields
-        )
+        cluster_id, serial, previous, members, is_exposed = _DECODE_FIELDS(rest[1:])
         return cls(
             cluster_id=cluster_id,
             current=current,

@@ -24,6 +24,9 @@ class SetMaintenance(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
+_DECODE_MAINTENANCE: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
+
+
 def encode_maintenance(change: SetMaintenance) -> bytes:
     """Encode the payload of a MAINTENANCE batch."""
     return msgspec.msgpack.encode(change)
@@ -31,4 +34,4 @@ def encode_maintenance(change: SetMaintenance) -> bytes:
 
 def decode_maintenance(payload: bytes) -> SetMaintenance:
     """Decode it; raises `msgspec.DecodeError` on anything else."""
-    return msgspec.msgpack.decode(payload, type=SetMaintenance)
+    return _DECODE_MAINTENANCE(payload)

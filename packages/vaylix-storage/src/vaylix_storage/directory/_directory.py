@@ -106,6 +106,9 @@ class _IdentityFile(NodeIdentity, frozen=True):
     checksum: str | None = None
 
 
+_DECODE_FILE: Final = msgspec.json.Decoder(_IdentityFile).decode
+
+
 class DataDirectory:
     """An open, locked data directory. Close it last."""
 
@@ -377,7 +380,7 @@ def _checksum(identity: NodeIdentity) -> str:
 
 def _parse_identity(content: bytes, path: Path) -> NodeIdentity:
     try:
-        file = msgspec.json.decode(content, type=_IdentityFile)
+        file = _DECODE_FILE(content)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise _damaged(path, str(error)) from error
     identity = NodeIdentity(file.format, file.cluster_id, file.node_id, file.timeline)

@@ -125,6 +125,9 @@ class SnapshotEnd(msgspec.Struct, frozen=True, array_like=True):
     sha256: bytes
 
 
+_DECODE_END: Final = msgspec.msgpack.Decoder(SnapshotEnd).decode
+
+
 class SnapshotCipher:
     """Seals and opens the chunks of one snapshot."""
 
@@ -274,6 +277,6 @@ def encode_end(end: SnapshotEnd) -> bytes:
 def parse_end(body: bytes) -> SnapshotEnd:
     """Return what an end chunk says; FormatError if bad."""
     try:
-        return msgspec.msgpack.decode(body[1:], type=SnapshotEnd)
+        return _DECODE_END(body[1:])
     except msgspec.MsgspecError as error:
         raise FormatError(f"the end chunk is malformed: {error}") from error

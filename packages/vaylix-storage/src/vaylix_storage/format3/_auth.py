@@ -74,6 +74,9 @@ class _Document(msgspec.Struct, frozen=True):
     bootstrap_admin: _BootstrapAdmin | None = None
 
 
+_DECODE_DOCUMENT: Final = msgspec.json.Decoder(_Document).decode
+
+
 def load_auth(directory: Path, vfs: Vfs, envelopes: Envelopes | None) -> Format3Auth | None:
     """Return users and roles, or None where there are none.
 
@@ -87,7 +90,7 @@ def load_auth(directory: Path, vfs: Vfs, envelopes: Envelopes | None) -> Format3
         raise lost_keyring(path, "the list of users")
     plain = envelopes.open(read_whole(path, vfs), "auth metadata", path=path, offset=0)
     try:
-        document = msgspec.json.decode(plain, type=_Document)
+        document = _DECODE_DOCUMENT(plain)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise AccessDamageError(
             f"users and roles cannot be decoded: {error}",

@@ -109,6 +109,9 @@ class MigrationReport(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
 
 
+_DECODE_REPORT: Final = msgspec.json.Decoder(MigrationReport).decode
+
+
 class MigrationHooks(NamedTuple):
     """Callbacks of a migration.
 
@@ -460,7 +463,7 @@ class _Migration:
             is_here = vfs.exists(self._new / _REPORT_NAME)
             content = read_whole((self._new if is_here else self._path) / _REPORT_NAME, vfs)
             try:
-                report = msgspec.json.decode(content, type=MigrationReport)
+                report = _DECODE_REPORT(content)
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise CorruptionError(
                     f"the report of the migration is damaged: {error}",

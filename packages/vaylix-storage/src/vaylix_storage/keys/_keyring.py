@@ -65,6 +65,9 @@ class KeyringBody(msgspec.Struct, frozen=True, array_like=True):
     keys: tuple[WrappedKey, ...]
 
 
+_DECODE_BODY: Final = msgspec.msgpack.Decoder(KeyringBody).decode
+
+
 class KeyInfo(msgspec.Struct, frozen=True):
     """Facts about a storage key. `providers` have wrapped it; usually it is one."""
 
@@ -277,9 +280,7 @@ def decode_keyring(content: bytes, path: Path) -> KeyringBody:
     if body_bytes != len(content) - smallest:
         raise CorruptionError("the keyring is malformed", path=path, offset=8, remedy=_REMEDY)
     try:
-        return msgspec.msgpack.decode(
-            content[_START.size : _START.size + body_bytes], type=KeyringBody
-        )
+        return _DECODE_BODY(content[_START.size : _START.size + body_bytes])
     except msgspec.MsgspecError as error:
         raise CorruptionError(
             f"the keyring is malformed: {error}", path=path, offset=_START.size, remedy=_REMEDY

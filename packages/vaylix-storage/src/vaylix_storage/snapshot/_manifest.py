@@ -107,6 +107,9 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     rows: tuple[_Row, ...]
 
 
+_DECODE_BODY: Final = msgspec.msgpack.Decoder(_Body).decode
+
+
 def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) -> Manifest:
     """Read the manifest; without a file there are no snapshots. Changes nothing.
 
@@ -242,6 +245,6 @@ def _decode(content: bytes, path: Path) -> _Body:
     if body_bytes != len(content) - _SMALLEST:
         raise _corrupt(path, 8, "the manifest is malformed")
     try:
-        return msgspec.msgpack.decode(content[_START.size : _START.size + body_bytes], type=_Body)
+        return _DECODE_BODY(content[_START.size : _START.size + body_bytes])
     except msgspec.MsgspecError as error:
         raise _corrupt(path, _START.size, f"the manifest is malformed: {error}") from error

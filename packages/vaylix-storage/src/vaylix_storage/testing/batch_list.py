@@ -46,6 +46,7 @@ OPTIONS: Final = EngineOptions(
     archive_directory=ARCHIVE,
 )
 _SECTION: Final = "state"
+_DECODE_BATCH: Final = msgspec.msgpack.Decoder(Batch).decode
 
 
 def open_engine(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> Engine:
@@ -98,7 +99,7 @@ def state_of(engine: Engine) -> list[Batch]:
     if reader is not None:
         for name, plain in reader.chunks():
             assert name == _SECTION
-            state.append(msgspec.msgpack.decode(plain, type=Batch))
+            state.append(_DECODE_BATCH(plain))
         assert state[-1].last_index == reader.meta.index
         reader.close()
     return state + list(engine.read_behind_snapshot())

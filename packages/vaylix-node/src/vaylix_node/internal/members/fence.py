@@ -86,6 +86,9 @@ class Fence(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
+_DECODE_FENCE: Final = msgspec.json.Decoder(Fence).decode
+
+
 class FenceFile:
     """The fence of a data directory."""
 
@@ -100,7 +103,7 @@ class FenceFile:
         try:
             file = self._vfs.open(self.path)
             try:
-                fence = msgspec.json.decode(file.read_at(0, file.size()), type=Fence)
+                fence = _DECODE_FENCE(file.read_at(0, file.size()))
             finally:
                 file.close()
         except (OSError, msgspec.MsgspecError) as error:

@@ -223,10 +223,13 @@ class ClusterState(
     @classmethod
     def decode(cls, content: bytes) -> ClusterState:
         """Parse the content of the file; raises `msgspec.MsgspecError`."""
-        state = msgspec.json.decode(content, type=cls)
+        state = _DECODE_STATE(content)
         if state.format != _FORMAT or state.find(state.node_id) is None:
             raise msgspec.ValidationError("this version has not written it")
         return state
+
+
+_DECODE_STATE: Final = msgspec.json.Decoder(ClusterState).decode
 
 
 class StateStore:

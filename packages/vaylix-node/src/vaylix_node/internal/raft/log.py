@@ -29,6 +29,7 @@ _T = TypeVar("_T")
 # The core reads all of its log at a start, so it gets little history: enough for a follower that
 # was a few batches behind when the cluster stopped. One that lacks more gets a snapshot.
 _HISTORY_BYTES: Final = 256 * 1024
+decode_snapshot_meta: Final = msgspec.msgpack.Decoder(vaylix_replication.SnapshotMeta).decode
 
 
 class HistoryInTheWayError(Exception):
@@ -108,7 +109,7 @@ class ReplicationLog:
         origin = vaylix_replication.SnapshotMeta(configuration=configuration, semantics_version=0)
         if not restored_entry:
             return origin, None
-        known = msgspec.msgpack.decode(restored_entry, type=vaylix_replication.SnapshotMeta)
+        known = decode_snapshot_meta(restored_entry)
         if not known.configuration.members:
             known = msgspec.structs.replace(known, configuration=configuration)
         if self.first_index > known.index:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
-import vaylix_replication
+from vaylix_node.internal.raft.log import decode_snapshot_meta
 from vaylix_node.internal.system.constants import ENTRY
 from vaylix_storage.backend import MeasuredSnapshot
 from vaylix_storage.errors import StorageError
@@ -161,7 +161,7 @@ class Transfers:
         if section != ENTRY:
             # A standalone server has taken it.
             return None
-        meta = msgspec.msgpack.decode(entry, type=vaylix_replication.SnapshotMeta)
+        meta = decode_snapshot_meta(entry)
         if meta.index != transfer.index:
             # Another one has just replaced it.
             return None

@@ -98,6 +98,10 @@ class PieceHead(msgspec.Struct, frozen=True):
     previous_uptime_ms: int = 0
 
 
+_DECODE_HEAD: Final = msgspec.msgpack.Decoder(PieceHead).decode
+_DECODE_BATCHES: Final = msgspec.msgpack.Decoder(tuple[Batch, ...]).decode
+
+
 @dataclass(frozen=True, slots=True)
 class PlainSnapshot:
     """The snapshot of a plugin's backend, whose transfer has a format of its own."""
@@ -224,7 +228,7 @@ class BackupFiles:
     def head(self, file: FileName, size_bytes: int) -> PieceHead:
         """Return the head of a piece."""
         with self.open(file, size_bytes) as reader:
-            return msgspec.msgpack.decode(next(reader.chunks())[1], type=PieceHead)
+            return _DECODE_HEAD(next(reader.chunks())[1])
 
     def batches(
         self, file: FileName, size_bytes: int, prefetched: Sequence[bytes] | None
@@ -233,7 +237,7 @@ class BackupFiles:
         with self.open(file, size_bytes, prefetched=prefetched) as reader:
             for section, plain in reader.chunks():
                 if section == _BATCHES:
-                    yield from msgspec.msgpack.decode(plain, type=tuple[Batch, ...])
+                    yield from _DECODE_BATCHES(plain)
 
     def _writer(self, file: FileName, meta: SnapshotMeta, sink: _Sink) -> SnapshotWriter:
         return SnapshotWriter.create(

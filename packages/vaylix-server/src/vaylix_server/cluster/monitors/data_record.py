@@ -31,10 +31,13 @@ class DataRecord(msgspec.Struct, frozen=True):
         replace_file_durably(RealVfs(), path, msgspec.json.encode(self) + b"\n")
 
 
+_DECODE_RECORD: Final = msgspec.json.Decoder(DataRecord).decode
+
+
 def read_record(path: Path, state: ClusterState | None) -> DataRecord | None:
     """Return the record, unless it is of an earlier cluster; raises `DirectoryError`."""
     try:
-        record = msgspec.json.decode(path.read_bytes(), type=DataRecord)
+        record = _DECODE_RECORD(path.read_bytes())
     except FileNotFoundError:
         return None
     except (OSError, msgspec.MsgspecError) as error:
