@@ -179,7 +179,6 @@ def check_refusal(reply: ErrorReply, error: str, data: Path) -> None:
 
 
 @pytest.mark.parametrize(("fault", "target", "error"), SNAPSHOT_FAULTS)
-@pytest.mark.exhaustive
 def test_a_snapshot_that_fails_is_refused_and_writes_and_the_next_one_go_on(
     tmp_path: Path, fault: str, target: str, error: str
 ) -> None:
