@@ -280,7 +280,7 @@ def test_a_given_value_stays_as_it_is_and_names_the_holder(client, shell):
         assert re.fullmatch(b"[0-9a-f]{32}:db\x1b\n", client.get("job"))
         assert shell("holder", "job")[1].startswith(r"value 'db\x1b\n', ")
         lock.set_value("")
-        assert shell("holder", "job")[1].startswith("a client that gave neither value nor ")
+        assert shell("holder", "job")[1].startswith("a client that names no host ")
 
 
 def test_the_shell_shows_the_fields_of_a_hash(client, shell):

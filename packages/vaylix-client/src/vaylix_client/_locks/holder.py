@@ -65,7 +65,7 @@ class Holder:
         parts = [f"{name} {text[:_SHOWN_LENGTH_MAX]!r}" for name, text in texts.items() if text]
         if self.is_lock_delay:
             parts = ["the lock delay of an ended session"]
-        parts = parts or ["a client that gave neither value nor identify=True"]
+        parts = parts or ["a client that names no host (see identify=True)"]
         if self.pid:
             parts.append(f"process {self.pid}")
         return ", ".join([*parts, "no expiry" if self.ttl is None else f"{self.ttl:.1f} s left"])
