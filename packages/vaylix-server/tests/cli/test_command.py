@@ -52,9 +52,13 @@ def test_the_short_help_fits_two_screens_and_begins_with_an_example_and_the_tool
         assert str(getattr(Settings(), flag[2:].replace("-", "_"))) == default
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tool", ["healthcheck", "storage", "storage verify"])
 def test_a_tool_has_one_help_for_both_flags(tool: str) -> None:
-    assert run(*tool.split(), "-h").output == run(*tool.split(), "--help").output
+    # click caches a command's help option, and other tests invoke tools without the root command.
+    command = [sys.executable, "-m", "vaylix_server", *tool.split()]
+    short, long = (subprocess.check_output([*command, flag]) for flag in ("-h", "--help"))
+    assert short == long
 
 
 def test_the_settings_are_shown_with_their_origin_as_a_file_for_the_next_start(
