@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 import shutil
@@ -177,7 +178,8 @@ def test_each_metric_is_set_somewhere():
     paths = (path for kind in ("py", "pyx") for path in ROOT.glob(f"packages/*/src/**/*.{kind}"))
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     assigned = set(re.findall(r"metrics\.(\w+)(?=(?:, [\w.]+)* \+?= (?!0\n))", source))
-    assert set(Metrics.__slots__) - assigned == {"errors_by_code"}
+    fields = {name for name, _ in inspect.getmembers(Metrics, inspect.isdatadescriptor)}
+    assert fields - assigned == {"errors_by_code", "error_replies"}
     assert "metrics.count_error(" in source
 
 
