@@ -5,6 +5,7 @@ The cluster has a history of many log segments, a continuous backup, and clients
 
 import http.client
 import itertools
+import json
 import secrets
 import subprocess
 import sys
@@ -47,7 +48,7 @@ class Cluster(ClusterProcesses):
 
     def __init__(self, directory, *flags, ports, wrapper=()):
         super().__init__(directory, *flags, ports=ports["vtp2"], wrapper=wrapper)
-        self.ports = ports
+        self.directory, self.ports = directory, ports
 
     def start(self, name, *flags):
         listeners = [
@@ -74,7 +75,8 @@ def vtp2_setter(port):
 @contextmanager
 def resp_setter(port):
     with redis_at(port) as client:
-        yield lambda key: client.set(key, key)
+        # Unlike a SET, an APPEND shows when it was applied twice.
+        yield lambda key: client.append(key, key)
 
 
 @contextmanager
@@ -122,13 +124,17 @@ class Load:
 
 
 def write_history(cluster):
+    """Return the keys that it leaves, with their values."""
     with cluster.admin(cluster.wait_for_leader()) as client:
         assert client.ask(vtp.MSet(tuple(SETTINGS.items()))) == vtp.Ok()
         for _ in range(SEGMENTS):
-            assert client.ask(vtp.Set(b"history", secrets.token_bytes(SEGMENT_BYTES))) == vtp.Ok()
+            value = secrets.token_bytes(SEGMENT_BYTES)
+            assert client.ask(vtp.Set(b"history", value)) == vtp.Ok()
     for name in NAMES:
         with cluster.admin(name) as client:
             assert client.ask(vtp.Save()) == vtp.Ok()
+        assert len(list(cluster.directory.glob(f"{name}/wal/*.wal"))) >= SEGMENTS // 2
+    return SETTINGS | {b"history": value}
 
 
 def restart_all(source, target, load):
@@ -172,12 +178,35 @@ def run(program, *words, stdin=b""):
     ).stdout
 
 
+def time_of(cluster):
+    with cluster.admin(cluster.wait_for_leader()) as client:
+        now_ms = client.ask(vtp.Read((b"history",))).now_ms
+    return datetime.fromtimestamp(now_ms / 1000, UTC).isoformat(timespec="milliseconds")
+
+
+def exported_stage(backup, *flags):
+    lines = run("vaylix", "backup", "export", *backup, "--prefix=stage", *flags).splitlines()
+    return [json.loads(line)["value"] for line in lines]
+
+
+def back_up_stage(cluster, backup, stage):
+    """Write the name of a stage, and return its time once the running nodes have uploaded it."""
+
+    def is_uploaded():
+        with suppress(subprocess.CalledProcessError):
+            return exported_stage(backup) == [stage]
+        return False
+
+    with cluster.admin(cluster.wait_for_leader()) as client:
+        assert client.ask(vtp.Set(b"stage", stage.encode())) == vtp.Ok()
+    wait_until(is_uploaded)
+    return time_of(cluster)
+
+
 def delete_and_bring_back(cluster, backup):
     leader = cluster.wait_for_leader()
     url = f"--url=vaylix://vaylix:{PASSWORD}@127.0.0.1:{cluster.ports['vtp2'][leader]}"
-    with cluster.admin(leader) as client:
-        now_ms = client.ask(vtp.Read((b"history",))).now_ms
-    before = datetime.fromtimestamp(now_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    before = time_of(cluster)
     run("vaylix-client", url, "del", "--prefix", "app/", "--yes")
     assert run("vaylix-client", url, "export", "--prefix", "app/") == b""
     wait_for_agreement(cluster)
@@ -186,11 +215,11 @@ def delete_and_bring_back(cluster, backup):
     run("vaylix-client", url, "import", "-", stdin=lines)
 
 
-def check_contents(cluster, load):
-    strings = SETTINGS | {key: key for keys in load.acknowledged.values() for key in keys}
+def check_contents(cluster, load, history, hashes):
+    strings = history | {key: key for keys in load.acknowledged.values() for key in keys}
     for name in NAMES:
         with cluster.redis(name) as client, client.pipeline(transaction=False) as pipeline:
-            assert {key: client.hgetall(key) for key in SESSIONS} == SESSIONS
+            assert {key: client.hgetall(key) for key in hashes} == hashes
             for key in strings:
                 pipeline.get(key)
             assert dict(zip(strings, pipeline.execute(), strict=True)) == strings
@@ -213,8 +242,8 @@ def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  
     with old, ExitStack() as stack:
         stack.push(held)
         stack.push(new)
-        write_history(old)
-        assert len(list(tmp_path.glob(f"{old.wait_for_leader()}/wal/*.wal"))) >= SEGMENTS // 2
+        history = write_history(old)
+        stages = {"released": back_up_stage(old, backup, "released")}
         with closing(Load(ports)) as load:
             load.wait_for_more_writes()
             restart_all(old, held, load)
@@ -229,6 +258,8 @@ def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  
                     assert client.ask(vtp.Save()) == vtp.Ok()
             # The release compares no digests. The next comparison covers what it has applied.
             restart_all(held, old, load)
+            stages["rolled back"] = back_up_stage(old, backup, "rolled back")
+            check_contents(old, load, history, hashes={})
             restart_all(old, held, load)
             check_held(held)
             check_sources(release)
@@ -241,5 +272,7 @@ def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  
             wait_for_agreement(new)
             delete_and_bring_back(new, backup)
             load.wait_for_more_writes()
-        check_contents(new, load)
+        check_contents(new, load, history, SESSIONS)
+        for stage, time in stages.items():
+            assert exported_stage(backup, f"--to-time={time}") == [stage]
         run("vaylix", "backup", "verify", *backup)
