@@ -166,6 +166,7 @@ def shorten_log(client: SocketClient) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "commit", [*exhaustive(*RELEASES[:-1]), RELEASES[-1]], ids=lambda commit: commit[:7]
 )

@@ -22,7 +22,7 @@ from vaylix_protocol import Ok, Value
 from vaylix_protocol.grammar import parse_command
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 KEYS = (b"a", b"b")
 # A leader must not lose its leadership because the machine is busy.

@@ -25,7 +25,7 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage.errors import StorageError
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 # The single seeds have each found a fault.
 SEED_RANGES = os.environ.get("VAYLIX_BACKUP_SEEDS", "1-4,10,22,24,65,88,139,7010").split(",")

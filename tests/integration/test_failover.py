@@ -7,7 +7,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.testing import ClusterProcesses
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 # Longer than the test may take.
 TIMES = (

@@ -16,7 +16,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, Witness
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 KILLS = 10
 # As many as it took to make 0.9 forget what it had acknowledged.

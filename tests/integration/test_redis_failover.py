@@ -17,7 +17,7 @@ from redis.retry import Retry
 from support.balancer import Balancer
 from vaylix_server.testing import ClusterProcesses, free_ports
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 TIMES = (
     "--replication-heartbeat-interval-ms=100",

@@ -25,7 +25,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, SocketClient, Witness
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 CUTS = int(os.environ.get("VAYLIX_POWER_CUTS", "4"))
 WRITERS = 3

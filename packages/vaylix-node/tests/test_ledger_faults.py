@@ -166,6 +166,7 @@ async def inject_faults(ledgers: Ledgers) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 async def test_no_acknowledged_transfer_is_lost_or_applied_twice(tmp_path) -> None:
     ledgers = Ledgers(tmp_path)
     try:

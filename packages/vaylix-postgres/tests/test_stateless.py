@@ -36,6 +36,7 @@ async def change(client, *commands):
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 def test_nothing_is_lost_while_servers_are_replaced_by_empty_ones(postgres, tmp_path):
     replace_servers([postgres.new_database()] * 3, tmp_path, seed=1)
 

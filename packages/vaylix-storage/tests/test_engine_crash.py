@@ -37,7 +37,7 @@ from vaylix_storage.testing.batch_list import (
     take_snapshot,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.smoke]
 
 SNAPSHOTS = PATH / "snapshots"
 
