@@ -286,6 +286,8 @@ async def test_more_clients_than_may_wait_in_one_turn_get_their_own_replies(file
         await asyncio.gather(*(talk(one, b"%d" % number) for number, one in enumerate(clients)))
 
 
+# On the compiled build, which checks the types of the error's fields.
+@pytest.mark.medium
 async def test_a_broken_record_closes_only_that_connection(files: Files) -> None:
     def talk(address: tuple[str, int]) -> None:
         connection = Connection(Role.CLIENT, ConnectionSettings())

@@ -247,7 +247,10 @@ class TlsStream:
         """Send the alert that OpenSSL has prepared, and end the connection."""
         self.send_records()
         self._is_mute = True
-        reason = (error.reason or str(error)).replace("_", " ").lower()
+        # None for a reason that is newer than Python. Its declared type is `str`, which compiled
+        # code would enforce.
+        name: str | None = getattr(error, "reason", None)
+        reason = (name or str(error)).replace("_", " ").lower()
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"{reason}: {error.verify_message}"
         when = "after the handshake: " if self._is_established else ""
