@@ -30,5 +30,7 @@ def test_a_client_for_node_works(node_project, url, script):
     subprocess.run([program("node"), script, url], cwd=node_project, check=True, timeout=60)
 
 
+# With an empty cache, Go compiles for minutes on a busy machine.
+@pytest.mark.timeout(1200)
 def test_go_redis_works(url):
     subprocess.run([program("go"), "run", ".", url], cwd=HERE / "go", check=True)
