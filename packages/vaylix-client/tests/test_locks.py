@@ -269,8 +269,10 @@ async def test_a_silent_leader_gets_only_a_part_of_what_is_left_of_a_lock(kind, 
         driver = Driver(kind, f"{old.url},127.0.0.1:{new.port}", connect_timeout_seconds=10_000)
         async with driver.lock(ttl=1.5) as lock:
             old.faults[Auth] = Fault.HOLD
-            clock.seconds += 0.5
-            await until(lambda: new.sent(ExpireMs))
+            # A dial that is too slow leaves its renewal to the application's connection to `old`.
+            while not new.sent(ExpireMs):
+                clock.seconds = max(clock.seconds, lock._lease.renew_at)
+                await asyncio.sleep(0.001)
             assert not lock.lost.is_set()
         await driver.call(driver.client.close)
 
