@@ -33,6 +33,8 @@ class Service:
         """Return without waiting for the election."""
         leader, self._balancer.only = self._balancer.only, None
         self._cluster.nodes[leader].kill()
+        # redis-py replaces a connection that it finds closed, but repeats no command that it sent.
+        self._balancer.disconnect()
 
 
 @pytest.fixture

@@ -48,6 +48,12 @@ class Balancer:
                 each.shutdown(socket.SHUT_RDWR)
             each.close()
 
+    def disconnect(self) -> None:
+        """End the present connections now. Those of a dead node otherwise end a moment later."""
+        for each in self._sockets.copy().keys() - {self._listener}:
+            with suppress(OSError):
+                each.shutdown(socket.SHUT_RDWR)
+
     def lose_replies(self, node: str) -> None:
         """Drop what a node sends on its present connections, until they end."""
         self._silenced |= {each for each, name in self._sockets.copy().items() if name == node}
