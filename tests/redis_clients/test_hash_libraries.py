@@ -33,7 +33,7 @@ class Service:
         """Return without waiting for the election."""
         leader, self._balancer.only = self._balancer.only, None
         self._cluster.nodes[leader].kill()
-        # redis-py replaces a connection that it finds closed, but repeats no command that it sent.
+        # These pools replace a connection that they find closed, but repeat no command.
         self._balancer.disconnect()
 
 
