@@ -12,7 +12,8 @@ HERE = Path(__file__).resolve().parent
 PARTS = (
     *("api", "snapshot_and_log", "log_only", "stopped", "cluster"),
     *("postgres", "cockroach", "export", "store", "nodes"),
-    *("ports", "backups", "continuous"),
+    *("ports", "backups", "continuous", "restored", "diverged"),
+    *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend"),
 )
 # With only loopback, no node of CockroachDB can report to anybody.
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
@@ -47,9 +48,9 @@ def main() -> None:
             api = subprocess.check_output([python, HERE / "api_description.py", checkout])
             (record / "api.txt").write_bytes(api)
         write_data = [python, HERE / "write_data.py", record]
-        if "cockroach" in arguments.only:
-            subprocess.run([*ISOLATED, *write_data, "cockroach"], check=True)
-        if data := [part for part in arguments.only if part not in ("api", "cockroach")]:
+        if isolated := [part for part in arguments.only if part.startswith("cockroach")]:
+            subprocess.run([*ISOLATED, *write_data, *isolated], check=True)
+        if data := [part for part in arguments.only if part not in ("api", *isolated)]:
             subprocess.run([*write_data, *data], check=True)
         shutil.copytree(record, target)
 

@@ -12,27 +12,38 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from compat.released_data import Contents, archives, unpack
+from compat.released_data import WITH_KINDS, Contents, admin_of, archives, decode_fields, unpack
 from compat.write_data import ADMIN_PASSWORD, Journal, ask_http, run_client, run_tool
+from support.resp import serve_resp
+from vaylix_example import sqlite
 from vaylix_node import Node, NodeStoppedError
-from vaylix_server import Settings, compose
+from vaylix_protocol.hashes import KIND, decode_hash
+from vaylix_server import Settings, StartupError, compose
 from vaylix_server.testing import ServerProcess, WireClient, free_ports, serve_in_memory
-from vaylix_storage import Store
+from vaylix_storage import Store, StoreDict
+
+# The tests of these parts start clusters or processes, and are long for the older records.
+SLOW_PARTS = ("cluster", "ports", "nodes", "export", "backups")
+NEWEST_RECORDS = ("69f1eaf", "66e3540")
 
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:
-    found = archives(*parts)
-    return pytest.mark.parametrize("archive", found.values(), ids=list(found))
+    cases = []
+    for name, archive in archives(*parts).items():
+        commit, part = name.split("-")
+        is_long = part in SLOW_PARTS and commit not in NEWEST_RECORDS
+        cases.append(pytest.param(archive, id=name, marks=[pytest.mark.long] * is_long))
+    return pytest.mark.parametrize("archive", cases)
 
 
 @pytest.mark.medium
-@each_archive("snapshot_and_log", "log_only", "stopped")
+@each_archive("snapshot_and_log", "log_only", "stopped", "restored")
 async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     contents = Contents(archive)
     settings = Settings(password=contents.admin_password)
     async with serve_in_memory(tmp_path, settings) as server:
-        client = await server.login()
+        client = await admin_of(server)
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
         await contents.check_access(client)
@@ -43,12 +54,47 @@ async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path:
         clients = {
             user: await server.login(user, word) for user, word in contents.passwords.items()
         }
-        await contents.check_keys(clients["vaylix"])
-        await contents.check_access(clients["vaylix"])
-        await contents.check_revisions(clients["vaylix"])
-        await contents.check_versions(clients["vaylix"])
+        client = await admin_of(server)
+        await contents.check_keys(client)
+        await contents.check_access(client)
+        await contents.check_revisions(client)
+        await contents.check_versions(client)
         assert isinstance(await clients["ann"].ask(vtp.Get(b"app:text")), vtp.Value)
         assert isinstance(await clients["ann"].ask(vtp.Set(b"app:text", b"")), vtp.ErrorReply)
+
+
+@pytest.mark.medium
+@each_archive("restored")
+async def test_the_redis_port_finds_and_changes_each_field_of_a_hash(
+    archive: Path, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    assert contents.hashes
+    async with serve_resp(tmp_path, password=contents.admin_password) as server:
+        client = await server.login(password=contents.admin_password)
+        for key, fields in contents.hashes.items():
+            assert await client.ask(["HMGET", key, *fields]) == list(fields.values())
+            assert await client.ask(["HDEL", key, *fields]) == len(fields)
+            assert await client.ask(["EXISTS", key]) == 0
+
+
+@pytest.mark.medium
+@each_archive("plugin_backend")
+async def test_the_directory_of_a_plugin_is_served_only_by_its_backend(
+    archive: Path, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    with pytest.raises(StartupError, match="belong to --storage-backend sqlite"):
+        async with serve_in_memory(tmp_path):
+            pass
+    settings = Settings(storage_backend="sqlite", password=contents.admin_password)
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[sqlite]) as server:
+        client = await admin_of(server)
+        await contents.check_no_other_keys(client)
+        await contents.check_access(client)
+        await contents.check_revisions(client)
 
 
 @pytest.mark.medium
@@ -71,10 +117,10 @@ async def test_a_logical_backup_restores_to_a_new_server(archive: Path, tmp_path
     unpack(archive, tmp_path / "old")
     contents = Contents(archive)
     async with serve_in_memory(tmp_path, Settings(backup_dir=tmp_path / "old/data/backups")) as new:
-        client = await new.login()
+        client = await admin_of(new)
         assert isinstance(await client.ask(vtp.BackupVerifyFrom("backup.json")), vtp.Entries)
         restored = await client.ask(vtp.RestoreFrom("backup.json"))
-        assert restored == vtp.CountReply(len(contents.values))
+        assert restored == vtp.CountReply(len(contents.values) + len(contents.hashes))
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
         await contents.check_once_records(client)
@@ -92,6 +138,14 @@ def test_a_store_has_every_key_and_its_revisions_grow(archive: Path, tmp_path: P
         assert store.read(b"upgraded").revision > max(item.revision for item in items)
 
 
+@each_archive("store_dict")
+def test_a_compacted_dictionary_has_every_item(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    with StoreDict.open(tmp_path / "data", json=True) as opened:
+        assert dict(opened) == json.loads((tmp_path / "items.json").read_bytes())
+        assert [key for key in opened if opened.ttl(key)] == ["expiring"]
+
+
 def forward_ports(monkeypatch: pytest.MonkeyPatch, forwards: dict[int, int]) -> None:
     """Send the connections of the running loop to other ports than they name."""
     loop = asyncio.get_running_loop()
@@ -104,7 +158,8 @@ def forward_ports(monkeypatch: pytest.MonkeyPatch, forwards: dict[int, int]) -> 
 
 
 async def log_in(port: int, password: str) -> WireClient:
-    _, client = await asyncio.get_running_loop().create_connection(WireClient, "127.0.0.1", port)
+    loop = asyncio.get_running_loop()
+    _, client = await loop.create_connection(partial(WireClient, WITH_KINDS), "127.0.0.1", port)
     await client.say_hello()
     assert await client.ask(vtp.Auth("vaylix", password)) == vtp.Ok()
     return client
@@ -185,12 +240,43 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
 
 
 @pytest.mark.medium
+@each_archive("diverged")
+async def test_a_node_that_has_diverged_stays_out_of_service(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    async with run_cluster(tmp_path, monkeypatch) as (leader, (diverged, *_)):
+        assert await leader.ask(vtp.Get(b"value")) == vtp.Value(b"right")
+        assert "data_diverged" in (await diverged.ask(vtp.Get(b"value"))).message
+
+
+@pytest.mark.medium
+@each_archive("diverged")
+def test_a_backup_avoids_the_snapshots_of_a_node_that_has_diverged(
+    archive: Path, tmp_path: Path
+) -> None:
+    def exported() -> dict[str, object]:
+        command = [sys.executable, "-m", "vaylix_server", "backup", "export", *flags]
+        lines = map(json.loads, subprocess.check_output(command).splitlines())
+        return {line["key"]: line.get("value") or line["hash"] for line in lines}
+
+    unpack(archive, tmp_path)
+    flags = (f"--backup-url={tmp_path}/store", f"--backup-key-file={tmp_path}/backup.key")
+    others = {"hash": {"b": "first", "a": ""}, "early": "write", "late": "write"}
+    assert exported() == others | {"value": "right"}
+    (marker,) = tmp_path.glob("store/*/diverged/*")
+    marker.unlink()
+    assert exported() == others | {"value": "wrong"}
+
+
+@pytest.mark.medium
 @each_archive("ports")
 async def test_a_cluster_replays_the_writes_of_all_ports_and_keeps_its_locks(
     archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unpack(archive, tmp_path)
     noted = json.loads((tmp_path / "noted.json").read_bytes())
+    hashes = {key: decode_fields(fields) for key, fields in noted.get("hashes", {}).items()}
     (port,) = free_ports(1)
     http = partial(asyncio.to_thread, ask_http, ("127.0.0.1", port))
     async with run_cluster(tmp_path, monkeypatch, "serve", n1=f"consul=127.0.0.1:{port}") as (
@@ -200,7 +286,11 @@ async def test_a_cluster_replays_the_writes_of_all_ports_and_keeps_its_locks(
         for client in clients:
             while isinstance(reply := await client.ask(vtp.ReadPrefix(b"")), vtp.ErrorReply):
                 await asyncio.sleep(0.02)
-            keys = {item.key.decode(): [item.value.hex(), item.revision] for item in reply.items}
+            items = {item.key.decode(): item for item in reply.items}
+            for key, fields in hashes.items():
+                item = items.pop(key)
+                assert (item.kind, decode_hash(item.value)) == (KIND, fields)
+            keys = {key: [item.value.hex(), item.revision] for key, item in items.items()}
             assert keys == noted["keys"]
         for query, answer in noted["answers"].items():
             assert await http("GET", query) == answer, query
@@ -223,8 +313,8 @@ async def test_a_copy_recovers_the_writes_in_its_archive(archive: Path, tmp_path
     last = run_tool("pitr", "inspect", f"--data-dir={copy}", *flags)["latest_sequence"]
     places = (f"--source-dir={copy}", f"--target-dir={target}")
     run_tool("pitr", "restore", *places, *flags, f"--to-sequence={last}")
-    async with serve_in_memory(target.parent, Settings()) as server:
-        client = await server.login()
+    async with serve_in_memory(target.parent, Settings(password=ADMIN_PASSWORD)) as server:
+        client = await admin_of(server)
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
         await contents.check_access(client)
@@ -254,12 +344,26 @@ async def test_a_continuous_backup_restores_keys_and_users(archive, source, tmp_
     flags = (f"--backup-url={tmp_path}/{source}/store", f"--backup-key-file={tmp_path}/backup.key")
     run_tool("backup", "restore", *flags, f"--target-dir={tmp_path / 'data'}")
     async with serve_in_memory(tmp_path, Settings(password=contents.admin_password)) as server:
-        client = await server.login()
+        client = await admin_of(server)
         await contents.check_no_other_keys(client)
         await contents.check_exact_expiry(client)
         await contents.check_access(client)
         await contents.check_revisions(client)
         await contents.check_once_records(client)
+
+
+@pytest.mark.medium
+@each_archive("restored")
+async def test_a_backup_with_a_restored_database_restores_again(archive: Path, tmp_path: Path):
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    flags = (f"--backup-url={tmp_path}/store", f"--backup-key-file={tmp_path}/backup.key")
+    run_tool("backup", "restore", *flags, f"--target-dir={tmp_path}/new/data")
+    settings = Settings(password=contents.admin_password)
+    async with serve_in_memory(tmp_path / "new", settings) as server:
+        client = await admin_of(server)
+        await contents.check_no_other_keys(client)
+        await contents.check_access(client)
 
 
 @pytest.mark.medium

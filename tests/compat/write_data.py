@@ -4,6 +4,7 @@ python write_data.py TARGET PART...
 """
 
 import asyncio
+import base64
 import json
 import runpy
 import secrets
@@ -15,22 +16,33 @@ import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from http.client import HTTPConnection
 from pathlib import Path
+
+import redis
 
 import vaylix_protocol as vtp
 from vaylix_client.blocking import connect
 from vaylix_node import Node, NodeStoppedError
+from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
-from vaylix_storage import Store
+from vaylix_storage import Store, StoreDict, make_entry
 
 POSTGRES_FIXTURES = Path(__file__).parents[2] / "packages/vaylix-postgres/tests/conftest.py"
 COCKROACH_SUPPORT = Path(__file__).parents[1] / "support/cockroach.py"
+LOCAL_CLUSTER_SUPPORT = Path(__file__).parents[1] / "support/local_cluster.py"
+# The newest record whose tables need `vaylix engine upgrade`.
+BEFORE_UPGRADES = Path(__file__).parent / "releases/69f1eaf"
 CENTURY = vtp.Expiration(vtp.TimeUnit.SECONDS, 100 * 365 * 24 * 3600)
 CENTURY_MS = CENTURY.amount * 1000
 # That of `ClusterProcesses`.
 ADMIN_PASSWORD = "secret"
+LISTEN = "--listen=resp=127.0.0.1:0"
+# The flags of a server that `write` can use.
+FLAGS = (f"--password={ADMIN_PASSWORD}", LISTEN)
+MAINTENANCE_REASON = "recorded"
 PASSWORDS = {
     "vaylix": ADMIN_PASSWORD,
     "ann": "changed-password-2",
@@ -53,6 +65,9 @@ ONCE_REQUESTS = {
     )
 }
 
+SMALL_HASH = encode_hash({b"b": b"first", b"a": b""})
+IN_A_CENTURY_MS = time.time_ns() // 1_000_000 + CENTURY_MS
+
 # Where there is a snapshot, it holds these.
 EARLY_WRITES = [
     vtp.Set(b"app:text", b"v1"),
@@ -65,6 +80,10 @@ EARLY_WRITES = [
     vtp.Set(b"persisted", b"kept", expiration=CENTURY),
     vtp.Incr(b"counter"),
     ONCE_REQUESTS[b"once:early"],
+    vtp.SetTyped(b"hash:binary", encode_hash({b"\xff": bytes(range(256)), b"": b"\x00"}), KIND),
+    vtp.SetTyped(b"hash:expiring", encode_hash({b"early": b"1"}), KIND, IN_A_CENTURY_MS),
+    *(vtp.SetTyped(key, SMALL_HASH, KIND) for key in (b"hash:old name", b"was a hash")),
+    vtp.Set(b"hash:was a string", b"x"),
     vtp.CreateUser("ann", "first-password-1"),
     vtp.CreateUser("dropped", "first-password-1"),
     vtp.CreateRole("reader"),
@@ -90,6 +109,15 @@ LATE_WRITES = [
         (vtp.Set(b"guarded", b"held"), vtp.ExpireMs(b"guarded", CENTURY_MS)),
     ),
     vtp.Atomic((vtp.RevisionGuard(b"guarded", 0),), (vtp.Set(b"guarded", b"not applied"),)),
+    vtp.SetTyped(b"hash:expiring", SMALL_HASH, KIND, None),
+    vtp.SetTyped(b"hash:expired", SMALL_HASH, KIND, 1),
+    vtp.Rename(b"hash:old name", b"hash:new name"),
+    # A table keeps the outdated kind in this row, and the value could be that of a hash.
+    vtp.Set(b"was a hash", SMALL_HASH),
+    vtp.Atomic(
+        (vtp.ValueGuard(b"hash:was a string", b"x"),),
+        (vtp.SetTyped(b"hash:was a string", SMALL_HASH, KIND, IN_A_CENTURY_MS),),
+    ),
     vtp.AlterUserPassword("ann", PASSWORDS["ann"]),
     vtp.CreateUser("žofie", PASSWORDS["žofie"]),
     vtp.CreateRole("writer"),
@@ -101,8 +129,18 @@ LATE_WRITES = [
     vtp.DropRole("dropped"),
     vtp.Set(b"last", b"write"),
 ]
-# The log commands of state machine version 8, with their replies.
-DIRECT_REDIS_COMMANDS = (
+EARLY_REDIS_WRITES = (
+    "HSET hash:text name žofie 名前 two visits 1 removed x",
+    # Above 128 fields, a hash has pages.
+    "HSET hash:paged " + " ".join(f"f{number} {number}" for number in range(140)),
+)
+LATE_REDIS_WRITES = (
+    *("HINCRBY hash:text visits 2", "HDEL hash:text removed", f"EXPIRE hash:text {CENTURY.amount}"),
+    "HSET hash:paged f0 changed",
+    *("HSET hash:emptied f v", "HDEL hash:emptied f"),
+)
+# The log commands of state machine versions 8 and 9, with their replies.
+REDIS_COMMANDS = (
     ("APPEND edited abc", ":3"),
     ("SETRANGE edited 5 xy", ":7"),
     (f"EXPIRE edited {CENTURY.amount} NX", ":1"),
@@ -110,6 +148,11 @@ DIRECT_REDIS_COMMANDS = (
     *((f"{name} edited", "+QUEUED") for name in ("STRLEN", "TYPE", "INCR")),
     ("APPEND edited z", "+QUEUED"),
     ("EXEC", "*4\r\n:7\r\n+string\r\n-ERR value is not an integer or out of range\r\n:8"),
+    ("HSET hash b 1 a 2", ":2"),
+    ("MULTI", "+OK"),
+    *((command, "+QUEUED") for command in ("HINCRBY hash a 3", "APPEND edited h")),
+    ("EXEC", "*2\r\n:5\r\n:9"),
+    ("""EVAL "return redis.call('HSET', KEYS[1], 'c', 'script')" 1 hash""", ":1"),
 )
 # The answers of the HTTP port to these are recorded. No key that they show changes with time.
 HTTP_QUERIES = ("kv/http/?recurse", "session/list")
@@ -139,9 +182,11 @@ class Journal:
         self.commands = json.loads(snapshot) if is_whole else [each.hex() for each in snapshot]
 
 
-def run_client(server: ServerProcess, *arguments: str | Path, **streams: object) -> None:
-    """Run `vaylix-client` at a server that has the default password."""
-    url = "vaylix://vaylix:vaylix@{}:{}".format(*server.address)
+def run_client(
+    server: ServerProcess, *arguments: str | Path, password: str = "vaylix", **streams: object
+) -> None:
+    """Run `vaylix-client` as the administrator."""
+    url = "vaylix://vaylix:{}@{}:{}".format(password, *server.address)
     program = Path(sys.executable).with_name("vaylix-client")
     subprocess.run([program, f"--url={url}", *arguments], check=True, **streams)
 
@@ -163,12 +208,12 @@ def ask_http(address: tuple[str, int], method: str, path: str, body: bytes = b""
     return json.loads(content)
 
 
-def dump_ahead() -> str:
-    """Return an empty dump whose restore logs `AdvanceRevisions`, with a lead of a century."""
+def dump_ahead(*entries: dict[str, object]) -> str:
+    """Return a dump whose restore logs `AdvanceRevisions`, with a lead of a century."""
     now_ms = time.time_ns() // 1_000_000
     header = {"version": 2, "created_at_ms": now_ms, "source_engine_version": 3}
-    revision = (now_ms + CENTURY_MS) * 1024
-    return json.dumps(header | {"source_sequence": 1, "source_revision": revision, "entries": []})
+    source = {"source_sequence": 1, "source_revision": (now_ms + CENTURY_MS) * 1024}
+    return json.dumps(header | source | {"entries": entries})
 
 
 def ask(client: SocketClient, command: vtp.Command) -> vtp.Reply:
@@ -177,47 +222,87 @@ def ask(client: SocketClient, command: vtp.Command) -> vtp.Reply:
     return reply
 
 
-def write(client: SocketClient, root: Path, *, has_snapshot: bool, has_lead: bool = True) -> None:
+def admin_of(server: ServerProcess) -> SocketClient:
+    client = server.client()
+    client.login(password=ADMIN_PASSWORD)
+    return client
+
+
+def redis_of(server: ServerProcess) -> redis.Redis:
+    address = server.address_of("resp")
+    return redis.Redis(*address, password=ADMIN_PASSWORD, socket_timeout=60, retry=None)
+
+
+def read_hashes(server: ServerProcess) -> dict[str, dict[str, str]]:
+    """Return the fields of all hashes as the Redis port shows them, in hexadecimal digits."""
+    with redis_of(server) as client:
+        hashes = {key: client.hgetall(key) for key in sorted(client.scan_iter("hash*"))}
+    return {
+        key.decode(): {name.hex(): value.hex() for name, value in fields.items()}
+        for key, fields in hashes.items()
+    }
+
+
+def write(server: ServerProcess, root: Path, *, has_snapshot: bool, has_lead: bool = True) -> None:
     """Also note in `revisions.json` what depends on the time, and so differs between archives."""
+    first = vtp.SetTyped(b"hash:restored", SMALL_HASH, KIND)
     if has_lead:
-        ask(client, vtp.Restore(dump_ahead()))
+        entry = {"key": first.key.decode(), "expires_at_ms": None, "version": 1, "kind": KIND}
+        entry["typed_value_base64"] = base64.b64encode(first.value).decode()
+        first = vtp.Restore(dump_ahead(entry))
+    early = [first, *EARLY_WRITES, *EARLY_REDIS_WRITES]
     keys, once = set(), {}
-    for command in [*EARLY_WRITES, *[vtp.Save()] * has_snapshot, *LATE_WRITES]:
-        reply = ask(client, command)
-        if isinstance(command, vtp.Atomic) and command.once is not None:
-            record = ask(client, vtp.Get(command.once.key)).data
-            once[command.once.key.decode()] = {
-                "record": record.hex(),
-                "revision": reply.revision,
-                "sum": reply.results[0].value,
-            }
-    cursor = None
-    while cursor != 0:
-        page = ask(client, vtp.Scan(cursor or 0, None, 100))
-        cursor, keys = page.cursor, keys | set(page.keys)
-    items = ask(client, vtp.Read(tuple(sorted(keys)))).items
-    revisions = {item.key.decode(): item.revision for item in items if item.value is not None}
-    expiry = {item.key.decode(): item.expires_at_ms for item in items if item.value is not None}
+    with admin_of(server) as client, redis_of(server) as redis_client:
+        for command in [*early, *[vtp.Save()] * has_snapshot, *LATE_REDIS_WRITES, *LATE_WRITES]:
+            if isinstance(command, str):
+                redis_client.execute_command(*command.split())
+                continue
+            reply = ask(client, command)
+            if isinstance(command, vtp.Atomic) and command.once is not None:
+                record = ask(client, vtp.Get(command.once.key)).data
+                once[command.once.key.decode()] = {
+                    "record": record.hex(),
+                    "revision": reply.revision,
+                    "sum": reply.results[0].value,
+                }
+        cursor = None
+        while cursor != 0:
+            page = ask(client, vtp.Scan(cursor or 0, None, 100))
+            cursor, keys = page.cursor, keys | set(page.keys)
+        items = ask(client, vtp.Read(tuple(sorted(keys)))).items
+    revisions = {item.key.decode(): item.revision for item in items if item.revision}
+    expiry = {item.key.decode(): item.expires_at_ms for item in items if item.revision}
     timed = {"keys": revisions, "once": once, "expires_at_ms": expiry}
     (root / "revisions.json").write_text(json.dumps(timed))
 
 
 def write_and_kill(root: Path, *, has_snapshot: bool) -> None:
-    with ServerProcess(root / "data", f"--password={ADMIN_PASSWORD}") as server:
-        with server.client() as client:
-            client.login(password=ADMIN_PASSWORD)
-            write(client, root, has_snapshot=has_snapshot)
+    with ServerProcess(root / "data", *FLAGS) as server:
+        write(server, root, has_snapshot=has_snapshot)
         server.kill()
 
 
-def write_to_engine(root: Path, url: str) -> None:
-    flags = (f"--password={ADMIN_PASSWORD}", "--data-engine=postgres", f"--data-engine-url={url}")
+def write_to_engine(root: Path, url: str, *, is_shared: bool = False) -> None:
+    """With `is_shared`, upgrade the tables, share the users, and leave cluster maintenance on."""
+    flags = ["--data-engine=postgres", f"--data-engine-url={url}"]
+    if is_shared:
+        run_tool(*flags, "engine", "upgrade")
+        flags.append("--share-users")
     # Also the time limit of the engine, and the machine may be busy.
     timeout_flag = "--replication-ack-timeout-ms=20000"
-    with ServerProcess(root / "data", *flags, timeout_flag) as server, server.client() as client:
-        client.login(password=ADMIN_PASSWORD)
+    with ServerProcess(root / "data", *FLAGS, *flags, timeout_flag) as server:
         # The revisions of an engine come from its database.
-        write(client, root, has_snapshot=False, has_lead=False)
+        write(server, root, has_snapshot=False, has_lead=False)
+        if is_shared:
+            with admin_of(server) as client:
+                ask(client, vtp.ClusterMaintenanceOn(MAINTENANCE_REASON))
+
+
+def tables_before_upgrades(part: str) -> str:
+    """Return the statements that create the empty tables of an earlier release."""
+    with tarfile.open(BEFORE_UPGRADES / f"{part}.tar.xz") as archive:
+        lines = archive.extractfile("table.sql").read().decode().splitlines(keepends=True)
+    return "".join(line for line in lines if not line.startswith("INSERT "))
 
 
 def snapshot_and_log(root: Path) -> None:
@@ -231,25 +316,34 @@ def log_only(root: Path) -> None:
 
 def stopped(root: Path) -> None:
     """Also make a logical backup, which lies in the data directory."""
-    with (
-        ServerProcess(root / "data", f"--password={ADMIN_PASSWORD}", "--audit-commands") as server,
-        server.client() as client,
-    ):
-        client.login(password=ADMIN_PASSWORD)
-        write(client, root, has_snapshot=True)
-        ask(client, vtp.BackupTo("backup.json"))
+    with ServerProcess(root / "data", *FLAGS, "--audit-commands") as server:
+        write(server, root, has_snapshot=True)
+        with admin_of(server) as client:
+            ask(client, vtp.BackupTo("backup.json"))
+
+
+def plugin_backend(root: Path) -> None:
+    """Leave a directory of the release's example backend, with the marker that names it."""
+    sources = Path(sys.prefix).with_name("examples") / "plugins/vaylix-example/src"
+    with tempfile.TemporaryDirectory() as site:
+        (metadata := Path(site, "vaylix_example-1.dist-info")).mkdir()
+        (metadata / "METADATA").write_text("Name: vaylix-example\nVersion: 1\n")
+        (metadata / "entry_points.txt").write_text("[vaylix.server]\nsqlite=vaylix_example.sqlite")
+        environment = {"PYTHONPATH": f"{site}:{sources}"}
+        flags = (*FLAGS, "--storage-backend=sqlite")
+        with ServerProcess(root / "data", *flags, environment=environment) as server:
+            write(server, root, has_snapshot=True)
 
 
 def cluster(root: Path) -> None:
     """Stop one follower cleanly and kill the other nodes."""
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    with ClusterProcesses(root, "--write-ack-mode=all", ports=ports) as nodes:
+    with ClusterProcesses(root, "--write-ack-mode=all", LISTEN, ports=ports) as nodes:
         leader = nodes.wait_for_leader()
         followers = sorted(set(ports) - {leader})
         for name in followers:
             nodes.wait_until_current(name)
-        with nodes.admin(leader) as client:
-            write(client, root, has_snapshot=True)
+        write(nodes.nodes[leader], root, has_snapshot=True)
         nodes.nodes[followers[0]].stop()
         nodes.nodes[leader].kill()
         nodes.nodes[followers[1]].kill()
@@ -268,7 +362,7 @@ def write_over_resp(address: tuple[str, int]) -> None:
         for command in commands:
             connection.sendall(f"{command}\r\n".encode())
             assert replies.readline() == b"+OK\r\n", command
-        for command, reply in DIRECT_REDIS_COMMANDS:
+        for command, reply in REDIS_COMMANDS:
             connection.sendall(f"{command}\r\n".encode())
             assert replies.read(len(reply) + 2) == f"{reply}\r\n".encode(), command
 
@@ -339,10 +433,11 @@ def ports(root: Path) -> None:
         answers = {query: ask_http(http, "GET", query) for query in HTTP_QUERIES}
         with nodes.admin(leader) as client:
             items = ask(client, vtp.ReadPrefix(b"")).items
+        hashes = read_hashes(follower)
         for node in nodes.nodes.values():
             node.kill()
     keys = {item.key.decode(): [item.value.hex(), item.revision] for item in items}
-    noted = {"keys": keys, "sessions": sessions, "answers": answers}
+    noted = {"keys": keys, "hashes": hashes, "sessions": sessions, "answers": answers}
     (root / "noted.json").write_text(json.dumps(noted))
     (root / "ports.json").write_text(json.dumps(numbers))
 
@@ -354,70 +449,157 @@ def backups(root: Path) -> None:
         pass
     run_tool("keys", "rewrap", f"--data-dir={data}", f"--new-key-file={key}")
     flags = (f"--key-file={key}", f"--wal-archive-dir={root / 'archive'}")
-    with (
-        ServerProcess(data, *flags, "--wal-retain-segments=0", "--snapshot-retain=1") as server,
-        server.admin() as client,
-    ):
+    short_log = ("--wal-retain-segments=0", "--snapshot-retain=1")
+    with ServerProcess(data, *FLAGS, *flags, *short_log) as server, admin_of(server) as client:
         run_tool("storage", "copy", f"--data-dir={data}", flags[0], f"--target-dir={root}/copy")
-        write(client, root, has_snapshot=True)
+        write(server, root, has_snapshot=True)
         with (root / "dump.json").open("wb") as dump:
-            run_client(server, "backup", stdout=dump)
+            run_client(server, "backup", password=ADMIN_PASSWORD, stdout=dump)
         ask(client, vtp.Save())
     shutil.rmtree(data)
 
 
-def continuous(root: Path) -> None:
-    """Leave the continuous backups of a server, with a chain for each start, and of a cluster."""
+def new_backup_key(root: Path) -> Path:
     (key := root / "backup.key").touch(0o600)
     key.write_text(secrets.token_hex(32))
+    return key
+
+
+def wait_for_chains(store: Path, count: int) -> None:
+    while len({path.parent for path in store.rglob("*.log")}) < count:
+        time.sleep(0.05)
+
+
+def wait_for_replaced_piece(store: Path) -> None:
+    seen = set()
+    while seen <= (pieces := set(store.rglob("*.log"))):
+        seen = pieces
+        time.sleep(0.05)
+
+
+def continuous(root: Path) -> None:
+    """Leave the continuous backups of a server, with a chain for each start, and of a cluster."""
+    key = new_backup_key(root)
 
     def flags(name: str) -> tuple[str, ...]:
         (root / name).mkdir(exist_ok=True)
         return f"--backup-url={root / name / 'store'}", f"--backup-key-file={key}"
 
-    def wait_for_chains(name: str, count: int) -> None:
-        while len({path.parent for path in (root / name).rglob("*.log")}) < count:
-            time.sleep(0.05)
-
     with tempfile.TemporaryDirectory() as data:
-        for start in (1, 2):
-            password = f"--password={ADMIN_PASSWORD}"
-            with ServerProcess(Path(data), password, *flags("server")) as server:
-                wait_for_chains("server", start)
-                with server.client() as client:
-                    client.login(password=ADMIN_PASSWORD)
-                    if start == 1:
-                        write(client, root / "server", has_snapshot=True)
+        with ServerProcess(Path(data), *FLAGS, *flags("server")) as server:
+            wait_for_chains(root / "server", 1)
+            write(server, root / "server", has_snapshot=True)
+        with ServerProcess(Path(data), *FLAGS, *flags("server"), "--backup-interval-seconds=1"):
+            wait_for_replaced_piece(root / "server")
     with (
         tempfile.TemporaryDirectory() as home,
-        ClusterProcesses(Path(home), "--write-ack-mode=all", *flags("cluster")) as nodes,
+        ClusterProcesses(Path(home), "--write-ack-mode=all", LISTEN, *flags("cluster")) as nodes,
     ):
-        wait_for_chains("cluster", 3)
-        with nodes.admin(leader := nodes.wait_for_leader()) as client:
-            write(client, root / "cluster", has_snapshot=True)
+        wait_for_chains(root / "cluster", 3)
+        leader = nodes.nodes[nodes.wait_for_leader()]
+        write(leader, root / "cluster", has_snapshot=True)
         # A clean stop uploads the last writes.
-        assert nodes.nodes[leader].stop() == 0
+        assert leader.stop() == 0
 
 
-def postgres(root: Path) -> None:
-    """Put the keys into `table.sql`; users and roles are in the data directory."""
+def restored(root: Path) -> None:
+    """Leave a directory that `backup restore` has made, and a backup with its database and that."""
+    flags = (f"--backup-url={root / 'store'}", f"--backup-key-file={new_backup_key(root)}")
+    with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data), *FLAGS, *flags) as server:
+        wait_for_chains(root / "store", 1)
+        write(server, root, has_snapshot=False)
+    run_tool("backup", "restore", *flags, f"--target-dir={root / 'data'}")
+    with ServerProcess(root / "data", *FLAGS, *flags):
+        wait_for_chains(root / "store", 2)
+
+
+async def let_a_node_diverge(root: Path) -> None:
+    support = runpy.run_path(str(LOCAL_CLUSTER_SUPPORT))
+    cluster = support["LocalCluster"](
+        root, data_check_interval_seconds=1, disable_auth=False, password=ADMIN_PASSWORD
+    )
+    bad, good, _ = cluster.nodes
+    backup = {"backup_url": str(root / "store"), "backup_key_file": new_backup_key(root)}
+    bad.settings = replace(bad.settings, **backup, backup_interval_seconds=1)
+    good.settings = replace(good.settings, replication_role="leader")
+
+    async def wait_for_file(pattern: str) -> None:
+        await support["until"](lambda: asyncio.to_thread(lambda: any(root.glob(pattern))))
+
+    async def replicate(command: vtp.Command) -> str:
+        leader, *_ = await cluster.roles()
+        assert await leader.ask(command) == vtp.Ok()
+        index = (await leader.health())["last_applied_index"]
+        await bad.wait_for(last_applied_index=index)
+        return index
+
+    async def restart(check_seconds: int, awaited: str) -> None:
+        await bad.stop()
+        bad.settings = replace(bad.settings, data_check_interval_seconds=check_seconds)
+        await bad.start()
+        await wait_for_file(awaited)
+
+    async with cluster:
+        await wait_for_file("store/*/000001-*/*.log")
+        await replicate(vtp.SetTyped(b"hash", SMALL_HASH, KIND))
+        await bad.wait_for(data_agreed_index=await replicate(vtp.Set(b"value", b"right")))
+        # With the check off, the wrong value reaches a snapshot, and the base of the next start.
+        await restart(0, "store/*/000002-*/*.log")
+        table = bad.server.services.keyspace.table
+        table.put(b"value", make_entry(b"wrong", 1, 0, table.find(b"value", 0).revision))
+        await replicate(vtp.Set(b"early", b"write"))
+        assert await bad.ask(vtp.Save()) == vtp.Ok()
+        await restart(0, "store/*/000003-*/*.log")
+        await replicate(vtp.Set(b"late", b"write"))
+        await restart(1, "store/*/diverged/*")
+    ports = {node.name: node.settings.port for node in cluster.nodes}
+    (root / "ports.json").write_text(json.dumps(ports))
+
+
+def diverged(root: Path) -> None:
+    """Leave a cluster in which a value of n1 is wrong, and the backup that only n1 has written."""
+    asyncio.run(let_a_node_diverge(root))
+    assert {"data-agreed.json", "data-diverged.json"} <= {path.name for path in root.glob("n1/*")}
+
+
+@contextmanager
+def postgres_server() -> Iterator[tuple[object, Path]]:
+    """Yield a `Postgres` of the tests, and the program `pg_dump`."""
     fixtures = runpy.run_path(str(POSTGRES_FIXTURES))
     with tempfile.TemporaryDirectory(dir="/tmp") as home:
         Path(home).chmod(0o777)  # Under root, the server runs as another user.
         database = fixtures["Postgres"](Path(home))
         try:
-            url = database.new_database()
-            write_to_engine(root, url)
-            command = [fixtures["BINARIES"][-1] / "pg_dump", "--inserts", "--no-owner", url]
-            dump = subprocess.check_output(command, text=True)
+            yield database, fixtures["BINARIES"][-1] / "pg_dump"
         finally:
             database.stop()
+
+
+def postgres(root: Path) -> None:
+    """Put the keys of new tables into `table.sql`; users and roles are in the data directory."""
+    with postgres_server() as (database, pg_dump):
+        write_to_engine(root, url := database.new_database())
+        dump = subprocess.check_output([pg_dump, "--inserts", "--no-owner", url], text=True)
     # Without what only psql, or only this version of PostgreSQL, understands.
     lines = [line for line in dump.splitlines(keepends=True) if not line.startswith(("SET ", "\\"))]
     (root / "table.sql").write_text("".join(lines))
 
 
-def cockroach(root: Path) -> None:
+def postgres_shared(root: Path) -> None:
+    """Leave an unedited `pg_dump` of upgraded tables with shared users."""
+    with postgres_server() as (database, pg_dump):
+        database.execute(tables_before_upgrades("postgres"), url=(url := database.new_database()))
+        write_to_engine(root, url, is_shared=True)
+        subprocess.run([pg_dump, "--format=custom", f"--file={root / 'pg_dump'}", url], check=True)
+
+
+def sql_literal(value: bytes | int | None) -> str:
+    if value is None:
+        return "NULL"
+    return f"x'{value.hex()}'" if isinstance(value, bytes) else str(value)
+
+
+def cockroach(root: Path, *, is_shared: bool = False) -> None:
     """As `postgres`; needs a network namespace that has only loopback."""
     support = runpy.run_path(str(COCKROACH_SUPPORT))
     with (
@@ -425,24 +607,34 @@ def cockroach(root: Path) -> None:
         support["Cockroach"]("cockroach", Path(home)) as nodes,
     ):
         database = nodes.new_database()
-        write_to_engine(root, nodes.url(database))
+        if is_shared:
+            for statement in tables_before_upgrades("cockroach").split(";\n")[:-1]:
+                nodes.sql(statement, database)
+        write_to_engine(root, nodes.url(database), is_shared=is_shared)
         # Not `cockroach dump`, which fails at the version string of conda-forge's build.
         statements = []
         for (table,) in nodes.sql("SHOW TABLES", database):
             ((_, create),) = nodes.sql(f"SHOW CREATE TABLE {table}", database)
             # The zone configuration names the database, and a test has another.
             statements.append(create.replace(f"{database}.public.", ""))
-            for row in nodes.sql(f"SELECT * FROM {table}", database):
-                fields = (f"x'{each.hex()}'" if type(each) is bytes else str(each) for each in row)
-                statements.append(f"INSERT INTO {table} VALUES ({', '.join(fields)})")
+            # A computed column takes no value.
+            query = f"SELECT column_name, generation_expression FROM [SHOW COLUMNS FROM {table}]"
+            names = ", ".join(name for name, formula in nodes.sql(query, database) if not formula)
+            for row in nodes.sql(f"SELECT {names} FROM {table}", database):
+                values = ", ".join(map(sql_literal, row))
+                statements.append(f"INSERT INTO {table} ({names}) VALUES ({values})")
     (root / "table.sql").write_text("".join(f"{each};\n" for each in statements))
 
 
+def cockroach_shared(root: Path) -> None:
+    """As `cockroach`, with upgraded tables and shared users."""
+    cockroach(root, is_shared=True)
+
+
 def export(root: Path) -> None:
-    with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data)) as server:
-        with server.admin() as client:
-            write(client, root, has_snapshot=False)
-        run_client(server, "export", root / "export.jsonl")
+    with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data), *FLAGS) as server:
+        write(server, root, has_snapshot=False)
+        run_client(server, "export", root / "export.jsonl", password=ADMIN_PASSWORD)
 
 
 def store(root: Path) -> None:
@@ -457,6 +649,18 @@ def store(root: Path) -> None:
     dump.unlink()
     noted = {item.key.decode(): [item.value.hex(), item.revision] for item in items}
     (root / "items.json").write_text(json.dumps(noted))
+
+
+def store_dict(root: Path) -> None:
+    """Leave a `StoreDict` with JSON values, whose compaction has removed the start of its log."""
+    items = {"text": "žofie", "ключ": {"list": [1, 2.5, None, True]}}
+    with StoreDict.open(root / "data", json=True) as opened:
+        opened.update(items, removed="x" * 1024 * 1024)
+        del opened["removed"]
+    assert is_compacted(root / "data")
+    with StoreDict.open(root / "data", json=True, ttl_ms=CENTURY_MS) as opened:
+        opened["expiring"] = items["expiring"] = 7
+    (root / "items.json").write_text(json.dumps(items))
 
 
 def is_compacted(directory: Path) -> bool:
@@ -512,18 +716,17 @@ def nodes(root: Path) -> None:
 
 def observe_contents(root: Path) -> dict[str, object]:
     """Return what this release answers after the writes, without a restart in between."""
-    with ServerProcess(root / "data") as server, server.admin() as client:
-        write(client, root, has_snapshot=False)
+    with ServerProcess(root / "data", *FLAGS) as server, admin_of(server) as client:
+        write(server, root, has_snapshot=False)
         backup = json.loads(ask(client, vtp.Backup()).data)
         values = dict(ask(client, vtp.List()).pairs)
         answers = {query: ask(client, vtp.parse_command(query)).pairs for query in ACCESS_QUERIES}
+        contents = {key: {"fields": fields} for key, fields in read_hashes(server).items()}
+    contents |= {key.decode(): {"value": value.hex()} for key, value in values.items()}
     return {
         "keys": {
-            entry["key"]: {
-                "value": values[entry["key"].encode()].hex(),
-                "version": entry["version"],
-                "expires": entry["expires_at_ms"] is not None,
-            }
+            entry["key"]: contents[entry["key"]]
+            | {"version": entry["version"], "expires": entry["expires_at_ms"] is not None}
             for entry in backup["entries"]
         },
         "passwords": PASSWORDS,
@@ -539,7 +742,8 @@ PARTS = {
     for part in (
         *(snapshot_and_log, log_only, stopped, cluster),
         *(postgres, cockroach, export, store, nodes),
-        *(ports, backups, continuous),
+        *(ports, backups, continuous, restored, diverged),
+        *(postgres_shared, cockroach_shared, store_dict, plugin_backend),
     )
 }
 
