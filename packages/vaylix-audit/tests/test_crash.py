@@ -239,6 +239,16 @@ def test_a_restart_after_a_call_that_fails_shows_only_what_stays(work: Workload)
 
 
 @WORKLOADS
+@pytest.mark.parametrize("arm", [MemoryFileSystem.crash_at, MemoryFileSystem.fail_at])
+@pytest.mark.parametrize(("data", "names"), SURVIVALS)
+def test_a_digest_after_each_checkpoint_changes_no_outcome(
+    work: Workload, arm: Arm, data: Survival, names: Survival, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("vaylix_audit._log.DIGEST_EVERY_BYTES", 1)
+    stop_at_every_call(work, arm, lambda system: system.power_cut(data, names))
+
+
+@WORKLOADS
 def test_a_write_that_is_cut_short_changes_nothing(work: Workload) -> None:
     whole, history = MemoryFileSystem(), History()
     work(whole, history)

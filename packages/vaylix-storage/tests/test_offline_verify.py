@@ -86,7 +86,8 @@ def test_entries_count_that_are_not_known_to_be_on_the_disk() -> None:
 
 def test_the_audit_log_of_a_server_is_no_stray_file(sample: Sample) -> None:
     sample.fill(clean=True)
-    for name in ("audit.log", "audit-000000000123.log", "audit.checkpoints", "audit.key", "x.key"):
+    logs = ("audit.log", "audit-000000000123.log")
+    for name in (*logs, "audit.checkpoints", "audit.log.digest", "audit.key", "x.key"):
         sample.vfs.create(sample.path / name).close()
     assert verify(sample).notes == (f"{sample.path}/x.key: no file of Vaylix; it was not checked",)
 

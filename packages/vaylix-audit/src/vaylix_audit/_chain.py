@@ -97,10 +97,11 @@ class Line:
         return self.offset + len(self.content) + 1
 
 
-def split_lines(chunks: Iterable[bytes], *, line_bytes_max: int = LINE_BYTES_MAX) -> Iterator[Line]:
-    """Split chunks of any size into lines. Holds at most one line and one chunk."""
+def split_lines(
+    chunks: Iterable[bytes], *, line_bytes_max: int = LINE_BYTES_MAX, offset: int = 0
+) -> Iterator[Line]:
+    """Split chunks, which begin at `offset`, into lines. Holds at most one line and one chunk."""
     pending = bytearray()
-    offset = 0
     for chunk in chunks:
         start = 0
         while start < len(chunk):
@@ -135,15 +136,32 @@ def verify_chain(
     whose numbers are `wanted`. It raises nothing itself. `base` is the last record of the file
     before this one, at byte 0.
     """
-    head = base
+    lines = split_lines(chunks, line_bytes_max=line_bytes_max)
+    return verify_lines(
+        lines, base, base=base, on_record=on_record, wanted=wanted, line_bytes_max=line_bytes_max
+    )
+
+
+def verify_lines(
+    lines: Iterable[Line],
+    head: ChainHead,
+    *,
+    base: ChainHead,
+    on_record: Callable[[AuditRecord, ChainHead], None] | None,
+    wanted: Container[int] | None,
+    line_bytes_max: int = LINE_BYTES_MAX,
+    on_valid: Callable[[bytes], None] = lambda _: None,
+) -> ChainReport:
+    """Verify the lines after `head`; see `verify_chain`. `on_valid` gets each with its newline."""
     is_ended = True
-    for line in split_lines(chunks, line_bytes_max=line_bytes_max):
+    for line in lines:
         sequence = head.sequence + 1
         tell = on_record if wanted is None or sequence in wanted else None
         if tell is None and not line.is_too_long:
             event_hash = usual_hash(line.content, sequence, head.event_hash)
             if event_hash is not None:
                 head, is_ended = ChainHead(sequence, event_hash, line.end), line.is_ended
+                on_valid(line.content + b"\n")
                 continue
         try:
             record = next_record(line, head, line_bytes_max)
@@ -157,6 +175,7 @@ def verify_chain(
             return ChainReport(head, problem, ends_with_newline=True)
         head = ChainHead(record.sequence, record.event_hash, line.end)
         is_ended = line.is_ended
+        on_valid(line.content + b"\n")
         if tell is not None:
             tell(record, head)
     return ChainReport(head, None, ends_with_newline=is_ended)

@@ -17,17 +17,17 @@ from vaylix_audit._json import JsonError, JsonObject, encode_json, parse_json
 from vaylix_audit.errors import CheckpointError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
 
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES_MAX: Final = 1024
 # Enough for the largest signature in hexadecimal and the other fields.
-_LINE_BYTES_MAX: Final = 4096
+CHECKPOINT_BYTES_MAX: Final = 4096
 _PREFIX: Final = b"vaylix audit checkpoint\n"
 _VERSION: Final = 1
-# A line without escapes. A server writes one each second, and its start reads them all.
+# A line without escapes. A server writes one each second, and a verification reads them all.
 _USUAL_LINE: Final = re.compile(
     (
         rb'\{"checkpoint_version":1,"sequence":NUMBER,"event_hash":"(\w+)","log_bytes":NUMBER,'
@@ -111,6 +111,9 @@ class CheckpointScan:
     base: ChainHead = GENESIS
 
 
+NO_CHECKPOINTS: Final = CheckpointScan(None, 0, 0, lacks_newline=False, is_torn=False)
+
+
 def sign_checkpoint(head: ChainHead, timestamp_ms: int, signer: Signer) -> Checkpoint:
     """Make a checkpoint of this position."""
     unsigned = Checkpoint(head, timestamp_ms, signer.algorithm, b"")
@@ -125,17 +128,22 @@ def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
     return encode_json(fields).encode() + b"\n"
 
 
-def scan_checkpoints(chunks: Iterable[bytes], signer: Signer, path: Path) -> CheckpointScan:
-    """Read and verify all checkpoints, given as chunks of their file in order.
+def scan_checkpoints(
+    chunks: Iterable[bytes],
+    signer: Signer,
+    path: Path,
+    *,
+    after: CheckpointScan = NO_CHECKPOINTS,
+    on_valid: Callable[[bytes], None] = lambda _: None,
+) -> CheckpointScan:
+    """Read and verify the checkpoints that follow `after`, given as chunks of their file in order.
 
     An incomplete last one, as a crash leaves it, is reported in the result. Raises CheckpointError
     for any other damaged line, a wrong signature, and a checkpoint that precedes the previous one.
     """
-    newest: Checkpoint | None = None
-    base = GENESIS
-    newest_offset = end = 0
+    newest, base, newest_offset, end = after.newest, after.base, after.newest_offset, after.end
     lacks_newline = False
-    lines = split_lines(chunks, line_bytes_max=_LINE_BYTES_MAX)
+    lines = split_lines(chunks, line_bytes_max=CHECKPOINT_BYTES_MAX, offset=end)
     for number, line in enumerate(lines, 1):
         checkpoint = None if line.is_too_long else _decode(line.content)
         if checkpoint is None:
@@ -153,6 +161,7 @@ def scan_checkpoints(chunks: Iterable[bytes], signer: Signer, path: Path) -> Che
             base = checkpoint.head
         newest, newest_offset, end = checkpoint, line.offset, line.end
         lacks_newline = not line.is_ended
+        on_valid(line.content + b"\n")
     return CheckpointScan(newest, newest_offset, end, lacks_newline, is_torn=False, base=base)
 
 

@@ -10,7 +10,7 @@ import errno
 import fcntl
 import os
 import stat
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_audit._platform import sync_to_disk
@@ -108,6 +108,17 @@ def write_whole(file: File, offset: int, data: bytes) -> None:
         if more == 0:
             raise OSError(errno.EIO, "write made no progress")
         written += more
+
+
+def replace_file(path: Path, data: bytes, file_system: FileSystem) -> None:
+    """Create or replace a file, atomically and durably."""
+    staging = path.with_name(path.name + ".tmp")
+    with closing(file_system.open_locked(staging)) as file:
+        file.truncate(0)
+        write_whole(file, 0, data)
+        file.sync()
+    file_system.rename(staging, path)
+    file_system.sync_directory(path.parent)
 
 
 def _exists(path: Path) -> bool:

@@ -14,9 +14,12 @@ from vaylix_audit._chain import (
     Line,
     next_record,
     problem_error,
+    split_lines,
     verify_chain,
+    verify_lines,
 )
 from vaylix_audit._checkpoints import CheckpointScan, scan_checkpoints
+from vaylix_audit._digest import Digest
 from vaylix_audit._event import LINE_BYTES_MAX
 from vaylix_audit._files import RealFileSystem, read_chunks
 from vaylix_audit.errors import FileSystemError, InvalidLineError, Loss, LostRecordsError
@@ -30,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_audit._files import File, FileSystem
 
 
-_NOTHING: Final = CheckpointScan(None, 0, 0, lacks_newline=False, is_torn=False)
 _REMEDY: Final = (
     "find out who removed records and restore the log from a copy; or move the log and its "
     "checkpoints away to begin a new one"
@@ -62,10 +64,11 @@ class LogCheck:
 
 @dataclass(frozen=True, slots=True)
 class Inspection:
-    """A check, and the scan of the checkpoints that a repair needs."""
+    """A check, the scan that a repair needs, and the hashes of both files after that repair."""
 
     check: LogCheck
     checkpoints: CheckpointScan
+    digest: Digest
 
 
 def checkpoints_path(path: Path) -> Path:
@@ -104,7 +107,7 @@ def check_log(
     expected: ChainHead | None = None,
     file_system: FileSystem | None = None,
 ) -> LogCheck:
-    """Check what `AuditLog.open` would check, without locking or changing anything.
+    """Check what `AuditLog.open` would check without a digest; nothing is locked or changed.
 
     Raises the same errors, except AuditLogInUseError. The end of a log that is being written to may
     look torn.
@@ -132,14 +135,19 @@ def inspect(
     path: Path,
     signer: Signer,
     expected: ChainHead | None,
+    digest: Digest | None = None,
 ) -> Inspection:
-    """Read both files and check them; None stands for a missing file.
+    """Check both files, or the parts that `digest` does not cover; None is a missing file.
 
     Raises CheckpointError, BrokenChainError, InvalidTextError, LostRecordsError; OSError.
     """
-    scan = _NOTHING
+    digest = digest or Digest()
+    scan = covered = digest.covered
     if checkpoints is not None:
-        scan = scan_checkpoints(read_chunks(checkpoints), signer, checkpoints_path(path))
+        chunks, names = read_chunks(checkpoints, covered.end), checkpoints_path(path)
+        scan = scan_checkpoints(
+            chunks, signer, names, after=covered, on_valid=digest.checkpoints.update
+        )
     known = [(scan.newest.head, "has a signed checkpoint")] if scan.newest is not None else []
     base = scan.base
     # The first checkpoint covers everything before the beginning of this file.
@@ -155,23 +163,27 @@ def inspect(
         if (checkpoints is not None or known) and not is_next:
             raise _missing(path, known)
         nothing = ChainReport(base, None, ends_with_newline=True)
-        return Inspection(_check_of(nothing, scan, 0, is_missing=True), scan)
-    seen: dict[int, ChainHead] = {base.sequence: base}
+        return Inspection(_check_of(nothing, scan, 0, is_missing=True), scan, digest)
+    start = base if covered.newest is None else covered.newest.head
+    seen = {base.sequence: base, start.sequence: start}
     wanted = {head.sequence for head, _ in known}
 
     def note(record: AuditRecord, head: ChainHead) -> None:
         if record.sequence in wanted:
             seen[record.sequence] = head
 
-    report = verify_chain(read_chunks(log), on_record=note, base=base, wanted=wanted)
+    lines = split_lines(read_chunks(log, start.size_bytes), offset=start.size_bytes)
+    report = verify_lines(
+        lines, start, base=base, on_record=note, wanted=wanted, on_valid=digest.log.update
+    )
     size_bytes = log.size()
     if report.problem is not None and report.problem.looks_torn:
-        report = _accept_trailing_zeros(log, report, report.problem.offset, note)
+        report = _accept_trailing_zeros(log, report, report.problem.offset, note, digest)
     if report.problem is not None and not report.problem.looks_torn:
         raise problem_error(report.problem, path)
     for head, why in known:
         _check_known(head, why, seen.get(head.sequence), report, size_bytes, path)
-    return Inspection(_check_of(report, scan, size_bytes, is_missing=False), scan)
+    return Inspection(_check_of(report, scan, size_bytes, is_missing=False), scan, digest)
 
 
 def _accept_trailing_zeros(
@@ -179,6 +191,7 @@ def _accept_trailing_zeros(
     report: ChainReport,
     offset: int,
     on_record: Callable[[AuditRecord, ChainHead], None],
+    digest: Digest,
 ) -> ChainReport:
     """Accept a complete record followed by zeros only, as a record without its newline.
 
@@ -196,6 +209,7 @@ def _accept_trailing_zeros(
         return report
     head = ChainHead(record.sequence, record.event_hash, line.end)
     on_record(record, head)
+    digest.log.update(line.content + b"\n")
     return ChainReport(head, None, ends_with_newline=False)
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_audit._chain import ChainHead
@@ -20,14 +21,16 @@ from vaylix_audit._checkpoints import (
     scan_checkpoints,
     sign_checkpoint,
 )
+from vaylix_audit._digest import DIGEST_EVERY_BYTES, Digest, read_digest, write_digest
 from vaylix_audit._event import chain_event
 from vaylix_audit._files import RealFileSystem, read_chunks, write_whole
-from vaylix_audit._inspection import LogCheck, checkpoints_path, inspect
+from vaylix_audit._inspection import Inspection, LogCheck, checkpoints_path, inspect
 from vaylix_audit._repair import repair_checkpoints, repair_log
 from vaylix_audit._rotation import finished_path, replace_checkpoints
 from vaylix_audit._template import Occurrence, chain_occurrences
 from vaylix_audit.errors import (
     REPAIR_REMEDY,
+    AuditError,
     AuditLogClosedError,
     AuditLogFailedError,
     AuditLogInUseError,
@@ -35,6 +38,7 @@ from vaylix_audit.errors import (
 )
 
 if TYPE_CHECKING:
+    import hashlib
     from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
     from types import TracebackType
@@ -95,7 +99,7 @@ class AuditLog:
         "_failure",
         "_file",
         "_files",
-        "_head",
+        "_head_and_hash",
         "_is_closed",
         "report",
     )
@@ -119,7 +123,9 @@ class AuditLog:
         self._file = file
         self._checkpoints = checkpoints
         self._checkpoint_every = checkpoint_every
-        self._head = self._durable_head = report.check.head
+        self._durable_head = report.check.head
+        # One value, so that a thread that syncs sees a head with the hash of the log up to it.
+        self._head_and_hash = self._durable_head, checkpoints.digest.log
         self._failure: BaseException | None = None
         self._is_closed = False
 
@@ -156,7 +162,7 @@ class AuditLog:
                     files.recover_rotation()
                 log = _open_existing(path, file_system, stack)
                 checkpoints = _open_existing(names, file_system, stack)
-                inspection = inspect(log, checkpoints, path=path, signer=signer, expected=expected)
+                inspection = files.inspect(log, checkpoints, expected)
                 if log is None:
                     file_system.make_directory(path.parent)
                     log = _create(path, file_system, stack)
@@ -167,8 +173,10 @@ class AuditLog:
                 if checkpoints is None:
                     checkpoints = _create(names, file_system, stack)
                 repair_checkpoints(checkpoints, inspection.checkpoints)
-                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, files)
+                digest = inspection.digest
+                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, files, digest)
                 writer.write_if_due(inspection.check.head, 1)
+                writer.write_digest_if_due(inspection.check.head, digest.log)
             except OSError as error:
                 raise FileSystemError(str(error), path=path, remedy=REPAIR_REMEDY) from error
             stack.pop_all()
@@ -184,7 +192,7 @@ class AuditLog:
     @property
     def head(self) -> ChainHead:
         """The record that was appended last."""
-        return self._head
+        return self._head_and_hash[0]
 
     @property
     def durable_head(self) -> ChainHead:
@@ -206,7 +214,7 @@ class AuditLog:
         `close`.
         """
         self._check_usable()
-        sequence, event_hash = self._head.sequence, self._head.event_hash
+        sequence, event_hash = self.head.sequence, self.head.event_hash
         records: list[AuditRecord] = []
         lines: list[bytes] = []
         for event in events:
@@ -228,7 +236,7 @@ class AuditLog:
         `encode` must return what `chain_occurrences` would; its lines are not checked.
         """
         self._check_usable()
-        self._write(*encode(list(occurrences), self._head.sequence, self._head.event_hash))
+        self._write(*encode(list(occurrences), self.head.sequence, self.head.event_hash))
 
     def sync(self) -> None:
         """Return when all records are on the disk; write a checkpoint if one is due.
@@ -252,7 +260,7 @@ class AuditLog:
         """
         self._sync(1)
         with self._poison_on_failure():
-            files, head = self._files, self._head
+            files, head = self._files, self.head
             finished = files.finish_file(head)
             self._checkpoints.close()
             self._file.close()
@@ -261,7 +269,8 @@ class AuditLog:
                 self._file = _create(files.path, files.file_system, stack)
                 stack.pop_all()
             self._checkpoints = files.writer(checkpoints)
-            self._head = self._durable_head = ChainHead(head.sequence, head.event_hash, 0)
+            self._durable_head = ChainHead(head.sequence, head.event_hash, 0)
+            self._head_and_hash = self._durable_head, self._checkpoints.digest.log
         return finished
 
     def close(self) -> None:
@@ -298,28 +307,31 @@ class AuditLog:
     def _write(self, data: bytes, sequence: int, event_hash: str) -> None:
         if not data:
             return
-        head = ChainHead(sequence, event_hash, self._head.size_bytes + len(data))
+        head = ChainHead(sequence, event_hash, self.head.size_bytes + len(data))
         with self._poison_on_failure():
             self._check_length()
-            write_whole(self._file, self._head.size_bytes, data)
-        self._head = head
+            write_whole(self._file, self.head.size_bytes, data)
+        log_hash = self._head_and_hash[1].copy()
+        log_hash.update(data)
+        self._head_and_hash = head, log_hash
 
     def _sync(self, checkpoint_every: int) -> None:
         self._check_usable()
         # The sync may not cover records that another thread appends meanwhile.
-        head = self._head
+        head, log_hash = self._head_and_hash
         with self._poison_on_failure():
             if head != self._durable_head:
                 self._file.sync()
                 self._durable_head = head
             self._checkpoints.write_if_due(head, checkpoint_every)
+            self._checkpoints.write_digest_if_due(head, log_hash)
 
     def _check_length(self) -> None:
         size_bytes = self._file.size()
-        if size_bytes != self._head.size_bytes:
+        if size_bytes != self.head.size_bytes:
             raise OSError(
                 f"another program has changed the file: it has {size_bytes} bytes instead of "
-                f"{self._head.size_bytes}"
+                f"{self.head.size_bytes}"
             )
 
     def _check_usable(self) -> None:
@@ -358,6 +370,21 @@ class _LogFiles:
     signer: Signer
     now_ms: Callable[[], int]
 
+    def inspect(
+        self, log: File | None, checkpoints: File | None, expected: ChainHead | None
+    ) -> Inspection:
+        """Check both files. A digest can speed that up, but only a full check refuses a log."""
+        check = partial(
+            inspect, log, checkpoints, path=self.path, signer=self.signer, expected=expected
+        )
+        if log is not None and checkpoints is not None:
+            with suppress(AuditError, OSError):
+                if digest := read_digest(
+                    log, checkpoints, self.path, self.signer, self.file_system
+                ):
+                    return check(digest=digest)
+        return check()
+
     def finish_file(self, head: ChainHead) -> Path:
         """Carry out the steps of a rotation up to the new file of checkpoints; see `_rotation`."""
         finished = finished_path(self.path, head.sequence)
@@ -372,7 +399,7 @@ class _LogFiles:
         Names that are there need not be on the disk: after a failed sync, only a repeated change is
         certain to be durable.
         """
-        newest = self._scan().newest
+        newest = self._scan(Digest()).newest
         if newest is None:
             return
         finished = finished_path(self.path, newest.head.sequence)
@@ -392,26 +419,30 @@ class _LogFiles:
 
     def writer(self, checkpoints: File) -> _CheckpointWriter:
         """Return what appends to the file of checkpoints."""
-        return _CheckpointWriter(checkpoints, self._scan(), self)
+        digest = Digest()
+        return _CheckpointWriter(checkpoints, self._scan(digest), self, digest)
 
-    def _scan(self) -> CheckpointScan:
-        path = checkpoints_path(self.path)
+    def _scan(self, digest: Digest) -> CheckpointScan:
+        path, on_valid = checkpoints_path(self.path), digest.checkpoints.update
         file = self.file_system.open_to_read(path)
         try:
-            return scan_checkpoints(read_chunks(file), self.signer, path)
+            return scan_checkpoints(read_chunks(file), self.signer, path, on_valid=on_valid)
         finally:
             file.close()
 
 
 class _CheckpointWriter:
-    """Appends to the file of checkpoints, once it has been repaired."""
+    """Appends to the file of checkpoints, once it has been repaired, and renews the digest."""
 
-    __slots__ = ("_end", "_file", "_newest", "files")
+    __slots__ = ("_digested_bytes", "_end", "_file", "_newest", "digest", "files")
 
-    def __init__(self, file: File, scan: CheckpointScan, files: _LogFiles) -> None:
+    def __init__(self, file: File, scan: CheckpointScan, files: _LogFiles, digest: Digest) -> None:
         self._file = file
         self._end = scan.end
         self._newest = scan.newest
+        covered = digest.covered.newest
+        self._digested_bytes = 0 if covered is None else covered.head.size_bytes
+        self.digest = digest
         self.files = files
 
     @property
@@ -433,6 +464,17 @@ class _CheckpointWriter:
         self._file.sync()
         self._end += len(line)
         self._newest = checkpoint
+        self.digest.checkpoints.update(line)
+
+    def write_digest_if_due(self, head: ChainHead, log_hash: hashlib._Hash) -> None:
+        """Write a digest if `head` has the newest checkpoint, and the log has grown enough."""
+        if head.size_bytes - self._digested_bytes < DIGEST_EVERY_BYTES or head != self.last.head:
+            return
+        self._digested_bytes = head.size_bytes
+        files, digest = self.files, replace(self.digest, log=log_hash)
+        # A failure loses no record. It only slows down the next start.
+        with suppress(OSError):
+            write_digest(digest, self._end, files.path, files.signer, files.file_system)
 
     def close(self) -> None:
         self._file.close()

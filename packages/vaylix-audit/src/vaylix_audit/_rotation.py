@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_audit._chain import ChainHead
 from vaylix_audit._checkpoints import encode_checkpoint, sign_checkpoint
-from vaylix_audit._files import write_whole
+from vaylix_audit._files import replace_file
 from vaylix_audit._inspection import checkpoints_path
 
 if TYPE_CHECKING:
@@ -50,15 +50,6 @@ def replace_checkpoints(
     path: Path, head: ChainHead, *, signer: Signer, now_ms: int, file_system: FileSystem
 ) -> None:
     """Let the log at `path` begin after the record `head`."""
-    names = checkpoints_path(path)
-    staging = names.with_name(names.name + ".tmp")
     base = ChainHead(head.sequence, head.event_hash, 0)
-    file = file_system.open_locked(staging)
-    try:
-        file.truncate(0)
-        write_whole(file, 0, encode_checkpoint(sign_checkpoint(base, now_ms, signer)))
-        file.sync()
-    finally:
-        file.close()
-    file_system.rename(staging, names)
-    file_system.sync_directory(path.parent)
+    line = encode_checkpoint(sign_checkpoint(base, now_ms, signer))
+    replace_file(checkpoints_path(path), line, file_system)

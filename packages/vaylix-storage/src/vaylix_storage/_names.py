@@ -20,7 +20,7 @@ SNAPSHOT_SUFFIX: Final = ".snapshot"
 # Suffix of a file that is being written and is not committed yet.
 STAGING_SUFFIX: Final = ".tmp"
 
-_AUDIT_NAME: Final = re.compile(r"audit(-\d{12,})?\.log|audit\.(checkpoints|key)")
+_AUDIT_NAME: Final = re.compile(r"audit(-\d{12,})?\.log|audit\.(checkpoints|key|log\.digest)")
 
 
 def is_audit_name(name: str) -> bool:
