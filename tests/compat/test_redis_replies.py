@@ -30,14 +30,8 @@ def test_each_build_and_a_follower_reply_as_the_release(release, tmp_path):  # n
     async def compare(seed, reference, servers):
         with ExitStack() as stack:
             others = {name: await connect(stack, server) for name, server in servers.items()}
-            await compare_servers(
-                seed,
-                80,
-                await connect(stack, reference),
-                others,
-                with_messages=True,
-                with_hashes=False,
-            )
+            released = await connect(stack, reference)
+            await compare_servers(seed, 80, released, others, with_messages=True)
 
     with (
         ServerProcess(tmp_path / "old", *FLAGS, wrapper=wrapper_of(release)) as old,

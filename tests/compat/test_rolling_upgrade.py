@@ -45,7 +45,9 @@ RELEASES = (
     *WITHOUT_LEADER_VIEW,
     "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
     PREVIOUS_VERSION,
+    "66e35406176b6a485d0729cafb63efd58b9389ce",
 )
+WITH_KINDS = RELEASES[RELEASES.index(WITHOUT_KINDS) + 1 :]
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
@@ -282,7 +284,9 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 @pytest.mark.parametrize(
     "commit", [*exhaustive(RELEASES[-2]), RELEASES[-1]], ids=lambda commit: commit[:7]
 )
-def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
+def test_a_rollback_before_the_activation_loses_nothing(
+    commit: str, release: Path, tmp_path: Path
+) -> None:
     old, new, ports = old_and_new(release, tmp_path)
     with old, ExitStack() as stack:
         stack.push(new)
@@ -297,6 +301,10 @@ def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path:
                     or new.health(upgraded[0])["role"] == "leader"
                 )
             )
+        fields = encode_hash({b"field": b"value"})
+        if commit in WITH_KINDS:
+            with new.admin(upgraded[1]) as client:
+                wait_until(lambda: client.ask(vtp.SetTyped(b"hash", fields, KIND)) == vtp.Ok())
         # The new release writes snapshots and entries, both direct and forwarded ones.
         for name in upgraded:
             with connect(f"vaylix://vaylix:{new.password}@127.0.0.1:{ports[name]}") as client:
@@ -310,10 +318,15 @@ def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path:
         for name in upgraded:
             with old.admin(name) as client:
                 assert read_items(client, vtp.Read((b"count",)))[0].value == b"4"
+        if commit in WITH_KINDS:
+            url = f"vaylix://vaylix:{old.password}@127.0.0.1:{ports[upgraded[0]]}"
+            with connect(url, kinds=True) as client:
+                item = client.read("hash")
+            assert (item.kind, item.value) == (KIND, fields)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+@pytest.mark.parametrize("commit", RELEASES[-2:], ids=lambda commit: commit[:7])
 def test_a_copy_and_a_dump_roll_back_after_the_activation(release: Path, tmp_path: Path) -> None:
     data, copy, wrapper = tmp_path / "data", tmp_path / "copy", wrapper_of(release)
     with ServerProcess(data, wrapper=wrapper) as server, server.admin() as client:

@@ -1,4 +1,4 @@
-"""The upgrade from the newest release, as an operator would do it in production.
+"""The upgrade to a new state machine version, as an operator would do it in production.
 
 The cluster has a history of many log segments, a continuous backup, and clients on all ports.
 """
@@ -21,7 +21,7 @@ import redis
 import vaylix_protocol as vtp
 from compat.test_rolling_upgrade import (
     NAMES,
-    RELEASES,
+    PREVIOUS_VERSION,
     WAIT_SECONDS_MAX,
     WRITES_PER_STEP,
     move,
@@ -227,7 +227,7 @@ def check_contents(cluster, load, history, hashes):
 
 # Twelve restarts, which are slow on a busy machine.
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
 def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  # noqa: F811
     (key := tmp_path / "backup.key").touch(0o600)
     key.write_text(secrets.token_hex(32))

@@ -73,12 +73,12 @@ class Script(list):
 class Commands:
     """Random commands, most of them valid."""
 
-    def __init__(self, seed, *, with_hashes=True):
+    def __init__(self, seed):
         self.random = random.Random(seed)
-        self.mixes = [[name for name in COMMANDS if name not in ON_HASHES], FREQUENT]
-        if with_hashes:
-            self.mixes += [[*ON_HASHES, b"HSET", b"DEL", b"PEXPIRE", b"RENAME"], list(COMMANDS)]
-        self.with_hashes = with_hashes
+        self.mixes = [
+            *([name for name in COMMANDS if name not in ON_HASHES], FREQUENT),
+            *([*ON_HASHES, b"HSET", b"DEL", b"PEXPIRE", b"RENAME"], list(COMMANDS)),
+        ]
         self.now = int(time.time())
         self.steps = iter(self.random.sample(range(1, 1_000_000), 100_000))
         self.names, self.keys, self.rare_share = list(COMMANDS), KEYS, 0.15
@@ -290,8 +290,7 @@ class Commands:
         return [(0, [watch]), (self.random.randrange(2), [change]), (0, self.transaction())]
 
     def contents(self, database):
-        names = ["GET", "PEXPIRETIME", *["HGETALL"] * self.with_hashes]
-        reads = [[name, key] for key in KEYS for name in names]
+        reads = [[name, key] for key in KEYS for name in ("GET", "PEXPIRETIME", "HGETALL")]
         return [words_of(command) for command in (["SELECT", database], *reads)]
 
     def chunks(self, commands):
@@ -341,12 +340,12 @@ async def _replies(client, chunks, count):
     return [await client.receive() for _ in range(count)]
 
 
-async def compare_servers(seed, count, reference, others, *, with_messages=False, with_hashes=True):
+async def compare_servers(seed, count, reference, others, *, with_messages=False):
     """Send `count` random exchanges to all servers, then compare all their keys.
 
     A server is a pair of connections. `others` has them by name. Odd seeds speak RESP3.
     """
-    commands, servers = Commands(seed, with_hashes=with_hashes), [reference, *others.values()]
+    commands, servers = Commands(seed), [reference, *others.values()]
 
     async def exchange(number, sent):
         chunks = commands.chunks(sent)
