@@ -2,6 +2,8 @@
 
 from contextlib import asynccontextmanager
 
+import pytest
+
 import vaylix_protocol as vtp
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server import Settings
@@ -55,6 +57,27 @@ async def test_get_refuses_a_hash_of_any_size_and_returns_a_string_with_its_byte
             assert await client.ask(vtp.Get(b"h")) == vtp.Value(value)
             await client.ask(vtp.SetTyped(b"h", value, KIND))
             assert (await client.ask(vtp.Get(b"h"))).code == "ENG-020"
+
+
+@pytest.mark.parametrize("has_engine", [False, True])
+async def test_only_an_export_without_kinds_is_refused_a_hash(tmp_path, has_engine):
+    engine = {"data_engine": "in-memory", "data_engine_url": "anywhere"} if has_engine else {}
+    settings = Settings(disable_auth=True, **engine)
+    highest, kinds = vtp.Capabilities.HIGHEST_LIMITS, vtp.Capabilities.KINDS
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[MemoryEngine()]) as server:
+        for offered in (highest, highest | kinds, vtp.Capabilities.NONE):
+            hello = vtp.ConnectionSettings(capabilities=vtp.Capabilities.ALL | offered)
+            client, read = await server.handshake(hello), vtp.Read((b"s", b"h"))
+            assert await client.ask(STORE) == await client.ask(vtp.Set(b"s", b"1")) == vtp.Ok()
+            assert len((await client.ask(read)).items) == 2
+            await client.ask(vtp.Scan(0, "*", 10))
+            assert len((await client.ask(vtp.Read((b"s", b"gone")))).items) == 2
+            reply = await client.ask(read)
+            if offered == highest:
+                assert reply.code == "ENG-020"
+                assert reply.message.startswith("key 'h' holds a hash, which the export")
+            else:
+                assert len(reply.items) == 2
 
 
 async def test_the_item_of_a_hash_has_no_value_and_can_be_watched(tmp_path):

@@ -1,7 +1,8 @@
 """Values that are no strings: which may be stored, and what a client without `KINDS` sees of them.
 
-Such a client would take any value for a string, and an error would end its watch or its export. So
-it gets an item with the true revision and no value, and its prefixes hold only strings.
+Such a client would take any value for a string, and an error would end its watch. So it gets an
+item with the true revision and no value, and its prefixes hold only strings. Its export would skip
+such an item silently, and therefore gets an error.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from vaylix_protocol import ErrorCode, error_reply, hashes
 from vaylix_storage import commands as log
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 
 def refuse_values(writes: Sequence[log.SetTyped], *, is_trusted: bool) -> vtp.ErrorReply | None:
@@ -39,7 +40,9 @@ def _is_hash(value: bytes) -> bool:
         return False
 
 
-def without_kinds(command: log.Command, reply: vtp.Reply) -> vtp.Reply:
+def without_kinds(
+    command: log.Command, reply: vtp.Reply, is_export: Callable[[], bool] | None = None
+) -> vtp.Reply:
     """Return the reply for a client that knows only strings."""
     if isinstance(reply, vtp.Changes):
         groups = [vtp.ItemGroup(each.digest, _strings(each.items)) for each in reply.groups]
@@ -52,6 +55,12 @@ def without_kinds(command: log.Command, reply: vtp.Reply) -> vtp.Reply:
         # The client needs a key after which the next page begins.
         cursor = (_masked(reply.items[-1]),) if reply.has_more else ()
         return replace(reply, items=_strings(reply.items) or cursor)
+    if isinstance(reply, vtp.Items) and is_export is not None and is_export():
+        key = next(item.key for item in reply.items if item.kind).decode()
+        return ErrorCode.WRONG_KIND.reply(
+            f"key '{key}' holds a hash, which the export of this client would leave out; "
+            "upgrade vaylix-client to 0.15 or later, or export a --prefix without hashes"
+        )
     inner = command.command if isinstance(command, log.Bounded) else command
     if isinstance(inner, log.Atomic):
         for guard, item in zip(inner.guards, reply.items, strict=True):

@@ -67,6 +67,7 @@ class ReplyQueue:
         # The same for a read, which no frame limits on the port of a plugin.
         self.read_bytes_max = 0
         self.shows_kinds = False
+        self.is_export: Callable[[], bool] | None = None
         # Gets each command whose result is an error, or may hold one, and its reply.
         self.on_error: Callable[[Command, Reply], None] | None = None
 
@@ -115,7 +116,7 @@ class ReplyQueue:
     def _reply_to(self, command: Command, result: Outcome) -> Reply:
         reply = counted_reply(self._metrics, command, result, self.read_bytes_max)
         if not self.shows_kinds and type(command) in (Read, ReadPrefix, Atomic, Bounded):
-            reply = without_kinds(command, reply)
+            reply = without_kinds(command, reply, self.is_export)
         if self.on_error is not None and type(reply) in (ErrorReply, ExecResults):
             self.on_error(command, reply)
         return reply
