@@ -89,6 +89,64 @@ async def test_a_busy_counter_between_scripts_costs_no_conflict_and_no_message(
         assert metrics_of(server).atomic_conflicts == 0
 
 
+@pytest.mark.parametrize(
+    ("read", "reply"),
+    [("GET busy", b"1"), ("MGET busy none", [b"1", None]), ("GETRANGE busy 0 0", b"1")],
+)
+async def test_a_read_of_a_busy_key_makes_no_script_beside_it_fail(
+    tmp_path, monkeypatch, read, reply
+):
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        await other.ask("SET busy 1")
+        before_each_message(monkeypatch, lambda: other.ask("SET busy 1"))
+        replies = await client.ask_all(read, script("n"), read, read, script("n"), "GET n")
+        assert replies == [reply, 1, reply, reply, 2, b"2"]
+
+
+@pytest.mark.parametrize("slow_seconds", [0.000_001, 3600])
+async def test_a_starving_script_fails_alone_and_its_pipeline_keeps_its_order(
+    tmp_path, monkeypatch, slow_seconds
+):
+    monkeypatch.setattr(evaluation, "SLOW_SECONDS", slow_seconds)
+    async with serve_resp(tmp_path, replication_ack_timeout_ms=300) as server:
+        client, other = await server.login(), await server.login()
+        before_each_message(monkeypatch, lambda: other.ask("SET busy 1"))
+        replies = await client.ask_all(
+            *(script("n"), "INCR n", "HSET h f v", script("busy"), "SET busy 1", script("n")),
+            *("MULTI", "INCR n", "EXEC", "INCRBYFLOAT busy 0", "GET n"),
+        )
+        assert "TRN-016" in str(replies.pop(3))
+        assert replies == [1, 2, 1, "OK", 3, "OK", "QUEUED", [4], b"1", b"4"]
+
+
+async def test_repeats_of_a_starving_script_wait_for_one_timeout(tmp_path, monkeypatch):
+    sizes, run = set(), runner.Scripts.run
+
+    async def counted(self, excerpt, scripts):
+        sizes.add(len(scripts))
+        return await run(self, excerpt, scripts)
+
+    monkeypatch.setattr(runner.Scripts, "run", counted)
+    async with serve_resp(tmp_path, replication_ack_timeout_ms=300) as server:
+        client, other = await server.login(), await server.login()
+        before_each_message(monkeypatch, lambda: other.ask("SET busy 1"))
+        *failed, last = await client.ask_all(*[script("busy")] * 8, "INCR n")
+        assert (["TRN-016" in str(reply) for reply in failed], last) == ([True] * 8, 1)
+        assert sizes == {8}
+
+
+async def test_writes_that_conflict_once_still_share_their_sync(tmp_path, monkeypatch):
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        commands = iter(["SET b 10"])
+        before_each_message(monkeypatch, lambda: other.ask(next(commands, "PING")))
+        before = metrics_of(server).write_batches
+        assert await client.ask_all(*map(script, "abc")) == [1, 11, 1]
+        # The SET, the conflict and the commit.
+        assert metrics_of(server).write_batches == before + 3
+
+
 async def test_a_direct_command_in_a_pipeline_has_no_limit_of_evaluations(tmp_path, monkeypatch):
     monkeypatch.setattr(evaluation, "REPLY_BYTES_MAX", 50)
     async with serve_resp(tmp_path) as server:

@@ -9,6 +9,7 @@ if nothing lay between it and the read. Without writes they take effect at the r
   refused together, so that each is refused only for its own size or rights. It is also halved after
   a conflict that a slow script may have caused.
 - If conflicts go on despite a reservation, the jobs on the changed keys are left.
+- The commands of a pipeline do not share a conflict: see `Pending.isolate`.
 - A key that expires before the commit is a conflict, and rate limiters have many that soon do. So
   jobs on such keys are left for the next batch, or a large batch might never succeed.
 """
@@ -181,7 +182,8 @@ class _Attempts:
             return []
         if parts:
             cover(evaluation.reply_bytes + excerpt.written_bytes + self._returned_bytes_max)
-        results = await self._commit(excerpt, [parts[each[0]][0] for each in evaluation.skipped])
+        skipped = [parts[each[0]][0] for each in evaluation.skipped]
+        results = await self._commit(excerpt, skipped, is_slow=evaluation.is_slow)
         if results is not None:
             await self._turn.work_through(_fill_in(evaluation, parts, results))
             return [self._jobs[index].succeed(values) for index, values in enumerate(replies)]
@@ -268,7 +270,7 @@ class _Attempts:
         return has_dropped
 
     async def _commit(
-        self, excerpt: Excerpt, parts: list[vtp.AtomicPart]
+        self, excerpt: Excerpt, parts: list[vtp.AtomicPart], *, is_slow: bool
     ) -> Sequence[vtp.Reply] | None:
         """Make the writes real. Return the results of `parts`, or None for another attempt."""
         await self._turn.end_if_over()
@@ -295,19 +297,23 @@ class _Attempts:
             self._conflict, self._is_unguarded = reply, True
             self._conflict_count += 1
             self._attempt_ms = reply.now_ms - excerpt.now_ms
-        await self._turn.work_through(self._time_out(atomic.guards))
+        await self._turn.work_through(self._time_out(atomic.guards, is_slow=is_slow))
         return None
 
-    def _time_out(self, guards: Sequence[vtp.Guard]) -> Iterator[None]:
+    def _time_out(self, guards: Sequence[vtp.Guard], *, is_slow: bool) -> Iterator[None]:
         """Answer or leave the jobs whose keys have caused conflicts for too long."""
         items = () if self._conflict is None else self._conflict.items
         present = {vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms) for item in items}
         changed = {guard.key for guard in guards if guard not in present}
         contended = [each for each in self._jobs if not changed.isdisjoint(each.job.keys)]
         now = asyncio.get_running_loop().time()
+        is_starving = is_slow or self._conflict_count >= _CONFLICTS_MAX
         for pending in contended or self._jobs:
             pending.deadline = pending.deadline or now + self._limits.timeout_seconds
-            if now >= pending.deadline:
+            if self._conflict is not None:
+                is_overdue = now >= pending.deadline
+                yield from pending.isolate(changed, is_starving=is_starving or is_overdue)
+            if 0 < pending.deadline <= now and not pending.is_answered:
                 yield from pending.fail(error_of(_contended(self._limits)))
         if self._conflict_count >= _CONFLICTS_MAX:
             left = set(contended or self._jobs)

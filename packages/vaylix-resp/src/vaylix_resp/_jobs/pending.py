@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._direct.translation import is_null_a_miss
+from vaylix_resp._direct.translation import direct, is_null_a_miss
 from vaylix_resp._jobs.job import Call, Fixed, Job, Script
 from vaylix_resp._wire.values import NULL_ARRAY, Error, error_of
 
@@ -23,7 +23,8 @@ _INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")
 class Pending:
     """A job that has not been answered yet. Its generators yield after each step.
 
-    `done` gets the reply to EXEC, or those to the first commands of any other job: at least one.
+    `done` gets the reply to EXEC, or those to the first commands of any other job. It gets none
+    only for a job of several commands, whose first must be sent alone.
     `status` is given if all commands are audited.
     """
 
@@ -70,6 +71,26 @@ class Pending:
         self.job = Job(steps[: len(steps) // 2]).unwrapped()
         return True
 
+    def isolate(self, changed: set[bytes], *, is_starving: bool) -> Iterator[None]:
+        """After a conflict on the `changed` keys, keep only the first commands that are alike.
+
+        These name none of the keys, or repeat one command on the same of them. Commands that would
+        conflict alone, too, go on sharing a sync with the others until the job `is_starving`.
+        """
+        steps = self.job.steps
+        if self.job.is_exec or len(steps) == 1:
+            return
+        causes = [_cause(step, changed) for step in steps]
+        conflicts = [bool(causes[i]) and _may_conflict(step) for i, step in enumerate(steps)]
+        if any(conflicts) and not is_starving:
+            return
+        count = next((i for i, cause in enumerate(causes) if cause != causes[0]), len(steps))
+        if causes[0] and not conflicts[0]:
+            yield from self.succeed([])
+        elif count < len(steps):
+            self.job = Job(steps[:count]).unwrapped()
+            self.deadline = self.deadline if causes[0] else 0.0
+
     def fail(self, error: Error) -> Iterator[None]:
         """Answer with an error. Outside of a transaction, a fixed reply does not depend on it."""
         steps = self.job.steps
@@ -111,6 +132,21 @@ class Pending:
             self.client.record("EXEC", refusal)
         self.is_answered = True
         self._done(replies)
+
+
+def _cause(step: Step, changed: set[bytes]) -> tuple[object, ...]:
+    """Return the command or script of a step with its changed keys; nothing if it has none."""
+    keys = None if isinstance(step, Fixed) else changed.intersection(step.keys)
+    return (step.source if isinstance(step, Script) else step.name, keys) if keys else ()
+
+
+def _may_conflict(step: Step) -> bool:
+    """Return whether a step alone is an evaluated write."""
+    if isinstance(step, Call):
+        return step.command.is_write and direct(step.arguments, has_port_commands=True) is None
+    if isinstance(step, Job):
+        return step.may_write
+    return isinstance(step, Script) and not step.is_read_only
 
 
 def _is_miss(step: Step, value: Value) -> bool:
