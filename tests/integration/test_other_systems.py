@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import json
 import os
 import select
 import socket
@@ -16,12 +17,14 @@ import pytest
 from support.processes import logged
 from support.resp import serve_resp
 from vaylix_audit import AuditLog, HmacSigner
+from vaylix_audit.errors import AuditError
 from vaylix_client import aio
 from vaylix_client._aio.link import Link
 from vaylix_client._base import platform as client_platform
+from vaylix_client._base.output_file import replacing
 from vaylix_client.blocking import connect
 from vaylix_client.contexts import config_file
-from vaylix_client.testing import ToyServer
+from vaylix_client.testing import ToyServer, toy_server_thread
 from vaylix_server.system.platform import is_disconnected
 from vaylix_server.testing import ServerProcess, free_ports
 from vaylix_storage import Store
@@ -80,13 +83,47 @@ def test_an_audit_log_empties_the_cache_of_the_drive(tmp_path, full_syncs):
     assert {tmp_path, tmp_path / "audit.log"} <= set(full_syncs)
 
 
-def test_a_store_refuses_a_file_system_without_a_full_sync(tmp_path, full_syncs, monkeypatch):
+def fail_full_syncs(monkeypatch, number):
     def refuse(*_):
-        raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
+        raise OSError(number, os.strerror(number))
 
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", refuse)
+
+
+@pytest.mark.parametrize("number", [errno.ENOTSUP, errno.EINVAL])
+def test_a_store_refuses_a_file_system_without_a_full_sync(tmp_path, monkeypatch, number):
+    fail_full_syncs(monkeypatch, number)
     with pytest.raises(StorageError, match="lacks F_FULLFSYNC; use a local APFS volume"):
         Store.open(tmp_path)
+    with pytest.raises(AuditError, match="lacks F_FULLFSYNC; use a local APFS volume"):
+        AuditLog.open(tmp_path / "audit.log", signer=HmacSigner(bytes(32)))
+
+
+@pytest.mark.parametrize("number", [errno.ENOTSUP, errno.ENOTTY, errno.EINVAL])
+def test_an_export_needs_no_full_sync_but_fails_with_its_disk(tmp_path, monkeypatch, number):
+    fail_full_syncs(monkeypatch, number)
+    with replacing(tmp_path / "keys") as file:
+        file.write(b"first")
+    fail_full_syncs(monkeypatch, errno.EIO)
+    with pytest.raises(OSError, match="Input/output"), replacing(tmp_path / "keys") as file:
+        file.write(b"second")
+    assert (tmp_path / "keys").read_bytes() == b"first"
+
+
+@pytest.mark.medium
+def test_redirected_output_on_windows_takes_any_text_and_its_json_is_utf_8(monkeypatch):
+    # As Python opens a redirected standard output there.
+    monkeypatch.setenv("PYTHONIOENCODING", "cp1252:surrogateescape")
+    with toy_server_thread() as server, connect(server.url) as client:
+        client.set("k", "é日本😀")
+
+        def output(*words):
+            command = [sys.executable, "-c", SHELL, "--url", server.url, *words]
+            return subprocess.check_output(command, env=os.environ | imitating("windows"))
+
+        assert output("get", "k").decode("cp1252") == "é\\u65e5\\u672c\\U0001f600\n"
+        assert json.loads(output("--output=json", "read", "k").decode())[0]["value"] == "é日本😀"
 
 
 def test_without_pollrdhup_a_reset_differs_from_a_half_close(monkeypatch):

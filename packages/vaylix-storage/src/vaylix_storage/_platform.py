@@ -14,7 +14,7 @@ def sync_to_disk(descriptor: int, *, is_directory: bool = False) -> None:
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno in {errno.ENOTSUP, errno.ENOTTY}:
+            if error.errno in {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}:
                 error.strerror = "this file system lacks F_FULLFSYNC; use a local APFS volume"
             raise
     elif hasattr(os, "fdatasync") and not is_directory:

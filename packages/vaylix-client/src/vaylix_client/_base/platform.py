@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-if sys.platform == "darwin":
+if sys.platform != "win32":
     import fcntl
 
 _IS_WINDOWS: Final = sys.platform == "win32"
@@ -68,12 +68,12 @@ def wait_for_closed_pipe(output: int, cancel: int) -> bool:
 def sync_file(descriptor: int) -> None:
     """Write a file to the disk."""
     os.fsync(descriptor)
-    if sys.platform == "darwin":
+    if sys.platform != "win32" and hasattr(fcntl, "F_FULLFSYNC"):
         # Only this empties the cache of the drive. A network share leaves that to its server.
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         except OSError as error:
-            if error.errno not in {errno.ENOTSUP, errno.ENOTTY}:
+            if error.errno not in {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}:
                 raise
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
 from contextlib import contextmanager, suppress
@@ -50,6 +51,9 @@ class Screen:
         self._is_quiet = is_quiet or output in {OutputMode.JSONL, OutputMode.RAW}
         self.is_strict = is_strict
         self._shows_reports = output is None and out.isatty()
+        if output is OutputMode.JSON and isinstance(out, io.TextIOWrapper) and not out.isatty():
+            # Readers of JSON expect UTF-8, whatever the code page of the system is.
+            out.reconfigure(encoding="utf-8", errors=out.errors)
 
     def with_output(self, output: OutputMode) -> Screen:
         """Return a screen like this one, in another mode."""

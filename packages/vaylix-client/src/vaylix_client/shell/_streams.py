@@ -46,8 +46,11 @@ def check_standard_streams(*, is_read: bool) -> None:
         raise _stream_error("standard output is closed; send it to a file or a terminal")
     if is_read and sys.stdin is None:
         raise _stream_error("standard input is closed; give it commands, or /dev/null")
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
-        sys.stdout.reconfigure(errors="backslashreplace")
+    # Redirected output on Windows has a code page, and a handler that covers only surrogates.
+    if isinstance(out := sys.stdout, io.TextIOWrapper) and (
+        out.errors == "strict" or (out.errors == "surrogateescape" and out.encoding != "utf-8")
+    ):
+        out.reconfigure(errors="backslashreplace")
 
 
 @contextmanager
