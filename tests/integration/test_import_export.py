@@ -568,6 +568,63 @@ def test_no_hash_stops_the_import_of_the_strings(shell, server, client, valkey, 
     assert [each.get("value") for each in exported(shell("export"))] == [None, "1", "mine"]
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("sees_limit", [True, False])
+def test_hashes_leave_the_memory_for_the_strings_and_for_later_writes(
+    shell, valkey, tmp_path, sees_limit
+):
+    def counts(ended):
+        assert ended.code == 0, ended
+        found = re.search(r"([\d,]+) keys.*lacks the memory: ([\d,]+)", ended.out, re.DOTALL)
+        return [int(number.replace(",", "")) for number in found.groups()]
+
+    with redis_at(valkey) as source:
+        source.mset({f"flag{number}": "on" for number in range(2000)})
+        for number in range(1500):
+            source.hset(f"report{number}", "body", os.urandom(100_000))
+    with (
+        ServerProcess(tmp_path / "small", "--max-memory-bytes=160MiB") as small,
+        connect(url_of(small)) as client,
+    ):
+        url = url_of(small) if sees_limit else confined(client, small, "*")
+        if sees_limit:
+            dry = shell("import", "--dry-run", f"redis://127.0.0.1:{valkey}", url=url)
+            assert (sum(counts(dry)), client.dbsize()) == (3500, 0)
+            assert "raise the server's --max-memory-bytes" in dry.out
+        written, left_out = counts(shell("import", f"redis://127.0.0.1:{valkey}", url=url))
+        assert (client.dbsize(), written + left_out) == (written, 3500)
+        assert len(list(client.scan("flag*"))) == 2000 < written
+        client.set("later", "x" * 1000)
+
+
+@pytest.mark.medium
+def test_a_hash_that_a_full_server_refuses_is_counted(shell, valkey, tmp_path, monkeypatch):
+    monkeypatch.setattr(Server, "free_bytes", lambda _: 2**30)
+    with redis_at(valkey) as source:
+        source.hset("hash", "a", "1")
+    with ServerProcess(tmp_path / "full", "--max-memory-bytes=16MiB") as full:
+        with connect(url_of(full)) as client:
+            eventually(lambda: "memory_low" in client.health()["reason"])
+        ended = shell("import", f"redis://127.0.0.1:{valkey}", url=url_of(full))
+    assert (ended.code, "lacks the memory: 1" in ended.out) == (0, True)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_file", [False, True])
+def test_an_option_chooses_the_types(shell, client, valkey, is_file):
+    records = [{"key": "hash", "hash": {"a": "1"}}, {"key": "string", "value": "1"}]
+    with redis_at(valkey) as source:
+        source.hset("hash", "a", "1")
+        source.set("string", "1")
+    origin = written(records) if is_file else f"redis://127.0.0.1:{valkey}"
+    for chosen, other in (records, records[::-1]):
+        client.clear()
+        ended = shell("import", "--types", chosen["key"], origin)
+        assert f"left out, of type {other['key']}: 1" in ended.out
+        assert exported(shell("export")) == [chosen]
+    assert "give string, hash, or" in shell("import", "--types=list", origin).err
+
+
 @pytest.mark.medium
 def test_a_redis_without_hscan_gives_its_strings(shell, tmp_path):
     with valkey_on(tmp_path, "--rename-command", "HSCAN", "OTHER") as port:

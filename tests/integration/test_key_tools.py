@@ -83,6 +83,10 @@ def test_a_literal_prefix_is_deleted_in_batches_that_the_server_accepts(client, 
         (["del", "--yes", "--prefix", ""], 2, "not empty"),
         (["del", "--yes", "--prefix", "x", "--prefix", "app/"], 2, "one prefix"),
         (["del", "app/0", "--prefix"], 2, "usage"),
+        (["del", "--prefix", "--yes"], 2, "--prefix needs a value"),
+        (["-c", "del --prefix --yes"], 2, "--prefix needs a value"),
+        (["del", "--prefix=--yes", "--yes"], 0, ""),
+        (["del", "--prefix", "--old/", "--yes"], 0, ""),
         (["del", "--prefix", "app/*", "--yes"], 0, "plain character"),
         (["-c", "multi", "-c", "del --prefix app/ --yes"], 2, "transaction"),
         (["--fenced", "del", "--prefix", "app/", "--yes"], 2, "--fenced does not go"),
@@ -98,6 +102,32 @@ def test_no_prefix_is_deleted_by_mistake(client, shell, monkeypatch, words, code
     ended, _, errors = shell(*words)
     assert (ended, client.dbsize()) == (code, 2)
     assert text in errors
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "import --prefix $UNSET --dry-run keys.jsonl",
+        "import --prefix $UNSET --on-conflict=skip keys.jsonl",
+        "export --prefix $UNSET keys.jsonl",
+        "export --prefix $UNSET --disable-compression",
+        "lock job --value $UNSET --wait=0 -- true",
+        "read --prefix $UNSET",
+        "--host $UNSET --fenced set a 1",
+    ],
+)
+def test_an_option_without_its_value_is_a_usage_error(client, shell, tmp_path, monkeypatch, line):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "keys.jsonl").write_text('{"key":"a","value":"1"}\n')
+    code, out, errors = shell(*line.replace("$UNSET", "").split())
+    assert (code, out, client.dbsize()) == (2, "", 0)
+    assert "needs a value" in errors or "give a prefix" in errors
+
+
+@pytest.mark.parametrize("line", ["-- read --prefix", "read -- --prefix"])
+def test_a_key_with_the_name_of_an_option_can_be_read(client, shell, line):
+    client.set("--prefix", "stored")
+    assert "stored" in shell(*line.split())[1]
 
 
 def test_a_transaction_that_was_given_up_deletes_no_prefix(client, shell, tmp_path):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_client.errors import configuration_error
+from vaylix_protocol import hashes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ConfigurationError
 
 
+# By the names that Redis has for them.
+KINDS: Final = {"string": 0, "hash": hashes.KIND}
 _SHOWN_CHARACTERS: Final = 80
 
 
@@ -60,7 +63,7 @@ class Source:
     `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
     the keys that are not imported as they are, by reason; it is complete after the last entry.
     `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
-    counted, and does not stop the import of the strings.
+    counted, and does not stop the import of the strings, which come first.
     """
 
     name: str

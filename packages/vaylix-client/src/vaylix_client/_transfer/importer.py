@@ -8,10 +8,11 @@ and its keys are compared again.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._transfer.consul_flags import store_flags
-from vaylix_client._transfer.entries import SIZES, largest_of, shown_key
+from vaylix_client._transfer.entries import KINDS, SIZES, largest_of, shown_key
 from vaylix_client.errors import (
     ConflictError,
     PermissionDeniedError,
@@ -20,24 +21,29 @@ from vaylix_client.errors import (
 )
 from vaylix_protocol import ErrorCode, Item
 from vaylix_protocol.hashes import decode_hash
+from vaylix_protocol.refusals import is_memory_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
     from vaylix_client._transfer.entries import Entry, Source
     from vaylix_client._transfer.server import Server
+    from vaylix_client.errors import ClientError
 
 
 _WINDOW_KEYS: Final = 4096
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 # Redis before 7 and Vaylix before 0.11 tell a lifetime only, so their expiry is inexact.
 _EXPIRY_TOLERANCE_MS: Final = 2000
+# About what a server needs for each key beside its name and its value.
+_ENTRY_BYTES: Final = 100
 _NO_HASHES: Final = (
     "the server stores no hashes; they need state machine version 9, "
     "and on a data engine `vaylix engine upgrade`"
 )
 _HASH_TOO_LARGE: Final = "left out, of type hash and too large"
 _HASH_DENIED: Final = "left out, of type hash, since the user may not read or write their keys"
+_HASH_NO_MEMORY: Final = "left out, of type hash, since the server lacks the memory"
 _HASH_CONFLICT: Final = (
     "left out, of type hash, since they exist with another value (--on-conflict replace)"
 )
@@ -70,6 +76,7 @@ class Importer:
         on_conflict: str,
         report: Callable[[str], None],
         *,
+        kinds: Container[int],
         is_dry: bool,
         skips_oversized: bool,
     ) -> None:
@@ -77,10 +84,13 @@ class Importer:
         self._source = source
         self._on_conflict = on_conflict
         self._report = report
+        self._kinds = kinds
         self._is_dry = is_dry
         self._skips_oversized = skips_oversized
         self._largest_oversized: list[Entry] = []
         self._first_conflict: ConflictError | None = None
+        # Of the entries that are accepted and not yet written, and of those that do not fit.
+        self._reserved_bytes = self._missing_bytes = 0
         self.tally = Tally()
 
     def run(self, advance: Callable[[int], None]) -> None:
@@ -88,22 +98,38 @@ class Importer:
 
         A dry run finds all conflicts and oversized entries before it fails.
         """
-        if (first := self._source.first_hash) is not None and not self._server.has_kinds:
+        first = self._source.first_hash
+        if first is not None and first.kind in self._kinds and not self._server.has_kinds:
             raise ServerError.of(
                 ErrorCode.UNSUPPORTED_COMMAND, f"{self._place(first)}: {_NO_HASHES}"
             )
-        all_fit = bool(self._source.largest) and not self._oversized(self._source.largest)
+        largest = [entry for entry in self._source.largest if entry.kind in self._kinds]
+        all_fit = bool(largest) and not self._oversized(largest) and largest == self._source.largest
         for window in _windows(self._source.entries):
-            entries = window if all_fit else self._fitting(self._supported(window))
+            entries = self._chosen(window)
+            entries = entries if all_fit else self._fitting(self._supported(entries))
             self._store(entries)
             if not self._is_dry and (flagged := [each for each in entries if each.flags]):
                 overwrites = self._on_conflict == "replace"
                 self._source.remarks += store_flags(self._server, flagged, overwrites=overwrites)
             advance(len(window))
+        if self._missing_bytes:
+            self._source.warnings.append(
+                f"the hashes that do not fit need about {(self._missing_bytes >> 20) + 1:,} MiB; "
+                "raise the server's --max-memory-bytes, or import only --types string"
+            )
         if self._largest_oversized and not self._skips_oversized:
             raise self._size_error(self._oversized(self._largest_oversized))
         if self._first_conflict is not None:
             raise self._first_conflict
+
+    def _chosen(self, entries: list[Entry]) -> list[Entry]:
+        """Return the entries of the chosen kinds, and count the others."""
+        for name, kind in KINDS.items():
+            if kind not in self._kinds:
+                count = sum(entry.kind == kind for entry in entries)
+                self._source.remarks[f"left out, of type {name}"] += count
+        return [entry for entry in entries if entry.kind in self._kinds]
 
     def _supported(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries of the kinds that the server stores, and count the others."""
@@ -117,10 +143,22 @@ class Importer:
     def _is_required(self, entry: Entry) -> bool:
         return not (entry.kind and self._source.hashes_are_optional)
 
-    def _skips_denied(self, entry: Entry) -> bool:
-        if self._is_required(entry):
+    def _skips(self, entry: Entry, error: ClientError) -> bool:
+        is_denied = isinstance(error, PermissionDeniedError)
+        if self._is_required(entry) or not (is_denied or is_memory_limit(error.message)):
             return False
-        self._source.remarks[_HASH_DENIED] += 1
+        self._source.remarks[_HASH_DENIED if is_denied else _HASH_NO_MEMORY] += 1
+        return True
+
+    def _reserve(self, entry: Entry, item: Item, free_bytes: float) -> bool:
+        """Count the memory that an entry adds; return false if it is optional and does not fit."""
+        size = len(entry.key) + len(entry.value) + _ENTRY_BYTES
+        if item.value is not None:
+            size = len(entry.value) - len(item.value) if self._on_conflict == "replace" else 0
+        if size > max(0, free_bytes - self._reserved_bytes) and not self._is_required(entry):
+            self._missing_bytes += size
+            return False
+        self._reserved_bytes += size
         return True
 
     def _fitting(self, entries: list[Entry]) -> list[Entry]:
@@ -168,29 +206,29 @@ class Importer:
             rejected: list[Entry] = []
             self.tally.is_exact = False
             for batch, is_written in self._server.write(
-                entries, self._skips_denied, overwrites=overwrites
+                entries, self._skips, overwrites=overwrites
             ):
                 if is_written:
                     self.tally.written += len(batch)
                 else:
                     rejected += batch
-            entries, self.tally.is_exact = rejected, True
+            entries, self.tally.is_exact, self._reserved_bytes = rejected, True, 0
 
     def _to_write(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries that must be written, and count the others."""
         server, tally, wanted = self._server, self.tally, []
         by_key = {entry.key: entry for entry in entries}
-        for item in server.read(list(by_key), lambda key: self._skips_denied(by_key[key])):
+        free_bytes = inf if all(map(self._is_required, entries)) else server.free_bytes()
+        for item in server.read(list(by_key), lambda key, error: self._skips(by_key[key], error)):
             entry = by_key[item.key]
             if 0 < entry.expires_at_ms <= server.now_ms:
                 tally.expired += 1
+            elif not self._reserve(entry, item, free_bytes):
+                self._source.remarks[_HASH_NO_MEMORY] += 1
             elif item.value is None:
                 wanted.append(entry)
             elif not _has_value(item, entry):
-                if self._on_conflict == "fail" and not self._is_required(entry):
-                    self._source.remarks[_HASH_CONFLICT] += 1
-                    continue
-                tally.conflicts += 1
+                tally.conflicts += self._on_conflict != "fail"
                 if self._on_conflict == "replace":
                     wanted.append(entry)
                 elif self._on_conflict == "fail":
@@ -204,6 +242,10 @@ class Importer:
         return wanted
 
     def _fail(self, entry: Entry) -> None:
+        if not self._is_required(entry):
+            self._source.remarks[_HASH_CONFLICT] += 1
+            return
+        self.tally.conflicts += 1
         self._first_conflict = self._first_conflict or ConflictError.of(
             ErrorCode.CHECK_FAILED,
             f"{self._place(entry)}: the key exists with another value; "

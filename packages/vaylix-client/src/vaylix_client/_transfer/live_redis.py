@@ -3,6 +3,8 @@
 Keys are mapped as the Redis port maps them, so an application finds them there. No message holds
 the URL, since a password with a reserved character can end up in any part of it.
 
+The hashes come in a second scan, so that they take no memory that the strings need.
+
 A SCAN cursor holds only in the process that gave it, so the import fails if another one answers.
 It does not begin again by itself: a Redis that has restarted may have lost its keys.
 """
@@ -34,7 +36,7 @@ except ImportError:
     raise missing_extra("Redis", "redis") from None
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
 
 _TIMEOUT_SECONDS: Final = 30
@@ -54,7 +56,7 @@ _NO_EXPIRY, _NO_KEY = -1, -2
 
 @contextmanager
 def open_redis(
-    url: str, password: str | None, prefix: bytes, *, allows_stale: bool
+    url: str, password: str | None, prefix: bytes, kinds: Container[int], *, allows_stale: bool
 ) -> Iterator[Source]:
     """Connect and yield the source. A password in the URL wins. Raise `ClientError`."""
     address, database = _parse(url)
@@ -70,7 +72,10 @@ def open_redis(
     )
     with _reported(source.name), client:
         _describe(client, database, source)
-        source.entries = _entries(client, database, prefix, source, check)
+        source.entries = (
+            replace(entry, key=stored_key(database, prefix + entry.key))
+            for entry in _entries(client, source, check, with_hashes=hashes.KIND in kinds)
+        )
         yield source
 
 
@@ -210,27 +215,33 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
 
 
 def _entries(
-    client: redis.Redis, database: int, prefix: bytes, source: Source, check: _SourceCheck
+    client: redis.Redis, source: Source, check: _SourceCheck, *, with_hashes: bool
 ) -> Iterator[Entry]:
+    """Yield the strings and then the hashes, under their names in Redis."""
     try:
         client.execute_command("PEXPIRETIME", "")  # type: ignore[no-untyped-call]
         is_absolute = True
     except redis.ResponseError:
         # Before Redis 7.
         is_absolute = False
-    cursor = 0
-    while True:
-        page: Any = client.scan(cursor, count=_PAGE_KEYS)
-        cursor, keys = page
+    for keys in _pages(client):
         groups, oversized = _by_size(client, keys)
         for key, size in oversized.items():
-            yield Entry(stored_key(database, prefix + key), b"", unread_bytes=size)
+            yield Entry(key, b"", unread_bytes=size)
         for group in groups:
-            for entry in _fetch(client, group, source, is_absolute=is_absolute):
-                yield replace(entry, key=stored_key(database, prefix + entry.key))
-        if not cursor:
-            check.at_end(client)
-            return
+            yield from _strings(client, group, source, is_absolute=is_absolute)
+    if with_hashes and source.remarks.pop("left out, of type hash", 0):
+        for keys in _pages(client):
+            yield from _hashes(client, keys, source, is_absolute=is_absolute)
+    check.at_end(client)
+
+
+def _pages(client: redis.Redis) -> Iterator[list[bytes]]:
+    cursor = None
+    while cursor != 0:
+        page: Any = client.scan(cursor or 0, count=_PAGE_KEYS)
+        cursor, keys = page
+        yield keys
 
 
 def _by_size(client: redis.Redis, keys: list[bytes]) -> tuple[list[list[bytes]], dict[bytes, int]]:
@@ -252,35 +263,46 @@ def _by_size(client: redis.Redis, keys: list[bytes]) -> tuple[list[list[bytes]],
     return groups, oversized
 
 
-def _fetch(
+def _strings(
     client: redis.Redis, keys: list[bytes], source: Source, *, is_absolute: bool
 ) -> Iterator[Entry]:
-    """Yield the strings and hashes among the keys, under their names in Redis; count the others."""
-    values = _values(client, keys)
-    base_ms = 0 if is_absolute else time.time_ns() // 1_000_000
-    times = _each(client, b"PEXPIRETIME" if is_absolute else b"PTTL", keys)
-    others = {}
-    for key, value, ms in zip(keys, values, times, strict=True):
-        expiry = 0 if ms == _NO_EXPIRY else base_ms + ms
-        if ms == _NO_KEY:
+    """Yield the strings among the keys, and count the others."""
+    values, others = _values(client, keys), []
+    expiries = _expiries(client, keys, is_absolute=is_absolute)
+    for key, value, expiry in zip(keys, values, expiries, strict=True):
+        if expiry == _NO_KEY:
             source.remarks[_GONE] += 1
         elif value is None:
-            others[key] = expiry
+            others.append(key)
         else:
             if _HYPERLOGLOG.match(value):
                 source.remarks["HyperLogLogs, of no use here without PFADD and PFCOUNT"] += 1
             yield Entry(key, value, expiry)
-    hash_keys = []
-    for key, kind in zip(others, _each(client, b"TYPE", list(others)), strict=True):
-        if kind == b"hash":
-            hash_keys.append(key)
-        else:
-            is_gone = kind in {b"none", b"string"}
-            source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+    for kind in _each(client, b"TYPE", others):
+        is_gone = kind in {b"none", b"string"}
+        source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+
+
+def _expiries(client: redis.Redis, keys: list[bytes], *, is_absolute: bool) -> list[int]:
+    """Return the Unix time in ms at which each key expires; 0 for never, or `_NO_KEY`."""
+    base_ms = 0 if is_absolute else time.time_ns() // 1_000_000
+    times = _each(client, b"PEXPIRETIME" if is_absolute else b"PTTL", keys)
+    return [0 if ms == _NO_EXPIRY else ms if ms == _NO_KEY else base_ms + ms for ms in times]
+
+
+def _hashes(
+    client: redis.Redis, keys: list[bytes], source: Source, *, is_absolute: bool
+) -> Iterator[Entry]:
+    kinds = zip(keys, _each(client, b"TYPE", keys), strict=True)
+    hash_keys = [key for key, kind in kinds if kind == b"hash"]
+    expiries = dict(
+        zip(hash_keys, _expiries(client, hash_keys, is_absolute=is_absolute), strict=True)
+    )
     for start in range(0, len(hash_keys), _FETCH_HASHES):
         some = hash_keys[start : start + _FETCH_HASHES]
         for key, page in zip(some, _hash_pages(client, some, b"0"), strict=True):
-            if isinstance(found := _hash(client, key, page, others[key]), Entry):
+            found = _GONE if expiries[key] == _NO_KEY else _hash(client, key, page, expiries[key])
+            if isinstance(found, Entry):
                 yield found
             else:
                 source.remarks[found] += 1

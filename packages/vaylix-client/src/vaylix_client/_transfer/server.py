@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import vaylix_protocol as vtp
@@ -44,6 +45,8 @@ _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
 # So many changes fit the default limits. A refused batch is split.
 _CHANGES_MAX: Final = 64
+# The rest of the memory limit stays free for the writes of applications.
+_MEMORY_SHARE: Final = 0.95
 
 
 class Server:
@@ -62,9 +65,21 @@ class Server:
             for name, text in info.items()
             if name.startswith("runtime.max_") and text.isdigit()
         }
+        self._has_info = bool(info)
         self._batch_keys = min(vtp.GUARDS_MAX, self._limits.get("keys_per_batch", vtp.GUARDS_MAX))
         self.now_ms = 0
         """The time of the server at the last read."""
+
+    def free_bytes(self) -> float:
+        """Return how much memory further keys may take. HEALTH tells only when a tenth is left."""
+        reply = self._send(vtp.Info() if self._has_info else vtp.Health())
+        assert isinstance(reply, vtp.Entries)
+        facts = dict(reply.pairs)
+        if b"storage.data_engine" in facts or b"data_engine" in facts:
+            return inf
+        if (limit := facts.get(b"usage.memory_limit_bytes", b"")).isdigit():
+            return max(0, _MEMORY_SHARE * int(limit) - int(facts[b"usage.memory_bytes"]))
+        return 0 if b"memory_low" in facts.get(b"reason", b"") else inf
 
     def scan(self, prefix: bytes) -> Iterator[list[bytes]]:
         """Yield the keys below a literal prefix, in pages."""
@@ -78,23 +93,27 @@ class Server:
                 return
 
     def read(
-        self, keys: Sequence[bytes], skips_denied: Callable[[bytes], bool] | None = None
+        self, keys: Sequence[bytes], skips: Callable[[bytes, ClientError], bool] | None = None
     ) -> Iterator[vtp.Item]:
-        """Yield the item of each key, in order, except the denied keys that `skips_denied`."""
+        """Yield the item of each key, in order, except the refused keys that `skips` accepts."""
         if not self.has_atomic:
             yield from self._read_singly(keys)
             return
         size = self._batch_keys
         batches = [keys[start : start + size] for start in range(0, len(keys), size)]
         for _, reply in self._exchange(
-            batches, lambda some: vtp.Read(tuple(some)), lambda key: key, skips_denied
+            batches, lambda some: vtp.Read(tuple(some)), lambda key: key, skips
         ):
             assert isinstance(reply, vtp.Items)
             self.now_ms = reply.now_ms
             yield from reply.items
 
     def write(
-        self, entries: Sequence[Entry], skips_denied: Callable[[Entry], bool], *, overwrites: bool
+        self,
+        entries: Sequence[Entry],
+        skips: Callable[[Entry, ClientError], bool],
+        *,
+        overwrites: bool,
     ) -> Iterator[tuple[Sequence[Entry], bool]]:
         """Yield each batch of the entries, and whether it was written.
 
@@ -117,9 +136,7 @@ class Server:
             return vtp.Atomic(tuple(guards), (*strings, *singles))
 
         batches = list(self._batches(entries))
-        for batch, reply in self._exchange(
-            batches, command_of, lambda entry: entry.key, skips_denied
-        ):
+        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key, skips):
             if isinstance(reply, vtp.AtomicResult):
                 yield batch, reply.succeeded
             else:
@@ -214,7 +231,7 @@ class Server:
         batches: Sequence[Sequence[T]],
         command_of: Callable[[Sequence[T]], vtp.Command],
         key_of: Callable[[T], bytes],
-        skips_denied: Callable[[T], bool] | None = None,
+        skips: Callable[[T, ClientError], bool] | None = None,
     ) -> Iterator[tuple[Sequence[T], vtp.Reply]]:
         """Yield each batch with its reply, in order. A refused batch is sent again in halves.
 
@@ -228,13 +245,12 @@ class Server:
                     yield batch, self._settled(outcome, lambda: command_of(batch))  # noqa: B023
                 except (QuotaExceededError, PermissionDeniedError, InvalidCallError) as error:
                     if len(batch) == 1:
-                        is_denied = isinstance(error, PermissionDeniedError)
-                        if is_denied and skips_denied is not None and skips_denied(batch[0]):
+                        if skips is not None and skips(batch[0], error):
                             continue
                         error.hint = f"this concerns the key {shown_key(key_of(batch[0]))}"
                         raise
                     for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
-                        yield from self._exchange([half], command_of, key_of, skips_denied)
+                        yield from self._exchange([half], command_of, key_of, skips)
 
     def _settled(
         self, outcome: vtp.Reply | ClientError, command: Callable[[], vtp.Command]

@@ -12,7 +12,8 @@ import click
 from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
-from vaylix_client.shell._words import DELETE_NAMES, refuse_flag
+from vaylix_client._transfer.entries import KINDS
+from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
 
 if TYPE_CHECKING:
@@ -101,6 +102,7 @@ watch {WATCH_OPERANDS}
   or a .env file. It is checked whole before the first write.
     --prefix <prefix>       put this before each key
     --on-conflict <action>  for a key with another value: fail (default), skip or replace
+    --types <types>         string, hash, or string,hash (default)
     --dry-run               report, and write nothing
     --skip-oversized        list and leave out the keys that exceed a limit of the server
     --allow-stale-replica   accept a Redis replica that has no link to its primary
@@ -180,6 +182,7 @@ class ImportRequest:
     source: str
     prefix: bytes
     on_conflict: str
+    kinds: frozenset[int]
     is_dry: bool
     skips_oversized: bool
     allows_stale: bool
@@ -203,6 +206,8 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
         parse = _parse_report
     elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
         parse = _parse_delete
+    elif line.lower().split(maxsplit=2) == ["read", "--prefix"]:
+        raise click.UsageError('--prefix needs a value; for a key of that name: read "--prefix"')
     elif name == "usage":
         parse = _parse_usage
     elif name == "holder":
@@ -285,6 +290,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Argument(["source"]),
         prefix,
         click.Option(["--on-conflict"], type=actions, default="fail"),
+        click.Option(["--types", "kinds"], type=_kinds, default="string,hash"),
         click.Option(["--dry-run", "is_dry"], is_flag=True),
         click.Option(["--skip-oversized", "skips_oversized"], is_flag=True),
         click.Option(["--allow-stale-replica", "allows_stale"], is_flag=True),
@@ -343,6 +349,13 @@ def _key_text(text: str) -> bytes:
         raise click.BadParameter("keys are UTF-8 text") from None
 
 
+def _kinds(text: str) -> frozenset[int]:
+    try:
+        return frozenset(KINDS[name.strip()] for name in text.lower().split(","))
+    except KeyError:
+        raise click.BadParameter("give string, hash, or string,hash") from None
+
+
 def _seconds(text: str) -> float:
     try:
         if float(text) >= 0:
@@ -367,6 +380,7 @@ def _parse(
 ) -> T:
     parser = click.Command(None, params=parameters, add_help_option=False)
     try:
+        refuse_missing_values(parameters, words)
         return kind(**parser.make_context(None, list(words)).params, **more)
     except click.UsageError as error:
         if isinstance(error, click.NoSuchOption):

@@ -80,6 +80,9 @@ def _export(client: Client, request: ExportRequest) -> None:
             raise unwritable_output(error) from error
         why = f"{request.file}: {describe_os_error(error)}"
         raise unusable_file(why, "name a file that can be written, on a disk with space") from error
+    if is_piped and not total and request.prefix.endswith(b".jsonl"):
+        # As after `export --prefix $UNSET keys.jsonl`.
+        raise configuration_error("no key has this prefix, which names a file; give a prefix first")
     complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
 
 
@@ -91,6 +94,7 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
             source,
             request.on_conflict,
             complain,
+            kinds=request.kinds,
             is_dry=request.is_dry,
             skips_oversized=request.skips_oversized,
         )
@@ -120,8 +124,9 @@ def _open_source(request: ImportRequest, stack: ExitStack) -> Source:
     password = os.environ.get(_PASSWORD_VARIABLE) or None
     if request.password_file is not None:
         password = secret_in(Path(request.password_file))
+    url, prefix, kinds = request.source, request.prefix, request.kinds
     return stack.enter_context(
-        open_redis(request.source, password, request.prefix, allows_stale=request.allows_stale)
+        open_redis(url, password, prefix, kinds, allows_stale=request.allows_stale)
     )
 
 

@@ -7,6 +7,7 @@ for a key either, since `del k --url OTHER` would then delete `k` on the wrong s
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -15,6 +16,8 @@ from vaylix_protocol import CommandError
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from click.shell_completion import CompletionItem
 
 
@@ -35,7 +38,7 @@ _VALUES: Final = {
 
 
 class _Key(str):
-    """An operand of `del` behind `--`. It gets quotes, so that it is never taken for an option."""
+    """A key behind `--`. It gets quotes, so that it is never taken for an option."""
 
     __slots__ = ()
 
@@ -55,6 +58,8 @@ class ClientCommand(click.Command):
                 args[at] = "--ssl=true"
             at += 2 if args[at] in with_value else 1
         ctx.meta[_ALL_DATA] = args[at : at + 1] == ["--"]
+        if not ctx.resilient_parsing:
+            refuse_missing_values(options, args[:at])
         return super().parse_args(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
@@ -83,8 +88,8 @@ def checked_words(words: Words, *, has_value: bool) -> Words:
 
 
 def _with_keys(words: Words, start: int) -> Words:
-    is_delete = words[0].lower() in DELETE_NAMES
-    return (*words[:start], *map(_Key, words[start:])) if is_delete else words
+    has_keys = words[0].lower() in DELETE_NAMES or words[1:] == ("--prefix",)
+    return (*words[:start], *map(_Key, words[start:])) if has_keys else words
 
 
 def refuse_flag(word: str, remedy: str = "") -> None:
@@ -99,6 +104,21 @@ def refuse_flag(word: str, remedy: str = "") -> None:
     if short or (name.startswith("--") and name in names):
         place = f"vaylix-client {name} ... COMMAND"
         raise click.UsageError(f"{name} goes before the command: {place}{remedy}")
+
+
+def refuse_missing_values(parameters: Sequence[click.Parameter], words: Sequence[str]) -> None:
+    """Raise `click.UsageError` if an option would take the next one as its value.
+
+    An unset variable of a script leaves such words, as in `del --prefix $UNSET --yes`.
+    """
+    ctx = click.get_current_context(silent=True)
+    known = [*parameters, *([] if ctx is None else ctx.command.params)]
+    names = {name for each in known for name in each.opts if name.startswith("--")}
+    options = [each for each in parameters if isinstance(each, click.Option)]
+    with_value = {name for each in options if not each.is_flag for name in each.opts}
+    for word, value in pairwise(words):
+        if word in with_value and (name := value.partition("=")[0]) in names:
+            raise click.UsageError(f"{word} needs a value, but {name} follows it")
 
 
 def quoted(words: Words) -> str:
