@@ -483,7 +483,9 @@ with blocking.connect(sys.argv[1]) as client:
 
 @pytest.mark.long
 @pytest.mark.parametrize("commit", [WITHOUT_KINDS], ids=lambda commit: commit[:7])
-def test_a_release_never_takes_a_hash_for_a_string(release: Path, tmp_path: Path) -> None:
+def test_a_release_never_takes_a_hash_for_a_string(
+    release: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     def run(program: str, *arguments: str) -> bytes:
         command = [*wrapper_of(release), sys.executable, "-c", program, *arguments]
         return subprocess.check_output(command, timeout=WAIT_SECONDS_MAX)
@@ -495,6 +497,11 @@ def test_a_release_never_takes_a_hash_for_a_string(release: Path, tmp_path: Path
         for command in (vtp.SetTyped(b"h", value, KIND), vtp.Set(b"s", b"text")):
             assert client.ask(command) == vtp.Ok()
         url = f"vaylix://127.0.0.1:{server.address[1]}"
-        exported = run("from vaylix_client.shell import main; main()", f"--url={url}", "export")
-        assert exported == b'{"key":"s","value":"text"}\n'
+        shell = ("from vaylix_client.shell import main; main()", f"--url={url}")
+        with pytest.raises(subprocess.CalledProcessError):
+            run(*shell, "export")
+        assert "key 'h' holds a hash" in capfd.readouterr().err
+        assert run(*shell, "export", "--prefix=s") == b'{"key":"s","value":"text"}\n'
+        (file := tmp_path / "keys.jsonl").write_text('{"key":"h","value":"text"}\n')
+        assert b"Would import 1 key" in run(*shell, "import", "--dry-run", str(file))
         run(BESIDE_HASHES, url, chunk.hex())
