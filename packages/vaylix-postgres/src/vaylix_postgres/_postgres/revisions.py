@@ -17,11 +17,11 @@ NOW: Final = b"(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 
 # The trigger would give a new revision to a row that is only locked.
 DISABLE_TRIGGER: Final = b"SET LOCAL vaylix.assigns_revisions = on"
-# One of these two follows the locks, and reads the clock.
-ENABLE_TRIGGER: Final = b"SELECT %b, set_config('vaylix.assigns_revisions', 'off', true)" % NOW
+# One of the next two follows the locks, and reads the clock and the start time of the database.
+_TIMES: Final = b"SELECT %b, pg_postmaster_start_time(), " % NOW
+ENABLE_TRIGGER: Final = _TIMES + b"set_config('vaylix.assigns_revisions', 'off', true)"
 RESERVE: Final = (
-    b"SELECT %b, ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint))"
-    % NOW
+    _TIMES + b"ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint))"
 )
 
 WRITERS: Final = b"""
@@ -36,6 +36,11 @@ FOLLOW_CLOCK: Final = (
     b"""
 setval('vaylix_revisions', floor) FROM vaylix_revisions, (SELECT %b * 1024 AS floor) AS clock
 WHERE last_value < floor - 1024000"""
+    % NOW
+)
+# Leaves that margin above the clock, also if the sequence lags by less.
+PASS_CLOCK: Final = (
+    b"setval('vaylix_revisions', greatest(last_value, %b * 1024) + 1024000) FROM vaylix_revisions"
     % NOW
 )
 

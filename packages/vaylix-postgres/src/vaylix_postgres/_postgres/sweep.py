@@ -1,15 +1,13 @@
-"""The statements of maintenance: a write that touches no key, and the removal of expired keys."""
+"""The statements of maintenance: a probe, and the removal of expired keys."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from vaylix_postgres._connection import Statement
-from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW
+from vaylix_postgres._postgres.probe import PROBE
+from vaylix_postgres._postgres.revisions import NOW
 
-_RECORD: Final = b"""
-INSERT INTO vaylix_care VALUES (1, %b)
-ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""
 # The inner subquery reads the clock once; a time that changes with each row cannot bound an index
 # scan. Rows come in the order of their expiry, so waiting for one could deadlock with a writer.
 _REMOVE_EXPIRED: Final = b"""
@@ -24,8 +22,6 @@ SWEEP: Final = (
     Statement(b"SET LOCAL enable_hashjoin = off"),
     Statement(b"SET LOCAL enable_mergejoin = off"),
     Statement(b"SET LOCAL jit = off"),
-    Statement(_RECORD % NOW),
-    # Under the lock of that row.
-    Statement(b"SELECT " + FOLLOW_CLOCK),
+    *PROBE,
     Statement(_REMOVE_EXPIRED % NOW),
 )
