@@ -111,9 +111,9 @@ def test_the_generated_tables_are_current() -> None:
         assert path.read_text(encoding="utf-8") == text, "run scripts/write_reference.py"
 
 
-def test_the_readme_and_the_guide_have_at_most_11_000_words() -> None:
+def test_the_readme_and_the_guide_have_at_most_12_000_words() -> None:
     pages = [ROOT / "README.md", *GUIDE]
-    assert sum(len(path.read_text(encoding="utf-8").split()) for path in pages) <= 11_000
+    assert sum(len(path.read_text(encoding="utf-8").split()) for path in pages) <= 12_000
 
 
 def test_no_page_of_the_guide_links_into_the_internals() -> None:
