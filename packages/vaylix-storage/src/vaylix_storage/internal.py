@@ -4,11 +4,16 @@ from vaylix_storage._text import as_utf8
 from vaylix_storage.keyspace._excerpt import sparse_prefix
 from vaylix_storage.keyspace._results import TypedItem, item_bytes, make_item
 from vaylix_storage.keyspace._scan import restricted_page, shard_page
-from vaylix_storage.keyspace._table import SHARD_COUNT, revision_before
+from vaylix_storage.keyspace._table import REVISIONS_PER_MS, SHARD_COUNT, revision_before
 from vaylix_storage.log._discarded_revisions import advance_past
-from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
+from vaylix_storage.logical_backup._revisions import (
+    revision_advance,
+    source_revision_time_ms,
+    with_revision,
+)
 
 __all__ = [
+    "REVISIONS_PER_MS",
     "SHARD_COUNT",
     "TypedItem",
     "advance_past",
@@ -19,6 +24,7 @@ __all__ = [
     "revision_advance",
     "revision_before",
     "shard_page",
+    "source_revision_time_ms",
     "sparse_prefix",
     "with_revision",
 ]

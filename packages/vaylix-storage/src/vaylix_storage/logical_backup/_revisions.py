@@ -41,20 +41,22 @@ def with_revision(header: BackupHeader, keyspace: Keyspace, now_ms: int) -> Back
     return msgspec.structs.replace(header, source_revision=revision)
 
 
+def source_revision_time_ms(header: BackupHeader, wall_ms: int) -> int:
+    """Return the revision clock that the source of a dump can have by now; 0 if it is unknown."""
+    if header.source_revision is msgspec.UNSET:
+        # Another program may have written some other unit, and an advance cannot be undone.
+        is_plausible = header.created_at_ms <= _CREATED_MS_MAX
+        return revision_time_ms(header.created_at_ms, 0) if is_plausible else 0
+    elapsed_ms = max(0, wall_ms - header.created_at_ms)
+    return min(header.source_revision // REVISIONS_PER_MS + elapsed_ms, REVISION_TIME_MS_MAX)
+
+
 def revision_advance(
     header: BackupHeader, keyspace: Keyspace, *, now_ms: int, wall_ms: int
 ) -> AdvanceRevisions | None:
     """Return the command that must precede the restore of a dump; None if it needs none."""
-    if header.source_revision is msgspec.UNSET:
-        if header.created_at_ms > _CREATED_MS_MAX:
-            # Another program has written some other unit, and an advance cannot be undone.
-            return None
-        source_ms = revision_time_ms(header.created_at_ms, 0)
-    else:
-        elapsed_ms = max(0, wall_ms - header.created_at_ms)
-        source_ms = header.source_revision // REVISIONS_PER_MS + elapsed_ms
     clock_ms = revision_time_ms(now_ms, keyspace.table.revision_lead_ms)
-    missing_ms = min(source_ms, REVISION_TIME_MS_MAX) - clock_ms
+    missing_ms = source_revision_time_ms(header, wall_ms) - clock_ms
     is_behind = missing_ms > 0 or (missing_ms == 0 and header.source_revision is not msgspec.UNSET)
     # One more, since a millisecond has many revisions.
     return AdvanceRevisions(missing_ms + 1) if is_behind else None

@@ -69,12 +69,7 @@ class SortedIterator:
         entries: list[BackupEntry] = []
         value_bytes = 0
         for key, entry in islice(self._merged, STEP_KEYS):
-            expires_at_ms = entry.expires_at_ms or None
-            entries.append(
-                TypedBackupEntry(key, entry.value, expires_at_ms, entry.version, entry.kind)
-                if entry.kind
-                else BackupEntry(key, entry.value, expires_at_ms, entry.version)
-            )
+            entries.append(backup_entry(key, entry))
             value_bytes += len(entry.value)
             if value_bytes >= STEP_BYTES:
                 break
@@ -102,6 +97,14 @@ class SortedIterator:
         # No key is there twice, so no two entries are ever compared.
         self._merged = merge(*self._runs)
         self._runs = []
+
+
+def backup_entry(key: bytes, entry: Entry) -> BackupEntry:
+    """Return a stored entry as a document has it."""
+    expires_at_ms = entry.expires_at_ms or None
+    if entry.kind:
+        return TypedBackupEntry(key, entry.value, expires_at_ms, entry.version, entry.kind)
+    return BackupEntry(key, entry.value, expires_at_ms, entry.version)
 
 
 def backup_chunks(writer: DocumentWriter, walk: SortedIterator) -> Generator[bytes, None, None]:
