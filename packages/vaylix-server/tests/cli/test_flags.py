@@ -75,6 +75,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "data_engine": ("postgres", "postgres"),
     "data_engine_url": ("postgresql://u:p@h/d", "postgresql://u:p@h/d"),
     "data_engine_url_file": ("password.txt", Path("password.txt")),
+    "data_engine_key_file": ("engine.key", Path("engine.key")),
     "share_users": ("true", True),
     "cluster_peers": ("n1@h:1, n2@[::1]:2", "n1@h:1, n2@[::1]:2"),
     "node_id": ("n1", "n1"),

@@ -501,3 +501,18 @@ async def test_info_says_who_keeps_the_data_and_backup_names_export(tmp_path) ->
         assert b"left to the data engine in-memory" in facts[b"security.storage_encryption"]
         for command in (vtp.Backup(), vtp.RestoreFrom("dump.json")):
             assert "`vaylix-client export` and `import`" in (await client.ask(command)).message
+
+
+async def test_a_database_that_refuses_writes_answers_the_reads_between_them(tmp_path):
+    engine, read = Gate(), vtp.Get(b"a")
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
+        client = await server.login()
+        await client.ask(vtp.Set(b"a", b"1"))
+        engine.stops["begin"] = engine.stops["tend"] = EngineUnavailableError("read-only")
+        # The second time, the writes are refused without an attempt.
+        for _ in range(2):
+            replies = await client.ask_all([vtp.Incr(b"a"), read, vtp.Del((b"a",)), read])
+            assert [code_of(reply) for reply in replies[::2]] == ["SRV-003"] * 2
+            assert replies[1::2] == [vtp.Value(b"1")] * 2
+        engine.stops["read"] = EngineUnavailableError("no route")
+        assert set(map(code_of, await client.ask_all([vtp.Incr(b"a"), read]))) == {"SRV-003"}

@@ -245,3 +245,26 @@ async def test_the_flag_needs_an_engine_that_can_keep_users(serve, tmp_path):
         await serve("a", data_engine=None, data_engine_url=None).__aenter__()
     with pytest.raises(SettingsError, match="upgrade its plugin"):
         await serve_in_memory(tmp_path, SHARING, extra_plugins=[Earlier()]).__aenter__()
+
+
+HIDDEN = SharedRow(missing_grant="GRANT it")
+
+
+async def test_the_default_password_does_not_open_keys_whose_users_are_unreadable(serve, engine):
+    engine.shared_row, engine.read_shared = HIDDEN, lambda _: asyncio.sleep(0, engine.shared_row)
+    with pytest.raises(StartupError, match="has the default password; run `GRANT it`"):
+        async with serve("a", share_users=False, password="vaylix"):
+            pass
+    engine.shared_row = SharedRow()
+    async with serve("a", share_users=False, password="vaylix") as server:
+        client = await server.login()
+        engine.shared_row = HIDDEN
+        assert "GRANT it" in (await client.ask(GET)).message
+        assert await log_in(server, "vaylix", "vaylix") == "SRV-003"
+
+
+async def test_a_server_with_its_own_password_warns_of_unreadable_users_once(serve, engine):
+    engine.shared_row, engine.read_shared = HIDDEN, lambda _: asyncio.sleep(0, HIDDEN)
+    async with serve("a", share_users=False) as server:
+        await change(server, SET, SET)
+        assert server.output.getvalue().count("admits its own users; run `GRANT it`") == 1

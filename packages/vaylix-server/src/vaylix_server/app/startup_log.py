@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_node.internal.system.addresses import host_of, may_reach
 from vaylix_node.internal.system.clock import JUMP_MS_MAX
 from vaylix_server.app.build_info import ALL_IS_COMPILED
-from vaylix_server.commands.handlers.engine import REFUSED_NAMES
+from vaylix_server.commands.handlers.engine import refused_names
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.status.native import IS_NATIVE, explain_slowness
@@ -155,9 +155,7 @@ def _log_engine(services: Services, engine: Engine) -> None:
     users = "there, too" if engine.shares_users else "on this server"
     services.log.info(
         "server.startup",
-        f"data is stored in --data-engine {name}, users and roles {users}; "
-        f"{REFUSED_NAMES} are refused: {engine.record.how_to_count}; "
-        f"{engine.record.how_to_clear}; {engine.record.how_to_back_up}",
+        f"data is stored in --data-engine {name}, users and roles {users}; {refused_names(engine)}",
     )
     if services.keyspace.table.entry_count:
         services.log.warning(

@@ -10,6 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorReply, Reply
+from vaylix_server.write.reply_error import ReplyError
 from vaylix_storage.errors import BackupError, StorageError
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ async def _run(
     reply: Reply | Exception
     try:
         reply = await work
+    except ReplyError as error:
+        reply = error.reply
     except BackupError as error:
         reply = _engine_error(error, error.message)
     except StorageError as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import tomllib
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -294,11 +295,23 @@ def _refuse_disk_settings_in_memory(given: Mapping[str, _Given]) -> None:
     if backend is None or str(backend.value).lower() != "memory":
         return
     for name in _DISK_SETTINGS:
-        if name in given:
+        if name in given and not (name == "key_provider" and "data_engine_key_file" in given):
             raise SettingsError(
                 f"{given[name].source} cannot be used with --storage-backend memory, which "
                 "persists nothing; remove one of them"
             )
+
+
+def reread_secret(path: Path) -> str | None:
+    """Return the present secret of a file; None if it has none, or if it is a pipe."""
+    with suppress(OSError, SettingsError):
+        if path.is_file():
+            return _first_line(path, "the file") or None
+    return None
+
+
+def _first_line(path: Path, what: str) -> str:
+    return _read_text(path, what).split("\n", 1)[0].rstrip("\r")
 
 
 def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, what: str) -> None:
@@ -312,7 +325,7 @@ def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, wha
         del given[f"{name}_file"]
         return
     path = Path(str(file.value))
-    text = _read_text(path, f"the {what} file").split("\n", 1)[0].rstrip("\r")
+    text = _first_line(path, f"the {what} file")
     if not text:
         raise SettingsError(f"the {what} file {path} is empty")
     if text != unwrapped(text):

@@ -5,7 +5,7 @@
         asyncio.run(check(EngineUnderTest(engine=MY_ENGINE, url=empty_database_url())))
 
 Each check needs an empty database, and raises AssertionError naming the violated rule. Those of
-revisions and prefixes pass for a store that does not declare them.
+an optional part pass for a store that does not declare it.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ from vaylix_server.interfaces import EngineKeys, SharedRow, ValuesTooLargeError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import _engine_prefixes as prefixes
 from vaylix_server.testing import _engine_revisions as revisions
+from vaylix_server.testing import _engine_sealing as sealing
+from vaylix_server.testing import _engine_whole as whole
 from vaylix_server.testing._memory import serve_in_memory
 from vaylix_server.write.engine.path import declares
 from vaylix_storage import Entry, Excerpt, Keyspace, keys_of, position_of
@@ -41,7 +43,9 @@ if TYPE_CHECKING:
         EngineStore,
         EngineView,
         PrefixStore,
+        RosterStore,
         SharingStore,
+        WholeStore,
     )
     from vaylix_server.testing._memory import WireClient
 
@@ -52,6 +56,7 @@ _RANDOM_BATCHES: Final = 150
 _CLIENTS: Final = 6
 _REQUESTS: Final = 40
 _ROUNDS: Final = 40
+_REPORT_AGE_MS_MAX: Final = 60_000
 _KEYS: Final = (b"a", b"b", b"c")
 
 
@@ -336,6 +341,44 @@ async def check_kinds_follow_values(tested: EngineUnderTest) -> None:
                     assert found == kinds, f"a page has the kinds {found} after {command}"
 
 
+async def check_snapshots_are_of_one_moment(tested: EngineUnderTest) -> None:
+    """Count and yield the live entries, and neither delay nor show later writes."""
+    async with _two_stores(tested) as (writer, reader):
+        if declares(reader, "handles_all_keys"):
+            await whole.snapshots_are_of_one_moment(writer, cast("WholeStore", reader))
+
+
+async def check_replaces_all_or_nothing(tested: EngineUnderTest) -> None:
+    """Replace all entries at once, beside readers and `tend`, with growing revisions."""
+    async with _two_stores(tested) as (store, other):
+        replacer = cast("WholeStore", store)
+        if declares(store, "handles_all_keys") and replacer.can_replace_all:
+            await whole.replacements_are_atomic(replacer, other)
+
+
+async def check_lists_servers(tested: EngineUnderTest) -> None:
+    """Show the last report of each server to the others, until it is removed."""
+    async with _two_stores(tested) as stores:
+        if not declares(stores[0], "lists_servers"):
+            return
+        first, second = cast("Sequence[RosterStore]", stores)
+        for name, content in (("a", b"old"), ("b", b"gone"), ("a", b"\xff"), ("c", b"")):
+            await first.report_server(name, content)
+        await second.report_server("b", None)
+        rows = await second.servers(9)
+        assert {row.name: row.content for row in rows} == {"a": b"\xff", "c": b""}, "reports differ"
+        assert all(0 <= row.age_ms < _REPORT_AGE_MS_MAX for row in rows), "a new report is old"
+        assert len(await second.servers(1)) == 1, "the list is not bounded"
+        assert not (await stores[0].scan(0, 1)).entries, "a report shows among the keys"
+
+
+async def check_keeps_sealed_data_apart(tested: EngineUnderTest) -> None:
+    """Convert all data, and refuse a store or a value of the other form."""
+    async with _two_stores(tested) as (store, running):
+        if declares(store, "seals_values"):
+            await sealing.forms_do_not_mix(partial(tested.engine.open, tested.url), running)
+
+
 async def _sweep(tested: EngineUnderTest) -> None:
     store = tested.engine.open(tested.url)
     try:
@@ -453,4 +496,8 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_shares_one_row,
     check_reads_pages_of_prefixes,
     check_tags_follow_prefixes,
+    check_snapshots_are_of_one_moment,
+    check_replaces_all_or_nothing,
+    check_lists_servers,
+    check_keeps_sealed_data_apart,
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import PREFIX_KEYS_MAX, Tag
-from vaylix_server.interfaces import EngineKeys
+from vaylix_server.testing._engine_entries import write_entries
 from vaylix_storage import Entry, make_entry, position_of
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ async def pages_keep_their_bounds(writer: EngineStore, reader: PrefixStore) -> N
     """Require the live keys of exactly the prefix, within start, count and size."""
     keys = [b"p/", b"p/\0", b"p/a", "p/\U0010ffff".encode()]
     entry = make_entry(bytes(100), 1, 0, 2)
-    await _write(writer, dict.fromkeys([*keys, b"p", b"p0", b"p/gone"], entry))
-    await _write(writer, {b"p/gone": None, b"p/expired": make_entry(b"", 1, 1, 3)})
+    await write_entries(writer, dict.fromkeys([*keys, b"p", b"p0", b"p/gone"], entry))
+    await write_entries(writer, {b"p/gone": None, b"p/expired": make_entry(b"", 1, 1, 3)})
     for start, count, bytes_max, wanted, has_more in (
         (b"p/", 4, 999, keys, False),
         (b"p/", 99, 999, keys, False),
@@ -33,7 +33,7 @@ async def pages_keep_their_bounds(writer: EngineStore, reader: PrefixStore) -> N
         assert page.view.entries == dict.fromkeys(wanted, entry), f"the page is not {wanted}"
         assert page.has_more == has_more, f"`has_more` is wrong after {wanted}"
         assert [page.tag] == list(await reader.prefix_tags([b"p/"])), "a page has another tag"
-    await _write(writer, {b"p/expired": None})
+    await write_entries(writer, {b"p/expired": None})
     keys.sort(key=position_of)
     view = await reader.scan_prefix(b"p/", position_of(keys[1]), 2)
     assert view is None or list(view.entries) == keys[1:3], "a scan of a prefix has other keys"
@@ -43,7 +43,7 @@ async def tags_follow_changes(writer: EngineStore, reader: PrefixStore) -> None:
     """Require another tag after each change but a renewal, and none for too many keys."""
 
     async def tag_after(changes: Mapping[bytes, Entry | None]) -> Tag | None:
-        await _write(writer, changes)
+        await write_entries(writer, changes)
         tag, empty = await reader.prefix_tags([b"p/", b"q/"])
         assert empty == Tag(0, 0), "an empty prefix has another tag than (0, 0)"
         assert tag is None or 0 <= tag.revision < 2**53, "a digest is too large"
@@ -66,8 +66,3 @@ async def tags_follow_changes(writer: EngineStore, reader: PrefixStore) -> None:
     full = await tag_after({b"p/%d" % number: old for number in range(PREFIX_KEYS_MAX)})
     assert (full and full.count) == PREFIX_KEYS_MAX, "a tag has the wrong number of keys"
     assert await tag_after({b"p/a": old}) is None, "a prefix with too many keys has a tag"
-
-
-async def _write(store: EngineStore, changes: Mapping[bytes, Entry | None]) -> None:
-    keys = EngineKeys(changes, without_value=changes, value_bytes_max=0, with_revisions=True)
-    await store.transact(keys, lambda _: changes)

@@ -13,7 +13,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
-from vaylix_protocol import CountReply, ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_protocol import KEY_BYTES_MAX, CountReply, ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_server.access import Permission
+from vaylix_server.backups.dumps.ends import authorize_again
 from vaylix_server.limits.allocator import Trimmer
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.access import Principal
+    from vaylix_server.backups.dumps.ends import Client
     from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.snapshots.iteration_lock import IterationLock
@@ -49,7 +52,9 @@ _SERVER: Final = ""
 
 
 class Restorer:
-    """Runs one restore at a time. All methods run on the loop's thread."""
+    """A `RestoreTarget` that runs one restore at a time."""
+
+    key_bytes_max = KEY_BYTES_MAX
 
     def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
@@ -93,6 +98,10 @@ class Restorer:
             abort = RestoreCommit(restore.restore_id, _ABORTING_CHUNK_COUNT)
             self._abort = self._begin([abort], _SERVER)
 
+    async def now_ms(self) -> int:
+        """Return the time of reads."""
+        return self._write_path.read_time_ms()
+
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
         """Return why the active version or the memory of this node forbids a restore, or None.
 
@@ -134,8 +143,11 @@ class Restorer:
         self._trimmer.trim()
         return self._memory.refuse_restore(content_bytes, entry_count)
 
-    async def restore(self, dump: CheckedDump, principal: Principal) -> Reply:
+    async def restore(self, dump: CheckedDump, client: Client) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
+        if (refusal := authorize_again(client, Permission.RESTORE)) is not None:
+            return refusal
+        principal = client.principal
         async with self._lock, self._iteration_lock.gc_paused():
             result = await self.refusal(dump) or await self._advance_revisions(
                 dump.header, principal

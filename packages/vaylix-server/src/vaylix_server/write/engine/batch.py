@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_storage.operations import keys_of, value_keys_of
 
 if TYPE_CHECKING:
+    from vaylix_protocol import ErrorReply
     from vaylix_server.interfaces import TrackedChange
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import Run
@@ -51,6 +52,7 @@ class Batch:
         "shared_revision",
         "sources",
         "value_keys",
+        "write_refusal",
     )
 
     def __init__(self) -> None:
@@ -70,6 +72,8 @@ class Batch:
         self.shared_revision: int | None = None
         # None for a batch that only reads.
         self.change: TrackedChange | None = None
+        # The answer to its writes, if only its reads are carried out.
+        self.write_refusal: ErrorReply | None = None
         # By its latest attempt.
         self.changed_keys: tuple[bytes, ...] = ()
         self.attempts = 0
@@ -97,12 +101,21 @@ class Batch:
     def halves(self) -> tuple[Batch, Batch]:
         """Return two new batches with the commands of this one, in order."""
         assert len(self.commands) > 1
-        first, second = Batch(), Batch()
         middle = len(self.commands) // 2
-        for position, command in enumerate(self.commands):
-            half = first if position < middle else second
-            half._add(self.sources[position], command)  # noqa: SLF001
-        return first, second
+        return self._part(0, middle), self._part(middle, len(self.commands))
+
+    def refusing_writes(self, refusal: ErrorReply) -> Batch:
+        """Return a new batch with the same commands, of which only the reads are carried out."""
+        batch = self._part(0, len(self.commands))
+        batch.write_refusal = refusal
+        return batch
+
+    def _part(self, start: int, end: int) -> Batch:
+        part = Batch()
+        part.write_refusal = self.write_refusal
+        for position in range(start, end):
+            part._add(self.sources[position], self.commands[position])
+        return part
 
     def _has_room(self, command: Command, commands_max: int, keys_max: int) -> bool:
         count = len(self.keys)

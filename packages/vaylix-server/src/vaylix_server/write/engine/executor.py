@@ -73,12 +73,13 @@ class BatchExecutor:
         return marked
 
     def _refusals(self, batch: Batch) -> dict[int, ErrorReply]:
-        """Return, by position, the admitted commands that rights or maintenance refuse by now."""
+        """Return, by position, the admitted commands that are refused by now."""
         refusals: dict[int, ErrorReply] = {}
         revision, reason = self._access.revision, self.maintenance_reason
+        of_writes = batch.write_refusal if reason is None else cluster_refusal(reason)
         for position, source in enumerate(batch.sources):
-            if reason is not None and is_write(batch.commands[position]):
-                refusals[position] = cluster_refusal(reason)
+            if of_writes is not None and is_write(batch.commands[position]):
+                refusals[position] = of_writes
             if source.access_revision == revision:
                 continue
             rights = self._access.rights_now(source.run.principal)

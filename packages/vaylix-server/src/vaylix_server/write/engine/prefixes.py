@@ -10,6 +10,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_protocol import PREFIX_KEYS_MAX, ErrorReply, Tag
+from vaylix_server.write.engine.data_key import UnreadableValueError
 from vaylix_storage import Item, ItemPage, reply_bytes
 from vaylix_storage import Tag as StoredTag
 from vaylix_storage.internal import item_bytes, make_item
@@ -94,8 +95,8 @@ class EnginePrefixes:
         try:
             return await self._path.in_time(query)
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
-            # Slow prefixes of one client must not take the server out of a balancer.
-            if not isinstance(error, TimeoutError):
+            # The slow or damaged prefix of one client must not take the server out of a balancer.
+            if not isinstance(error, TimeoutError | UnreadableValueError):
                 self._on_trouble(error)
             return self._path.unavailable(error)
 

@@ -1,7 +1,8 @@
 """Follows and changes the row of a data engine that holds users and cluster maintenance.
 
 - `--share-users` creates the row from the users of this server. Every server follows an existing
-  row, so a forgotten flag does not open the keys to the default password.
+  row, so a forgotten flag does not open the keys to the default password. For the same reason a
+  server with that password refuses clients if its role may not read the row.
 - Each query for keys also reads the row's revision. A request that is sent after the OK of a
   change is therefore checked against it on every server, without clocks. Logins rely on polling.
 - A change is a compare-and-swap of the row.
@@ -17,11 +18,13 @@ import asyncio
 import hashlib
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import ReconcileAdmin, decode_access_state, encode_access_state
 from vaylix_server.access.passwords import verify_password
-from vaylix_server.interfaces import EngineUnavailableError, SharedRow
+from vaylix_server.interfaces import EngineSetupError, EngineUnavailableError, SharedRow
 from vaylix_server.state.shared import SharedState
 from vaylix_storage import RealVfs, replace_file_durably
 
@@ -41,14 +44,6 @@ MARKER_NAME: Final = "shared-users"
 # Each server fetches the whole row after each change. Not Final: a test lowers it.
 ROW_BYTES_MAX = 4 * 1024 * 1024
 _NAMED_USERS_MAX: Final = 10
-
-
-class UsersMismatchError(EngineUnavailableError):
-    """The row does not fit the data directory. Only an operator can resolve that."""
-
-    def __init__(self, what: str, remedy: str) -> None:
-        super().__init__(f"{what}; {remedy}")
-        self.what, self.remedy = what, remedy
 
 
 class SharedUsers:
@@ -80,12 +75,20 @@ class SharedUsers:
         self._state = SharedState(b"", {}, None)
         self.has_row = asyncio.Event()
         self._has_joined = False
+        self._missing_grant = ""
+        # It is decided once, so that a client with the default password cannot change the outcome.
+        self._has_default_password: bool | None = None
         self._changing = asyncio.Lock()
 
     @property
     def is_on(self) -> bool:
         """Whether the row decides on users and cluster maintenance, even if it is not read yet."""
         return self.revision > 0 or self._settings.share_users or self._recorded is not None
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether the row exists, but this server may neither read it nor serve without it."""
+        return bool(self._missing_grant and (self.is_on or self._has_default_password))
 
     @property
     def maintenance_reason(self) -> str | None:
@@ -107,6 +110,8 @@ class SharedUsers:
         # Replies overtake each other. A lower revision counts only after a restore.
         if known != self.revision and row.revision <= max(known, self.revision):
             return
+        if row.missing_grant or self._missing_grant:
+            self._check_grant(row.missing_grant)
         if not row.revision and self.is_on:
             raise self._missing_row()
         if row.revision != self.revision:
@@ -115,7 +120,7 @@ class SharedUsers:
     async def join(self) -> None:
         """Refresh; the first time, also create the row or reconcile the administrator."""
         may_create = self._settings.share_users and self._recorded is None and not self.revision
-        if may_create and not (await self._store.read_shared(0)).revision:
+        if may_create and await self._store.read_shared(0) == SharedRow():
             revision = self._next_revision()
             state = SharedState.of(self._machine, revision, {})
             await self._store.swap_shared(0, SharedRow(revision, state.encode()))
@@ -150,8 +155,27 @@ class SharedUsers:
         # With the clock, no revision stands for a second state after a restore.
         return max(self.revision + 1, wall_ms() * 1024)
 
+    def _check_grant(self, missing: str) -> None:
+        is_new, self._missing_grant = missing != self._missing_grant, missing
+        if self._has_default_password is None:
+            has_logins = not self._settings.disable_auth
+            self._has_default_password = has_logins and self.accepts("vaylix", "vaylix")
+        what = "the database has shared users, which the role of --data-engine-url may not read"
+        remedy = f"run `{missing}` there"
+        if self.is_locked_out:
+            why = "" if self.is_on else ", and this server has the default password"
+            raise EngineSetupError(what + why, remedy)
+        if missing and is_new:
+            self._log.warning(
+                "server.security", f"{what}, so this server admits its own users; {remedy}"
+            )
+
     def _adopt(self, row: SharedRow) -> None:
-        state = SharedState.decode(row.content)
+        try:
+            state = SharedState.decode(row.content)
+        except msgspec.DecodeError:
+            why = "the shared users cannot be decoded: they are damaged, or have been encrypted"
+            raise EngineUnavailableError(why) from None
         shared = decode_access_state(state.access)
         if self.revision:
             same = dict(self._state.created_at.items() & state.created_at.items())
@@ -176,14 +200,14 @@ class SharedUsers:
         )
         remedy = "create them through a server that shares its users"
         if self._settings.share_users:
-            raise UsersMismatchError(what, f"{remedy}, or give them up with an empty --data-dir")
+            raise EngineSetupError(what, f"{remedy}, or give them up with an empty --data-dir")
         self._log.warning("server.security", f"{what}; they cannot log in until you {remedy}")
 
     def _missing_row(self) -> EngineUnavailableError:
         if self._recorded is None and not self.revision:
             return EngineUnavailableError("the shared users are not in the database yet")
         forget = "restart" if self._marker is None else f"delete {self._marker} and restart"
-        return UsersMismatchError(
+        return EngineSetupError(
             "this server has shared users, but finds none in the database",
             f"check the URL and its privileges, or restore the database; to return to the users "
             f"that this server had before, {forget}",
