@@ -19,6 +19,7 @@ from vaylix_client import blocking
 from vaylix_client.errors import NotLeaderError, OutcomeUnknownError
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import refusals
+from vaylix_server.cluster.monitors import catch_up
 
 SHELL = Path(sys.executable).with_name("vaylix-client")
 BARE = vtp.ErrorCode.NOT_LEADER.message()
@@ -92,6 +93,12 @@ async def test_the_phrase_decides_whether_a_client_repeats_and_dials_again(messa
             await client.set("k", "v")
         await client.ping()
         assert (server.connection_count > 1) == (message in REPEATED_ELSEWHERE + LEFT)
+
+
+def test_only_a_node_that_needs_an_operator_is_out_of_service():
+    lasting = [message for message in MESSAGES if refusals.is_out_of_service(message)]
+    assert lasting == [refusals.no_data("removed_from_cluster", "why").message]
+    assert not refusals.is_out_of_service(refusals.no_data(catch_up._NEVER_CURRENT, "why").message)
 
 
 async def test_refused_calls_leave_no_connections_behind():
