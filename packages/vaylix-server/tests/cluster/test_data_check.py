@@ -4,15 +4,23 @@ import asyncio
 import os
 import re
 import shutil
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from support.http_port import HttpClient
 from support.local_cluster import LocalCluster, stop_all, until
 from support.nodes import until as until_true
+from support.remedies import (
+    corrupt,
+    restart,
+    write_and_agree,
+)
+from support.resp import RespClient
+from vaylix_node.internal.network.wire import TransferLeader
 from vaylix_server.backups.continuous import writer
 from vaylix_server.cli import tools
 from vaylix_server.cluster.monitors import data_check, view
@@ -20,7 +28,6 @@ from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.state.digest import Digest, StateHasher
 from vaylix_server.testing import free_ports, serve_in_memory
-from vaylix_storage.keyspace._entry import make_entry
 
 pytestmark = pytest.mark.medium
 
@@ -31,27 +38,11 @@ def _quick(monkeypatch):
     monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.2)
 
 
-def corrupt(node):
-    table = node.server.services.keyspace.table
-    entry = table.find(b"k", 0)
-    table.put(b"k", make_entry(b"bad", entry.version, entry.expires_at_ms, entry.revision))
+async def until_warned(node, bad):
+    async def warns():
+        return f"data of {bad.name} differ" in (await node.fields(vtp.ShowCluster()))["warning"]
 
-
-async def write_and_agree(leader, *nodes):
-    assert await leader.ask(vtp.Set(b"k", b"good")) == vtp.Ok()
-    index = int((await leader.health())["last_applied_index"])
-
-    async def agree():
-        healths = [await node.health() for node in nodes]
-        return all(int(each.get("data_agreed_index", 0)) >= index for each in healths)
-
-    await until(agree)
-
-
-async def restart(node, **settings):
-    await node.stop()
-    node.settings = replace(node.settings, **settings)
-    await node.start()
+    await until(warns)
 
 
 async def get(port, path):
@@ -71,13 +62,7 @@ async def test_a_leader_that_differs_hands_over_and_serves_nothing_until_it_is_r
         leader, other = await cluster.roles(others)
         for command in (vtp.Get(b"k"), vtp.Set(b"k", b"1"), vtp.Backup()):
             assert "data_diverged" in (await bad.ask(command)).message
-
-        async def warns():
-            return (
-                f"data of {bad.name} differ" in (await other.fields(vtp.ShowCluster()))["warning"]
-            )
-
-        await until(warns)
+        await until_warned(other, bad)
         (port,) = free_ports(1)
         await restart(bad, http_bind=f"127.0.0.1:{port}")
         assert (await bad.ask(vtp.Get(b"k"))).code == "SRV-037"
@@ -108,6 +93,67 @@ async def test_a_leader_that_differs_hands_over_and_serves_nothing_until_it_is_r
         assert await leader.ask(join) == vtp.Ok()
         await write_and_agree(leader, *await cluster.roles())
         assert f'data_agreement_age_seconds{{node="{bad.name}"}}' in await get(port, b"/metrics")
+
+
+@pytest.mark.parametrize("cause", ["stop", "removal"])
+async def test_a_leader_hands_over_to_a_node_that_has_not_diverged(tmp_path, cause):
+    async with LocalCluster(tmp_path, data_check_interval_seconds=1) as cluster:
+        leader, bad, good = await cluster.roles()
+        await write_and_agree(leader, *cluster.nodes)
+        corrupt(bad)
+        await bad.wait_for(ready="false")
+        refusal = await bad.ask(vtp.PromoteFollower())
+        assert (refusal.code, "data_diverged" in refusal.message) == ("SRV-038", True)
+        # A node of 0.15 sends this request, although it has diverged.
+        await until_warned(leader, bad)
+        bad.server.services.cluster._peers.request(leader.name, TransferLeader())
+        await leader.wait_for_line(f"cannot transfer leadership to {bad.name}")
+
+        # Of equally current nodes, the first one would get the leadership.
+        assert bad.name < good.name
+        if cause == "stop":
+            await leader.stop()
+        else:
+            assert await leader.ask(vtp.ClusterRemove(leader.name)) == vtp.Ok()
+        await good.wait_for(role="leader", ready="true")
+        assert f"{bad.name} leads in term" not in bad.output.getvalue()
+        if cause == "removal":
+            refusal = await good.ask(vtp.ClusterRemove(good.name))
+            assert f"serves data; replace {bad.name} first" in refusal.message
+        assert await good.ask(vtp.Get(b"k")) == vtp.Value(b"good")
+
+
+async def test_the_ports_of_a_diverged_node_refuse_at_once_with_the_reason(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_consul._store._RETRY_SECONDS", 1000)
+    monkeypatch.setattr("vaylix_consul._store.Store.is_late", False)
+    listen = "consul=127.0.0.1:0,resp=127.0.0.1:0"
+    settings = {"data_check_interval_seconds": 1, "disable_auth": False, "listen": listen}
+    async with LocalCluster(tmp_path, **settings) as cluster, AsyncExitStack() as stack:
+        leader, bad, _ = await cluster.roles()
+        user, password = bad.settings.user, bad.settings.password
+
+        async def dial(protocol):
+            port = bad.server.listener_of(protocol).address.rpartition(":")[2]
+            streams = await asyncio.open_connection("127.0.0.1", port)
+            stack.callback(streams[1].close)
+            return streams
+
+        async def log_in():
+            redis = RespClient(*await dial("resp"))
+            assert await redis.ask(f"AUTH {user} {password}") == "OK"
+            return HttpClient(*await dial("consul"), f"{user}:{password}"), redis
+
+        await write_and_agree(leader, *cluster.nodes)
+        earlier = await log_in()
+        assert (await earlier[0].ask("GET kv/k")).status == 200
+        corrupt(bad)
+        await bad.wait_for(ready="false")
+        for http, redis in (earlier, await log_in()):
+            for line in ("GET kv/k", "GET kv/?keys", "PUT kv/k", "PUT session/create"):
+                reply = await http.ask(line)
+                assert (reply.status, b"data_diverged" in reply.body) == (500, True), reply
+            for command in ("GET k", "SET k 1", "SETRANGE k 0 x", "DBSIZE"):
+                assert "data_diverged" in str(await redis.ask(command))
 
 
 async def test_a_node_that_has_diverged_sends_no_snapshot(tmp_path):

@@ -96,6 +96,8 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     # Only in what a member says of itself; see `monitors.data_check`.
     digests: tuple[Digest, ...] = ()
     is_diverged: bool = False
+    # Replaces `digests` while its data are a copy, so that no release takes it for a witness.
+    copy_digests: tuple[Digest, ...] = ()
 
     @property
     def is_reachable(self) -> bool | None:

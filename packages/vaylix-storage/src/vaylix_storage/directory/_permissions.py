@@ -34,6 +34,7 @@ _OWN_NAMES: Final = frozenset(
         "UNFINISHED",
         "cluster-state.json",
         "data-agreed.json",
+        "data-copied",
         "data-diverged.json",
         "data-engine",
         "fence.json",

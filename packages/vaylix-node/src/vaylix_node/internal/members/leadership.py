@@ -30,12 +30,12 @@ _HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
 def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
-    """Transfer leadership to the most up-to-date voter; return its name if that has begun."""
+    """Transfer leadership to the most up-to-date fit voter; return its name if that has begun."""
     status = driver.status.raft
     if status is None or not driver.status.is_active_leader:
         return None
-    voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
-    voters = [peer for peer in voters if has_link(peer.node_id)]
+    fit = set(status.configuration.voters) - driver.unfit_leaders
+    voters = [peer for peer in status.peers if peer.node_id in fit and has_link(peer.node_id)]
     if not voters:
         return None
     successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))

@@ -165,6 +165,8 @@ class Membership:
             return None
         if not voters:
             return f"{name} is the last voter"
+        if name not in driver.unfit_leaders and driver.unfit_leaders.issuperset(voters):
+            return f"{name} is the last voter that serves data; replace {', '.join(voters)} first"
         # A reply in the first tick may have been sent before the removal was requested.
         reachable = {peer.node_id for peer in status.peers if peer.contact_ticks < waited_ticks - 1}
         missing = [voter for voter in voters if voter not in reachable | {self._store.node_id}]

@@ -31,7 +31,7 @@ from vaylix_node.internal.raft.transfers import CHUNK_BYTES, Failure, Transfers
 from vaylix_node.internal.raft.writes import WriteQueue
 from vaylix_node.internal.system.log_tasks import LogTasks
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
-from vaylix_replication.errors import CorruptionError, DivergedPeerError
+from vaylix_replication.errors import CorruptionError, DivergedPeerError, MembershipRefusedError
 from vaylix_replication.messages import (
     Append,
     Heartbeat,
@@ -179,6 +179,8 @@ class Driver:
         )
         self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
         self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=self._notify_capacity)
+        # Set by the application: the members that must not get the leadership by a transfer.
+        self.unfit_leaders: set[str] = set()
         self._read_requests = ReadIndexRequests()
         self._commit_timer = CommitTimer(self._state.backlog, now, self._announce_commit)
 
@@ -410,6 +412,8 @@ class Driver:
 
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
+        if name in self.unfit_leaders:
+            raise MembershipRefusedError(f"{name} serves no data")
         self._node.transfer_leadership(name)
         self._wake()
 
@@ -623,6 +627,9 @@ class Driver:
 
     def _snapshot_ended(self, meta: SnapshotMeta, outcome: object) -> None:
         if self._state.node is not None and not self._state.has_stopped:
+            if outcome is True:
+                for observer in self._observers:
+                    observer.on_snapshot_received(meta.index)
             self._node.snapshot_received(meta, valid=outcome is True)
             self._wake()
 

@@ -52,6 +52,9 @@ class Observer:
     def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
         """Adopt the members that the log names."""
 
+    def on_snapshot_received(self, index: int) -> None:
+        """Prepare for the installation of a leader's snapshot, which ends with this entry."""
+
     def on_diverged_peer(self, node_id: str) -> None:
         """Report a member that has committed entries which this leader lacks."""
 

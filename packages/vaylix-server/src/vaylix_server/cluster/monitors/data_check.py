@@ -1,12 +1,15 @@
 """Compares the digests of this node's data with those that the other members report.
 
-1. A digest is *confirmed* if a majority of all voters, and at least two nodes, have it.
+1. A digest is *confirmed* if a majority of all voters, and at least two nodes, are its *witnesses*.
 2. A node with another digest than the confirmed one has *diverged*. It serves no data from then on,
    also after a restart: the cause may persist even if the keys that differ are overwritten.
 3. A diverged node reports no digest. So the check never takes a majority out of service.
 4. A diverged node still votes and campaigns, since its log is intact and may be the only complete
    one. Whenever it leads, it hands over. It sends no snapshot, which would spread its data.
 5. Nodes that differ without a confirmed digest only report that.
+6. A node that has received a snapshot holds a *copy*, with any fault of the sender. It is judged
+   like the others, but is no witness until a round in which all voters agree with it. Read replicas
+   that are witnesses must agree, too: beside an only voter, nobody else could object.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from vaylix_node.internal.members.leadership import transfer_to_best
 from vaylix_server.cluster.monitors.data_record import (
     AGREED_NAME,
     DIVERGED_NAME,
+    CopyMark,
     DataRecord,
     read_record,
 )
@@ -102,6 +106,7 @@ class DataCheck:
         self._undecided_since: float | None = None
         self._saving: asyncio.Future[None] | None = None
         self._agreed_index = 0
+        self._copy = CopyMark(store.directory)
         # Without this record, all bases of a node that diverges are suspect.
         with suppress(DirectoryError):
             if record := read_record(store.directory / AGREED_NAME, store.state):
@@ -116,6 +121,11 @@ class DataCheck:
         return is_on and self._has_peers and self.divergence is None
 
     @property
+    def is_copy(self) -> bool:
+        """Whether this node is no witness, since its data have come from another node."""
+        return self._copy.index is not None
+
+    @property
     def agreement_age_seconds(self) -> float | None:
         """The time since the last agreement, or since the check began; None without a check."""
         return self._driver.status.now() - self._agreed_at if self._is_active else None
@@ -126,6 +136,13 @@ class DataCheck:
         # Memory can change without an entry, so the entry of the agreement is among them.
         return None if found is None else range(found.agreed_index, found.applied_index + 1)
 
+    def on_snapshot_received(self, index: int) -> None:
+        """Be no witness from now on. The mark is durable before the snapshot is installed."""
+        try:
+            self._copy.set(index)
+        except (OSError, StorageError) as error:
+            self._events.warn(f"a restart would let this copy confirm the data of others: {error}")
+
     def tick(self) -> None:
         """Compare the digests that have arrived, or hand over."""
         status = self._driver.status.raft
@@ -133,13 +150,13 @@ class DataCheck:
         self._has_peers = len(status.configuration.members) > 1
         if self._is_active:
             self._rounds.poll()
+            self._verify_copy(status.configuration.voters)
             self._compare(status.configuration.voters)
         elif self.divergence is None:
             self._agreed_at = self._driver.status.now()
             self._resolve()
         elif self._driver.status.is_leader and status.transferee is None:
-            diverged = {name for name, each in self._reports().items() if each.is_diverged}
-            transfer_to_best(self._driver, lambda name: name not in diverged)
+            transfer_to_best(self._driver)
 
     async def wait_saved(self) -> None:
         """Return when no file is being written."""
@@ -150,27 +167,50 @@ class DataCheck:
         earlier = (each for each in self.digests if each.index < digest.index)
         self.digests = (digest, *earlier)[:DIGESTS_MAX]
 
+    def _values_at(self, own: Digest) -> dict[str, int]:
+        """Return by node the digests that can be compared with one of this node."""
+        return {self._store.node_id: own.value} | {
+            name: each.value
+            for name, report in self._reports().items()
+            for each in (*report.digests, *report.copy_digests)
+            if (each.scheme, each.index, each.term) == (own.scheme, own.index, own.term)
+        }
+
+    def _copies(self) -> set[str]:
+        others = {name for name, report in self._reports().items() if report.copy_digests}
+        return others | {self._store.node_id} if self.is_copy else others
+
+    def _verify_copy(self, voters: Collection[str]) -> None:
+        """Become a witness if all voters and witnesses have a digest of the copy."""
+        if self._copy.index is None:
+            return
+        needed = {*voters, *(name for name, report in self._reports().items() if report.digests)}
+        for own in self.digests:
+            values = self._values_at(own)
+            if own.index >= self._copy.index and {*map(values.get, needed)} == {own.value}:
+                self._copy.clear()
+                return
+
     def _compare(self, voters: Collection[str]) -> None:
-        """Judge by the newest digest that is decided."""
+        """Judge by the newest digest that is decided, and report the newest difference."""
+        copies, is_reported = self._copies(), False
         for own in self.digests:
             if own is self.agreed or own.index < self._agreed_index:
                 return
-            values = {self._store.node_id: own.value} | {
-                name: each.value
-                for name, report in self._reports().items()
-                for each in report.digests
-                if (each.scheme, each.index, each.term) == (own.scheme, own.index, own.term)
-            }
+            values = self._values_at(own)
             differing = sorted(name for name, value in values.items() if value != own.value)
-            confirmed = confirmed_value(values, voters)
+            confirmed = confirmed_value(
+                {name: values[name] for name in values.keys() - copies}, voters
+            )
             if confirmed == own.value:
                 self._agree(own)
                 return
             if confirmed is not None:
                 self._diverge(own, differing)
                 return
-            if differing:
+            if differing and not is_reported:
                 self._report_undecided(own, differing)
+                is_reported = True
 
     def _agree(self, own: Digest) -> None:
         if self.agreed is None:
@@ -193,10 +233,15 @@ class DataCheck:
             self._undecided_since = now
             self._events.warn(_difference(own, differing))
         elif now - self._undecided_since >= UNDECIDED_SECONDS:
+            copies = "".join(
+                f"{name} holds a copy of another node's data, which proves nothing; "
+                for name in sorted(self._copies())
+            )
             self._events.report(
                 _PROBLEM,
-                f"{_difference(own, differing)}, and no majority shows which are right; bring "
-                "all voters back, or compare dumps of the nodes and replace the wrong one",
+                f"{_difference(own, differing)}, and no majority shows which are right; {copies}"
+                "bring all voters back, or compare dumps of the nodes and replace the wrong one; "
+                f"only if that is this node: {self._replacement_steps()}",
             )
 
     def _resolve(self) -> None:
@@ -224,7 +269,19 @@ class DataCheck:
             _PROBLEM,
             f"the data of this node differ from those of a majority, since an entry between "
             f"{found.agreed_index} and {found.applied_index}; test the memory of its machine, and "
-            "replace the node with an empty one",
+            f"replace the node with an empty one: {self._replacement_steps()}",
+        )
+
+    def _replacement_steps(self) -> str:
+        assert self._store.state is not None
+        own = self._store.state.own_member
+        if not own.voter and self._settings.read_replica_upstream:
+            return "restart this read replica with an empty directory, and it rejoins by itself"
+        # Once a voter is stopped, the others may lack the majority for its removal.
+        return (
+            f"while it runs, send CLUSTER REMOVE {own.node_id} to the leader, then restart it "
+            "with an empty directory and --replication-role follower, and send "
+            f"CLUSTER JOIN {own.node_id} {own.advertise_addr}"
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 
 AGREED_NAME: Final = "data-agreed.json"
 DIVERGED_NAME: Final = "data-diverged.json"
+_COPIED_NAME: Final = "data-copied"
 
 
 class DataRecord(msgspec.Struct, frozen=True):
@@ -46,3 +48,23 @@ def read_record(path: Path, state: ClusterState | None) -> DataRecord | None:
             "replace the node if its earlier log reports data_diverged; otherwise delete the file",
         ) from error
     return record if state is not None and record.cluster_id == state.cluster_id else None
+
+
+class CopyMark:
+    """An empty file that marks the data of this node as a copy of another node's."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / _COPIED_NAME
+        # The first entry whose digest is that of the copy; None without the mark.
+        self.index = 0 if self._path.exists() else None
+
+    def set(self, index: int) -> None:
+        """Mark the data from an entry on, durably; raises OSError or StorageError."""
+        self.index = max(index, self.index or 0)
+        replace_file_durably(RealVfs(), self._path, b"")
+
+    def clear(self) -> None:
+        """Remove the mark. If the file stays, the next start only waits for another round."""
+        self.index = None
+        with suppress(OSError):
+            self._path.unlink()

@@ -105,6 +105,10 @@ class ViewExchange:
             if self._ms_since(reported_at) <= self._timeout_ms
         }
 
+    def diverged(self) -> set[str]:
+        """Return the members whose last report, however old, says that they have diverged."""
+        return {name for name, (report, _) in self._reports.items() if report.is_diverged}
+
     def receive(self, sender: str, view: ClusterView) -> None:
         """Keep the view of the present leader, and what the sender says of itself."""
         own = view.members.get(sender)
@@ -119,19 +123,25 @@ class ViewExchange:
         if status is None:
             return
         if not self._driver.is_leader:
-            if self._ms_since(self._sent_at) >= _SEND_INTERVAL_MS:
+            # The leader may hand over at any moment, so it learns of a divergence at once.
+            if self._is_due(self._data_check.divergence):
                 self._report(status)
             return
         members = self._members(status)
         states = [each.state for each in members.values()]
         summary = (status.term, self._maintenance.scope, states, self._silent_among(members))
+        if self._is_due(summary):
+            self._send(self._leader_view(status, members), status)
+
+    def _is_due(self, summary: object) -> bool:
+        """Return whether to send now, after a change or an interval; if so, record that."""
         if summary == self._sent_summary and self._ms_since(self._sent_at) < _SEND_INTERVAL_MS:
-            return
+            return False
         self._sent_summary, self._sent_at = summary, self._driver.now()
-        self._send(self._leader_view(status, members), status)
+        return True
 
     def _report(self, status: Status) -> None:
-        self._sent_at, name = self._driver.now(), self._driver.node_id
+        name = self._driver.node_id
         self._send(ClusterView(observer=name, term=0, members={name: self._member(name)}), status)
 
     def _send(self, view: ClusterView, status: Status) -> None:
@@ -163,6 +173,7 @@ class ViewExchange:
         """Return what the connections show of a member."""
         leads = self._driver.is_leader
         if name == self._driver.node_id:
+            check = self._data_check
             return MemberView(
                 state="ok" if leads else "reachable",
                 lag_entries=0 if leads else None,
@@ -170,8 +181,9 @@ class ViewExchange:
                 version=self._version,
                 backup_lag_seconds=self._backup_lag_seconds(),
                 disk_bytes=self._disk_bytes(),
-                digests=self._data_check.digests,
-                is_diverged=self._data_check.divergence is not None,
+                digests=() if check.is_copy else check.digests,
+                is_diverged=check.divergence is not None,
+                copy_digests=check.digests if check.is_copy else (),
             )
         contact = self._peers.contact(name)
         if contact is None:
