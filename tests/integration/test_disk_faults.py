@@ -8,8 +8,10 @@ import signal
 import time
 
 import pytest
+from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from vaylix_server.cli import tools
 from vaylix_server.testing import ClusterProcesses
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("compared_nodes")]
@@ -91,6 +93,17 @@ def test_the_node_that_has_what_the_others_have_lost_says_to_keep_its_directory(
         assert "keep its data directory" in health["reason"]
         assert ("log_failed" in health["reason"], health["ready"]) == (False, "false")
         cluster.nodes[old].kill()
+
+        kept = (tmp_path / old).rename(tmp_path / "kept")
+        dump = CliRunner().invoke(tools.storage, ["dump", f"--data-dir={kept}", "--json"])
+        assert '"key":"k"' in dump.stdout.replace(" ", ""), dump.output
+        cluster.start(old).wait_until_listening()
+        with cluster.admin(cluster.wait_for_leader(but=old)) as client:
+            address = f"127.0.0.1:{cluster.nodes[old].address[1]}"
+            steps = [vtp.ClusterRemove(old), vtp.ClusterJoin(old, address), vtp.Set(b"k", b"new")]
+            assert [client.ask(step) for step in steps] == [vtp.Ok()] * 3
+        with cluster.admin(old) as client:
+            wait_until(lambda: client.ask(vtp.Get(b"k")) == vtp.Value(b"new"))
 
 
 def test_a_replica_gets_a_new_snapshot_for_a_damaged_one_if_it_has_the_memory(

@@ -140,6 +140,13 @@ def test_a_new_state_machine_version_is_activated_once_all_nodes_are_upgraded(
         cluster.add("late", upstream=leader)
         wait_until(lambda: cluster.health("late")["reason"] == "upgrade_needed")
         assert cluster.health("late")["ready"] == "false"
+        assert cluster.nodes["late"].stop() == 0
+        with monkeypatch.context() as upgraded:
+            upgraded.setenv("PYTHONPATH", str(newer), prepend=os.pathsep)
+            cluster.add("late", upstream=leader)
+        cluster.wait_until_current("late")
+        with cluster.admin("late") as reader:
+            assert reader.ask(vtp.Get(b"last")) == vtp.Value(b"old version")
     with closing(Engine.open(tmp_path / "n1", now_ms=0)) as engine:
         batches = list(engine.log.read(1))
     versions = [batch for batch in batches if batch.kind == BatchKind.SEMANTICS]

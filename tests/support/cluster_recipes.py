@@ -144,6 +144,8 @@ def replace_node(recipe: Recipe) -> None:
         assert machines.type(leader) == ["OK", "OK"]
         client = machines.client(leader)
         until(lambda: members(client) == {"a": "true", "b": "true", "c": "true"})
+        reader = machines.client(4)
+        until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"v"))
 
 
 def recover(recipe: Recipe) -> None:

@@ -135,7 +135,7 @@ class Member(Observer):
             inform=events.inform,
             on_done=self._on_bootstrapped,
         )
-        self.emptied = EmptiedWatch(store.node_id, options.terms)
+        self.emptied = EmptiedWatch(store.node_id, options)
         self.identity = IdentityGuard(
             store=store,
             file=FenceFile(store.directory, RealVfs()),

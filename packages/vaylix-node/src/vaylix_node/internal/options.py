@@ -27,8 +27,13 @@ class Terms:
     peers: str = "peers"
     without_peers: str = "no peers"
     peer_authority: str = "the TLS context"
-    # A remedy
+    # Remedies
     repair_log: str = "replace this node by an empty one"
+
+    @property
+    def without_majority(self) -> str:
+        """What to do if a member that has lost its data cannot be removed, as one of two voters."""
+        return f"if the other voters are no majority, first use {self.recover} on one of them"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

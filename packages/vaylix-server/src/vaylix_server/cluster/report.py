@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from vaylix_replication import MemberKind, Role
 
 if TYPE_CHECKING:
-    from vaylix_replication import Status
+    from vaylix_replication import Configuration, Status
     from vaylix_server.cluster.messages import ClusterView
     from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.settings import Settings
@@ -356,14 +356,11 @@ class ClusterReport:
         # Not "none", which would read as no lag, or no tolerance.
         pairs = [(key, "unknown" if value is None else value) for key, value in pairs]
         warnings = [view.warning] if view.warning else []
+        assert self._status is not None
+        warnings += _emptied_warnings(self._status.configuration, view)
         warnings += [
-            f"{name} has lost its data directory: run CLUSTER REMOVE {name}, then "
-            f"CLUSTER JOIN {name} {address}"
-            for name, address, _ in self._members()
-            if name in view.members and view.members[name].is_emptied
-        ]
-        warnings += [
-            f"the data of {name} differ from those of the majority: replace that node"
+            f"the data of {name} differ from those of the majority: replace that node, as its "
+            "HEALTH describes"
             for name, member in view.members.items()
             if member.is_diverged
         ]
@@ -402,6 +399,25 @@ class ClusterReport:
                 percent = 100 * peer.snapshot_received_bytes // peer.snapshot_bytes
                 pairs.append((f"follower.{peer.node_id}.snapshot_percent", percent))
         return pairs
+
+
+def _emptied_warnings(configuration: Configuration, view: ClusterView) -> list[str]:
+    """Return the remedy for each member that has lost its data directory."""
+    emptied = {name for name, member in view.members.items() if member.is_emptied}
+    has_majority = 2 * len(set(configuration.voters) - emptied) > len(configuration.voters)
+    warnings = []
+    for member in configuration.members:
+        if (name := member.node_id) not in emptied:
+            continue
+        join = f"CLUSTER JOIN {name} {member.address}"
+        if member.kind is MemberKind.LEARNER:
+            remedy = "a read replica rejoins by itself, with --replication-upstream"
+        elif has_majority:
+            remedy = f"run CLUSTER REMOVE {name}, then {join}"
+        else:
+            remedy = f"use `vaylix cluster recover` on a node that has its data, then run {join}"
+        warnings.append(f"{name} has lost its data directory: {remedy}")
+    return warnings
 
 
 def _lag(status: Status) -> int:

@@ -48,10 +48,11 @@ _EXPLANATIONS: Final = {
     f"to add this machine, {_JOIN_EMPTY}, under a {{terms.node_id}} of its own",
     Reason.DIRECTORY_LOST: "{witness} knows {node} as a member with another data directory, so "
     "this node does not bootstrap a second cluster; at the leader, run {remove}, then "
-    "{join}",
+    "{join}; {terms.without_majority}",
     Reason.SECOND_CLUSTER: "this node has bootstrapped a cluster of its own, but {witness} knows "
     "{node} as a member with another data directory; run {remove} at the leader of "
-    f"that cluster, set this directory aside if it has accepted writes, {_JOIN_EMPTY}",
+    f"that cluster, set this directory aside if it has accepted writes, {_JOIN_EMPTY}; "
+    "{terms.without_majority}",
 }
 
 

@@ -309,7 +309,8 @@ def read_state(directory: Path, vfs: Vfs) -> ClusterState | None:
         # storage refuses them with the command that migrates them.
         if not any(vfs.exists(directory / name) for name in ("node.json", "storage-backend")):
             return None
-        raise DirectoryError(f"{path} cannot be read: {error}", "restore the file") from error
+        remedy = "restore the file, or replace this node by one with an empty directory"
+        raise DirectoryError(f"{path} cannot be read: {error}", remedy) from error
     finally:
         file.close()
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node.internal.network.wire import other_directory_reason
 
 if TYPE_CHECKING:
-    from vaylix_node.internal.options import Terms
+    from vaylix_node.internal.options import Options
 
 
 # Several times the longest pause between two dials.
@@ -21,12 +21,14 @@ _QUIET_TICKS_MAX: Final = 5
 class EmptiedWatch:
     """Knows whether members refuse this node for its directory. Used on the loop's thread only."""
 
-    def __init__(self, node_id: str, terms: Terms) -> None:
-        self._node_id = node_id
+    def __init__(self, node_id: str, options: Options) -> None:
+        self._node_id, terms = node_id, options.terms
+        # A removal would fence the replica, which may have rejoined by then.
+        replica = "a read replica rejoins by itself; for a voter, " if options.upstream else ""
         self._text = (
-            f"the cluster knows {node_id} as a member with another data directory; at the leader, "
-            f"run {terms.remove_node.format(node=node_id)}, then "
-            f"{terms.join_address.format(node=node_id)}"
+            f"the cluster knows {node_id} as a member with another data directory; {replica}"
+            f"at the leader, run {terms.remove_node.format(node=node_id)}, then "
+            f"{terms.join_address.format(node=node_id)}; {terms.without_majority}"
         )
         self._ticks_left = 0
 

@@ -24,6 +24,7 @@ import msgspec
 from vaylix_node.internal.members.handshake import secret_id
 from vaylix_node.internal.members.state import SECRET_BYTES
 from vaylix_replication.errors import RefusedError
+from vaylix_server.cluster.dialect import TERMS
 from vaylix_server.cluster.members.startup import startup_error
 from vaylix_server.cluster.messages import HasSecret
 from vaylix_server.state.cluster_secret import ClusterSecret, after_entry
@@ -214,8 +215,8 @@ def with_secret(state: ClusterState, machine: StateMachine, storage: Storage) ->
             raise startup_error(
                 f"the log of {state.node_id} has lost entries, and the secret of its cluster with "
                 "them",
-                "remove the node from the cluster and let it join with an empty directory; if no "
-                "other node is left, run `vaylix cluster recover`",
+                "remove the node from the cluster and let it join with an empty directory; "
+                f"{TERMS.without_majority}; if no other node is left, run `vaylix cluster recover`",
             )
         state = msgspec.structs.replace(state, secret=_committed_secret(last))
     return _with_logged(state, applied, last)
