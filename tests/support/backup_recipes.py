@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import shutil
 import stat
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
+from http.client import HTTPConnection
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,6 +20,7 @@ import vaylix_protocol as vtp
 from support.cluster_recipes import until
 from vaylix_client import ServerError
 from vaylix_client.blocking import connect
+from vaylix_client.errors import LockLostError
 from vaylix_server.testing import ServerProcess
 
 if TYPE_CHECKING:
@@ -92,18 +95,41 @@ def undo(recipe: Recipe) -> None:
     settings = f'backup-url = "{STORE}"\nbackup-key-file = "/etc/vaylix/backup.key"\n'
     config.write_text(recipe.local(settings))
     data = recipe.path("/var/lib/vaylix")
-    server = ServerProcess(data, f"--config={config}", environment=EACH_SECOND)
-    with recipe.run(server), server.admin() as client:
-        for key in (b"config/mode", b"config/newer", b"other"):
-            assert client.ask(vtp.Set(key, b"\xff")) == vtp.Ok()
+    flags = f"--config={config}", "--listen=consul=127.0.0.1:0"
+    server = ServerProcess(data, *flags, environment=EACH_SECOND)
+
+    def put(path: str):
+        with closing(HTTPConnection(*server.address_of("consul"), timeout=30)) as http:
+            http.request("PUT", f"/v1/{path}", headers={"X-Consul-Token": "vaylix:vaylix"})
+            return json.load(http.getresponse())
+
+    url = "vaylix://vaylix:vaylix@{}:{}"
+    with recipe.run(server), connect(url.format(*server.address)) as client:
         wait_for_upload(recipe.path(STORE))
-        recipe.fill_in({"'1h ago'": datetime.now(UTC).isoformat(timespec="milliseconds")})
-        recipe.commands("del config/mode other\nset config/newer kept")
+        client.mset(dict.fromkeys(("config/mode", "config/newer", "other"), b"\xff"))
+        for page in range(40):
+            client.mset({f"config/{page}/{number}": "v" for number in range(250)})
+        session = put("session/create")["ID"]
+        for name in ("leader", *(f"free{number}" for number in range(8))):
+            assert put(f"kv/config/{name}?acquire={session}")
+        with suppress(LockLostError), client.lock("config/lock", ttl=3600):
+            wait_for_upload(recipe.path(STORE))
+            deleted = recipe.script(f"vaylix-client --data-dir {data} del --prefix config/ --yes")
+            assert deleted.returncode == 0, deleted
+        recipe.commands("del other\nset config/newer kept")
+        assert put(f"session/destroy/{session}")
         wait_for_upload(recipe.path(STORE))
+        history = recipe.script(recipe.text_of("Undo one mistake").splitlines()[0])
+        assert "its deletion had removed" in history.stdout, history
+        recipe.fill_in({"'1h ago'": history.stdout.split()[-1]})
         undone = recipe.sh()
-        assert " deleted; " in undone.stdout, undone
-        items = client.ask(vtp.Read((b"config/mode", b"config/newer", b"other"))).items
-        assert [item.value for item in items] == [b"\xff", b"kept", None], undone
+        assert "warning" not in undone.stderr
+        assert client.mget("config/mode", "config/newer", "other") == [b"\xff", b"kept", None]
+        assert len(list(client.scan("config/*/*"))) == 10_000, undone
+        assert put(f"kv/config/leader?acquire={put('session/create')['ID']}")
+        for name in ("lock", *(f"free{number}" for number in range(8))):
+            with client.lock(f"config/{name}", ttl=15, wait=0):
+                pass
 
 
 def configure_nodes(recipe: Recipe) -> dict[str, tuple[Path, Path]]:

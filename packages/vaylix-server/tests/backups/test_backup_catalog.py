@@ -29,6 +29,7 @@ def database(identity, first, last, *, wrote=0, source=None, skew=0, **options):
 
 
 P = database("p", 100, 200, wrote=150, kept_from=140)
+Q = database("q", 10, 50, wrote=50)
 COPY = {"source": P}
 SUCCESSOR = {"source": P, "resumes": True}
 # The minutes and options of another database, what `restore` takes, and what `verify` takes.
@@ -44,10 +45,12 @@ CASES = {
     "an earlier time was restored": (210, 220, SUCCESSOR, "px", "x"),
     "an earlier time is in use": (210, 220, SUCCESSOR | {"wrote": 215}, "x", "x"),
     "an empty replacement": (210, 900, {"wrote": 900}, "px", "px"),
-    "a stray server before the window": (110, 120, {"wrote": 120}, "p", "p"),
+    "a stray server before the window": (110, 120, {"wrote": 120}, "px", "px"),
+    "a stray server had data and no writes": (110, 120, {}, "px", "px"),
     "an unrelated server runs": (110, 199, {}, "px", "px"),
     "an older unrelated server goes on": (10, 230, {"wrote": 230}, "px", "px"),
-    "an older unrelated server has long gone on": (10, 400, {"wrote": 400}, "x", "x"),
+    "an older unrelated server has long gone on": (10, 400, {"wrote": 400}, "px", "px"),
+    "an unrelated restored server goes on": (190, 230, {"wrote": 230, "source": Q}, "px", "px"),
     "a copy in long use was lost": (105, 190, COPY | {"wrote": 190}, "px", "p"),
     "a copy was only read for long": (105, 190, COPY, "p", "p"),
     "it has become a cluster": (210, 220, {"wrote": 215, "directory": "p"}, "x", "x"),
@@ -68,6 +71,23 @@ def test_a_staging_copy_with_writes_does_not_supersede_production_that_was_just_
     staging = database("x", 120, 330, wrote=330, source=production)
     databases = {each.name: each for each in (production, staging)}
     assert candidates(databases) == likeliest(databases) == list(databases)
+
+
+def test_an_older_staging_server_does_not_supersede_production_that_was_just_restored() -> None:
+    restored = database("r", 210, 220, **SUCCESSOR, index=150)
+    for staging in (database("x", 10, 230, wrote=230), database("x", 105, 230, wrote=230, **COPY)):
+        databases = {each.name: each for each in (P, restored, staging)}
+        assert candidates(databases) == likeliest(databases) == [restored.name, staging.name]
+
+
+def test_the_last_of_several_restores_supersedes_all_that_it_descends_from() -> None:
+    first = database("1", 210, 220, **SUCCESSOR)
+    second = database("2", 230, 240, wrote=240, source=first, resumes=True)
+    again = database("3", 250, 260, wrote=260, **SUCCESSOR)
+    look = database("4", 252, 254, **SUCCESSOR)
+    databases = {each.name: each for each in (P, first, second)}
+    assert candidates(databases) == [second.name]
+    assert candidates(databases | {again.name: again, look.name: look}) == [again.name]
 
 
 def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() -> None:

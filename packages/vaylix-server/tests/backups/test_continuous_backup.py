@@ -9,7 +9,6 @@ import math
 import random
 import shutil
 import threading
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from importlib import import_module
 
@@ -17,112 +16,19 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from support.backup_site import health, wait_for_reason
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol import hashes
-from vaylix_server import hookimpl
-from vaylix_server.app import housekeeping
 from vaylix_server.backups.continuous import source, writer
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.errors import SettingsError, StartupError
-from vaylix_server.interfaces import BackupScheme
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 PASSWORD = "a long Password 1"
-
-
-@pytest.fixture(autouse=True)
-def _quick(monkeypatch) -> None:
-    monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.03)
-    monkeypatch.setattr(writer, "SILENCE_SECONDS", 0.5)
-    monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
-
-
-class Site:
-    """A store, its key, and servers that use them. `fault` is called before each upload."""
-
-    def __init__(self, path) -> None:
-        self.path, self.store, self.key = path, path / "store", path / "backup.key"
-        self.key.write_text("ab" * 32 + "\n")
-        self.settings = {
-            "backup_url": str(self.store),
-            "backup_key_file": self.key,
-            "backup_interval_seconds": 1,
-        }
-        self.fault = lambda: None
-
-    @hookimpl
-    def vaylix_backup_stores(self) -> list[BackupScheme]:
-        site = self
-
-        class FaultyStore(DirectoryStore):
-            def put(self, name, chunks) -> None:
-                site.fault()
-                super().put(name, chunks)
-
-        return [BackupScheme(name="faulty", open=lambda _url: FaultyStore(self.store))]
-
-    @asynccontextmanager
-    async def server(self, name="a", **settings):
-        own = Settings(
-            **self.settings | {"backup_url": "faulty://", "disable_auth": True} | settings
-        )
-        async with serve_in_memory(self.path / name, own, extra_plugins=[self]) as running:
-            self.running = running
-            yield await running.handshake()
-
-    async def write(self, client, value: bytes, key=b"k") -> int:
-        """Store a value and wait for its upload; return a time that has it as the last write."""
-        assert await client.ask(vtp.Set(key, value)) == vtp.Ok()
-        time_ms = self.running.server.services.write_path.read_time_ms()
-        await self.uploaded(time_ms)
-        return time_ms
-
-    async def uploaded(self, time_ms: int, chains: int = 1) -> None:
-        async def is_there() -> bool:
-            pieces = self.store.rglob("*.log")
-            later = {path.parent for path in pieces if int(path.name.split("-")[2]) >= time_ms}
-            return len(later) >= chains
-
-        await until(is_there)
-
-    def tool(self, *arguments):
-        variables = {"VAYLIX_BACKUP_URL": str(self.store), "VAYLIX_BACKUP_KEY_FILE": str(self.key)}
-        runner = CliRunner(env=variables)
-        return runner.invoke(backup_tool, list(map(str, arguments)), catch_exceptions=False)
-
-    def restore(self, *flags, name="restored"):
-        shutil.rmtree(self.path / name, ignore_errors=True)
-        return self.tool("restore", "--target-dir", self.path / name / "data", *flags)
-
-    async def restored_value(self, *flags):
-        done = self.restore(*flags)
-        assert done.exit_code == 0, done.output
-        async with serve_in_memory(self.path / "restored", Settings(disable_auth=True)) as running:
-            return (await (await running.handshake()).ask(vtp.Read((b"k",)))).items[0].value
-
-    def pieces_with_writes(self) -> list:
-        first = {path.name.split("-")[1]: path for path in sorted(self.store.rglob("*.log"))[::-1]}
-        return sorted(first.values())
-
-
-@pytest.fixture
-def site(tmp_path) -> Site:
-    return Site(tmp_path)
-
-
-async def health(client) -> dict[str, str]:
-    reply = await client.ask(vtp.Health())
-    return {key.decode(): value.decode() for key, value in reply.pairs}
-
-
-async def wait_for_reason(client, text: str) -> None:
-    async def has_it() -> bool:
-        return text in (await health(client))["reason"]
-
-    await until(has_it)
 
 
 @pytest.mark.medium
@@ -490,6 +396,8 @@ async def test_a_copy_beside_its_original_needs_a_chain_to_be_named(site) -> Non
     for done in (site.restore(), site.tool("verify")):
         assert done.exit_code == 1
         assert "--chain" in done.stderr
+        assert chain in done.stderr
+    assert f"chain {chain}: " in site.tool("list").stdout
     assert await site.restored_value("--chain", chain) == b"original"
 
 
@@ -694,13 +602,19 @@ async def test_a_lost_cluster_begins_again_on_its_first_node_only(site) -> None:
 
         await until(shows_all_lags)
         await site.uploaded(0, chains=3)
+        now_ms = leader.server.services.write_path.read_time_ms
+        before = time_text(time_ms := now_ms())
+        await until(lambda: asyncio.to_thread(lambda: now_ms() > time_ms))
+        assert await leader.ask(vtp.Set(b"k", b"mistake")) == vtp.Ok()
+        await site.uploaded(time_ms, chains=3)
     # Two chains remain.
     min(site.store.rglob("*.base")).write_bytes(b"damaged")
     assert site.tool("history", "k", "--values").stdout.count('value="1"') == 1
     new = LocalCluster(site.path / "new", **site.settings)
     first, second, third = new.nodes
     for node in (first, second):
-        assert site.tool("restore", "--target-dir", node.settings.data_dir).exit_code == 0
+        flags = "--target-dir", node.settings.data_dir, "--to-time", before
+        assert site.tool("restore", *flags).exit_code == 0
     with pytest.raises(StartupError, match="only n1, whose name sorts first"):
         await second.start()
     second.settings = replace(second.settings, data_dir=site.path / "empty")

@@ -8,13 +8,16 @@ clocks of both the nodes and the store. It then *supersedes* the other:
 3. if it was restored from all entries of the other.
 
 If the other was in use beside it for over an hour, it must also outlive the other by that long.
+Unless the other is empty, the two must be related: the winner is an ancestor of the other, or is
+younger and shares an ancestor with it, or both were restored from the same last upload.
+
 So the loss of production does not make an empty replacement, a forgotten copy or a staging server
 the default.
 """
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import combinations, takewhile
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import RestorePointError
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
 _STORE_TICK_MS: Final = 1000
 # A look at a copy, or the move of applications to it, takes at most this long.
 _BRIEF_OVERLAP_MS: Final = 3_600_000
+# A new server logs its state machine version and its administrator.
+_FIRST_ENTRIES: Final = 2
 
 
 class Lifetime:
@@ -55,6 +60,14 @@ class Lifetime:
         self.written_ms = max(
             _written_ms(chains[name], head.origin.first_index) for name, head in heads.items()
         )
+        has_data = self.last_index > _FIRST_ENTRIES or any(origin.has_keys for origin in origins)
+        self.is_empty = not (has_data or self.source or self.written_ms)
+        # Itself, and the databases that its data come from; `lifetimes` adds the indirect ones.
+        self.ancestry = {database.name, self.source} - {""}
+
+    def is_related(self, other: Lifetime) -> bool:
+        """Return whether the data of both come from one database."""
+        return not self.ancestry.isdisjoint(other.ancestry)
 
     def outlives(self, other: Lifetime, by_ms: int = 0) -> bool:
         """Return whether it has uploaded more than `by_ms` after the other had ended."""
@@ -68,6 +81,14 @@ class Lifetime:
         if is_original and other.is_stopped and not other.written_ms:
             # The copy has nothing of its own, so the next upload of the original is not awaited.
             return self.due_ms > other.due_ms
+        if not (
+            other.is_empty
+            or is_copy
+            or self.database.name in other.ancestry
+            or (self.is_related(other) and self.begun_ms >= other.begun_ms)
+            or (self.source and self.origin.restored_from == other.origin.restored_from)
+        ):
+            return False
         is_derived = bool(self.source or self.directories & other.directories)
         # An unrelated database has data of its own, even if it takes no writes.
         used_ms = other.written_ms if is_original or is_copy else other.uploaded_ms
@@ -92,7 +113,11 @@ def _written_ms(chain: Chain, first_index: int) -> int:
 
 def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
     """Return the lifetimes of the databases that have a readable piece."""
-    return {name: Lifetime(database) for name, database in databases.items() if database.heads}
+    lives = {name: Lifetime(database) for name, database in databases.items() if database.heads}
+    for older, younger in combinations(sorted(lives.values(), key=lambda life: life.begun_ms), 2):
+        if younger.source == older.database.name or younger.directories & older.directories:
+            younger.ancestry |= older.ancestry
+    return lives
 
 
 def candidates(databases: Mapping[str, Database]) -> list[str]:
@@ -117,6 +142,14 @@ def likeliest(databases: Mapping[str, Database]) -> list[str]:
         if life.source in originals and not life.outlives(lives[life.source])
     }
     return [name for name in names if name not in copies]
+
+
+def reaching(databases: Mapping[str, Database], time_ms: int, *, other_than: str) -> list[str]:
+    """Return the databases that reach a time: those related to the excluded one, if any."""
+    lives = lifetimes(databases)
+    own = lives.pop(other_than, None)
+    names = [name for name in lives if any(a <= time_ms <= b for a, b in databases[name].spans())]
+    return [name for name in names if own and own.is_related(lives[name])] or names
 
 
 def choose(

@@ -6,7 +6,7 @@ coordination of nonces. All functions block, and hold about a chunk in memory be
 
 from __future__ import annotations
 
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, cast
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 
 CHUNK_BYTES: Final = 1024 * 1024
+# After `has_file` was wrong or has failed, so many checks do without it.
+CHECKS_WITHOUT_HAS_FILE: Final = 100
 _HEAD: Final = "head"
 _BATCHES: Final = "batches"
 
@@ -73,6 +75,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     node_name: str | None = None
     # No file that the node had seen then has a higher uptime.
     seen_uptime_ms: int | None = None
+    has_keys: bool = False
 
     def after(self, restore: RestoreReport | None) -> Origin:
         """Return the same for a directory that a restore may have made."""
@@ -120,6 +123,7 @@ class BackupFiles:
     def __init__(self, store: BackupStore, key: BackupKey) -> None:
         self._store = store
         self.key = key
+        self._checks_by_get = 0
 
     def list(self, prefix: str = "") -> Iterator[StoredFile]:
         """Yield all files of a folder, also foreign ones."""
@@ -141,10 +145,15 @@ class BackupFiles:
             self._store.delete(self.key.path(file))
 
     def exists(self, file: FileName) -> bool:
-        """Return whether a file is there. A store without `has_file` sends its first chunk."""
-        if (has_file := getattr(self._store, "has_file", None)) is not None:
-            with _store_errors("read"):
-                return bool(has_file(self.key.path(file)))
+        """Return whether a file is there. Unless `has_file` finds it, its first chunk is read."""
+        if self._checks_by_get > 0:
+            self._checks_by_get -= 1
+        elif (has_file := getattr(self._store, "has_file", None)) is not None:
+            # A proxy that passes all other requests may refuse HEAD, with any status.
+            with suppress(OSError):
+                if has_file(self.key.path(file)):
+                    return True
+            self._checks_by_get = CHECKS_WITHOUT_HAS_FILE
         try:
             with closing(self.download(file)) as chunks:
                 next(chunks, None)

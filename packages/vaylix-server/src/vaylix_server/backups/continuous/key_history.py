@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import itertools
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from vaylix_server.backups.continuous.deletions import Deletion, Deletions
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
 from vaylix_server.backups.continuous.restore import (
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
     from vaylix_storage.offline import Progress
 
 
+# The state before a smaller deletion is of no use if it lacks the last write of the key.
+_MANY_KEYS: Final = 10
+
+
 class Kind(StrEnum):
     """What has happened. The first two are states: at the first snapshot, and after a gap."""
 
@@ -50,6 +55,8 @@ class Change(NamedTuple):
     time_ms: int
     kind: Kind
     entry: Entry | None
+    # The deletion of many keys that has removed the key, if that began in an earlier batch.
+    deletion: Deletion | None = None
 
 
 class KeyHistory:
@@ -58,6 +65,8 @@ class KeyHistory:
     def __init__(self, files: BackupFiles, key: bytes, progress: Progress) -> None:
         self._files, self._key, self._progress = files, key, progress
         self._entry: Entry | None = None
+        self._deletions = Deletions.around(key)
+        self._created_ms = self._written_ms = -1
         # The last entry that was compared, and the same for the previous chain of a single server.
         self._index = self._previous_index = -1
         self.damage: list[str] = []
@@ -119,10 +128,11 @@ class KeyHistory:
                 yield Change(time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
             self._index, self._entry = base.last_index, entry
         for batch in itertools.chain(first, later):
-            generation, time_ms = table.generation, batch.timestamp_ms
-            apply_batch(machine, batch)
             if batch.last_index <= self._index:
+                apply_batch(machine, batch)
                 continue
+            generation, time_ms = table.generation, batch.timestamp_ms
+            self._deletions.apply(machine, batch)
             self._index, is_cleared = batch.last_index, table.generation != generation
             yield from self._expiry(time_ms)
             # Only a command that names the key, or one on all keys, can change it.
@@ -130,7 +140,25 @@ class KeyHistory:
                 before, self._entry = self._entry, table.find(self._key, time_ms)
                 if self._entry != before:
                     kind = _kind(before, self._entry, is_cleared=is_cleared)
-                    yield Change(time_ms, kind, self._entry)
+                    deletion = self._deletion(time_ms) if kind == Kind.DELETED else None
+                    yield Change(time_ms, kind, self._entry, deletion)
+                    if before is None or is_cleared:
+                        self._created_ms = time_ms
+                    self._written_ms = time_ms
+
+    def _deletion(self, time_ms: int) -> Deletion | None:
+        """Return the earliest deletion under way that the key, which is gone now, belongs to."""
+        own, *wider = self._deletions.under_way()
+        found = [own, *(each for each in wider if each and self._created_ms < each.first_ms)]
+        return min(
+            (
+                each
+                for each in found
+                if each and each.first_ms < time_ms
+                if self._written_ms < each.first_ms or each.key_count >= _MANY_KEYS
+            ),
+            default=None,
+        )
 
     def _expiry(self, time_ms: int) -> Iterator[Change]:
         if self._entry is not None and 0 < self._entry.expires_at_ms <= time_ms:

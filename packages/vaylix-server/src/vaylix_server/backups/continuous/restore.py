@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_server.backups.continuous.catalog import databases_in, is_fork, time_text
+from vaylix_server.backups.continuous.choice import reaching
 from vaylix_server.backups.continuous.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
@@ -30,7 +32,7 @@ from vaylix_storage.logical_backup import BackupHeader
 from vaylix_storage.offline.internal import NewHistory, Section, restore_history
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from vaylix_server.backups.continuous.catalog import Database, Route
@@ -93,12 +95,13 @@ def rebuild(
     chain: str | None,
     wall_ms: Callable[[], int],
     progress: Progress,
-    others: Iterable[Database] = (),
+    others: Sequence[Database] = (),
+    apply: Callable[[StateMachine, Batch], None] | None = None,
 ) -> Restored:
     """Return the state at a time, or the newest; raises StorageError rather than return less.
 
     Revisions also pass those of `others`, which may have served the same applications meanwhile.
-    All databases must have their heads.
+    All databases must have their heads. `apply` takes the place of `apply_batch`.
     """
     offered = database.only(chain)
     usable = offered.serving(time_ms)
@@ -107,13 +110,14 @@ def rebuild(
     other_heads = [head for other in others for head in other.heads.values()]
     damage: list[DamagedFileError] = []
     suspects = find_suspects(files, database)
+    replay = _replay if apply is None else partial(_replay, apply=apply)
     while (route := usable.route_to(time_ms, newest)) is not None:
         legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=chain is not None)
         for leg in legs if chain is None else ():
             refuse_fork(database, leg.base.chain, time_ms)
         used = needed_files(usable, *legs)
         try:
-            machine = _replay(files, used, time_ms, progress)
+            machine = replay(files, used, time_ms, progress)
         except DamagedFileError as error:
             # Without its traceback, which holds the partial state.
             damage.append(error.with_traceback(None))
@@ -132,7 +136,14 @@ def rebuild(
             damage=damage,
             is_suspect=legs[0].base in suspects,
         )
-    raise _out_of_reach(offered, time_ms, damage)
+    refusal, name = _out_of_reach(offered, time_ms, damage), database.name
+    databases = {each.name: each for each in (database, *others)}
+    if time_ms and not damage and (names := reaching(databases, time_ms, other_than=name)):
+        refusal.remedy = (
+            f"--database {' or '.join(names)} has that time, and `vaylix backup list` shows its "
+            f"origin; in {name}, {refusal.remedy}"
+        )
+    raise refusal
 
 
 def install(
@@ -205,18 +216,24 @@ def open_route(
         for section, plain in reader.chunks():
             loader.add(section, plain)
         loader.finish()
+    return machine, read_batches(files, listed, on_read)
+
+
+def read_batches(
+    files: BackupFiles,
+    pieces: Iterable[tuple[FileName, int]],
+    on_read: Callable[[int], None] = lambda _size: None,
+) -> Generator[Batch]:
+    """Yield the batches of pieces, which are given with their sizes."""
 
     def prefetch(piece: FileName, size: int) -> list[bytes] | None:
         # Pieces stay compressed until their turn, so the listed size bounds their memory.
         return list(files.download(piece)) if size <= AHEAD_BYTES else None
 
-    def batches() -> Iterator[Batch]:
-        for piece, size, content in concurrently(prefetch, listed):
-            whole = list(files.batches(piece, size, content.result()))
-            on_read(size)
-            yield from whole
-
-    return machine, batches()
+    for piece, size, content in concurrently(prefetch, pieces):
+        whole = list(files.batches(piece, size, content.result()))
+        on_read(size)
+        yield from whole
 
 
 def apply_batch(machine: StateMachine, batch: Batch) -> None:
@@ -227,7 +244,11 @@ def apply_batch(machine: StateMachine, batch: Batch) -> None:
 
 
 def _replay(
-    files: BackupFiles, needed: Mapping[FileName, int], time_ms: int | None, progress: Progress
+    files: BackupFiles,
+    needed: Mapping[FileName, int],
+    time_ms: int | None,
+    progress: Progress,
+    apply: Callable[[StateMachine, Batch], None] = apply_batch,
 ) -> StateMachine:
     """Replay until an entry is too late. A member that lagged may have named too late a time."""
     total = sum(size for file, size in needed.items() if time_ms is None or file.time_ms <= time_ms)
@@ -236,7 +257,7 @@ def _replay(
     for batch in batches:
         if time_ms is not None and batch.timestamp_ms > time_ms:
             break
-        apply_batch(machine, batch)
+        apply(machine, batch)
     return machine
 
 

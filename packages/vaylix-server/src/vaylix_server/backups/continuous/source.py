@@ -38,6 +38,7 @@ class Position(NamedTuple):
     is_current: bool
     wall_ms: int
     source_revision: int | None
+    has_keys: bool = False
 
 
 class Source(Protocol):
@@ -73,6 +74,7 @@ def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current:
         is_current,
         wall_ms,
         None if revision is msgspec.UNSET else revision,
+        machine.keyspace.table.entry_count > 0,
     )
 
 

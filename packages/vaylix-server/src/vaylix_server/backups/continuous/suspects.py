@@ -75,10 +75,12 @@ def avoid_suspects(
         legs.insert(0, reaching[-1])
     if is_forced:
         return [route]
+    ends = [each.last.time_ms for each in routes if each.base not in suspects]
+    last_ms = max((end_ms for end_ms in ends if end_ms < route.base.time_ms), default=None)
+    earlier = "" if last_ms is None else f"choose --to-time {time_text(last_ms)} or earlier, or "
     raise RestorePointError(
         "this point needs a snapshot of a node whose data differed from those of its cluster",
-        remedy=f"choose a --to-time before {time_text(route.base.time_ms)}, or accept data that "
-        f"may be wrong with --chain {route.base.chain}",
+        remedy=f"{earlier}accept data that may be wrong with --chain {route.base.chain}",
     )
 
 

@@ -13,9 +13,12 @@ import msgspec
 
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
+from vaylix_protocol.grammar import escape_controls
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.choice import candidates, choose, lifetimes
+from vaylix_server.backups.continuous.deletions import Deletions
+from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
 from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.names import read_key
@@ -37,18 +40,17 @@ from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import KeyringError, RestorePointError
-from vaylix_storage.internal import SHARD_COUNT
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.choice import Lifetime
+    from vaylix_server.backups.continuous.deletions import Deletion
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.key_history import Change
     from vaylix_server.backups.continuous.restore import Restored
-    from vaylix_storage import Entry, Keyspace
 
 
 _FRESH_SECONDS: Final = 600
@@ -99,23 +101,23 @@ def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
         databases = _databases(files)
     lives, current = lifetimes(databases), candidates(databases)
     for name, database in databases.items():
-        emit(f"database {name}")
+        _emit(f"database {name}")
         for successor, life in lives.items():
             if name in lives and life.resumes(lives[name]):
-                emit(f"  ended, and was restored as {successor}")
+                _emit(f"  ended, and was restored as {successor}")
         if not files.key.opens(name):
-            emit("  written with another key")
+            _emit("  written with another key")
         for span in database.spans():
-            emit(f"  restorable from {time_text(span.first_ms)} to {time_text(span.last_ms)}")
+            _emit(f"  restorable from {time_text(span.first_ms)} to {time_text(span.last_ms)}")
         if name in lives:
             _show_lifetime(lives[name])
         if len(databases) > 1 and current == [name]:
-            emit("  the default, since it has outlived the others")
+            _emit("  the default, since it has outlived the others")
         for chain_name, chain in database.chains.items():
             last = chain.last_piece
             size = sum(size for _, size in chain.files())
             gaps = ", files are missing" if chain.missing_serials() or chain.orphans() else ""
-            emit(
+            _emit(
                 f"  chain {chain_name}: {time_text(chain.begun_ms)} to "
                 f"{time_text(max(last.time_ms, chain.begun_ms))}, up to entry {last.last_index}, "
                 f"{size} bytes{gaps}"
@@ -148,7 +150,7 @@ def verify_command(
         damage = find_damage(files, chosen, restored, progress())
         _show(restored)
         for line in damage:
-            click.echo(f"unusable: {line}", err=True)
+            _say(f"unusable: {line}")
         if damage:
             click.echo("the newest state can be restored, but some earlier times may not", err=True)
             sys.exit(EXIT_CORRUPT)
@@ -195,31 +197,26 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         files = _open(backup_url, backup_key_file)
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
-        databases = _databases(files)
-        chosen = _choose(files, databases, database)
-        restored = rebuild(
-            files,
-            chosen,
-            time_ms=time_ms,
-            chain=chain,
-            wall_ms=now_ms,
-            progress=progress(),
-            others=[other for other in databases.values() if other is not chosen],
-        )
+        deletions = Deletions(b"", until_ms=time_ms)
+        restored = _rebuild(files, database, chain, time_ms, deletions)
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
     _note_damage(restored)
     if replaced is not None:
-        click.echo(f"the old target is kept in {replaced}", err=True)
+        _say(f"the old target is kept in {replaced}")
     _show(restored)
-    click.echo(f"restored the state of {time_text(restored.time_ms)} into {target_dir}", err=True)
+    _warn_if_within(deletions.interrupted(files, restored))
+    _say(f"restored the state of {time_text(restored.time_ms)} into {target_dir}")
 
 
 @backup.command("export")
 @_store_options
 @_time_option
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
+@click.option(
+    "--with-holders", is_flag=True, help="Also held locks, and sessions of the HTTP port."
+)
 @_database_option
 @_chain_option
 def export_command(
@@ -228,6 +225,7 @@ def export_command(
     backup_key_file: Path | None,
     to_time: str | None,
     prefix: str,
+    with_holders: bool,
     database: str | None,
     chain: str | None,
 ) -> None:
@@ -238,19 +236,22 @@ def export_command(
     time_ms = None if to_time is None else parse_time(to_time)
     with errors_reported():
         files = _open(backup_url, backup_key_file)
-        chosen = _choose(files, _databases(files), database)
-        restored = rebuild(
-            files, chosen, time_ms=time_ms, chain=chain, wall_ms=now_ms, progress=progress()
-        )
+        deletions = Deletions(os.fsencode(prefix), until_ms=time_ms)
+        restored = _rebuild(files, database, chain, time_ms, deletions)
     _note_damage(restored)
     _warn_if_suspect(restored)
-    count = 0
-    for key, entry in _entries(restored.machine.keyspace, os.fsencode(prefix), restored.time_ms):
+    keyspace, count, left_out = restored.machine.keyspace, 0, 0
+    for key, entry in entries(keyspace, os.fsencode(prefix), restored.time_ms):
+        if not with_holders and belongs_to_holder(keyspace, key, entry, restored.time_ms):
+            left_out += 1
+            continue
         expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-        emit(encode_line(key, entry.value, entry.kind, expires_at_ms))
+        _emit(encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
         count += 1
-    keys = "1 key" if count == 1 else f"{count} keys"
-    click.echo(f"exported {keys} of {chosen.name} as of {time_text(restored.time_ms)}", err=True)
+    if left_out:
+        _note(f"left out {_keys(left_out)} of held locks and sessions; --with-holders prints them")
+    _warn_if_within(deletions.interrupted(files, restored))
+    _say(f"exported {_keys(count)} of {restored.database.name} as of {time_text(restored.time_ms)}")
 
 
 @backup.command("history")
@@ -280,26 +281,46 @@ def history_command(
             if sys.stderr.isatty():
                 # Erases the progress bar.
                 click.echo("\x1b[K", err=True, nl=False)
-            emit(_change_line(change, has_value=values))
+            _emit(_change_line(change, has_value=values))
     for line in history.damage:
-        click.echo(f"unusable: {line}", err=True)
+        _say(f"unusable: {line}")
     if history.damage:
         click.echo("changes may be missing; `vaylix backup verify` checks all files", err=True)
         sys.exit(EXIT_CORRUPT)
 
 
-def _entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[bytes, Entry]]:
-    for shard in range(SHARD_COUNT):
-        for key in keyspace.table.keys_in(shard):
-            if key.startswith(prefix) and (entry := keyspace.table.find(key, time_ms)) is not None:
-                yield key, entry
+def _emit(line: str) -> None:
+    # Values and names come from clients and nodes. The escapes are those of JSON.
+    emit(escape_controls(line).encode(errors="backslashreplace"))
+
+
+def _say(line: str) -> None:
+    click.echo(escape_controls(line), err=True)
+
+
+def _warn_if_within(deletion: Deletion | None) -> None:
+    if deletion is not None:
+        _say(
+            "warning: this time is in the middle of a deletion, which had removed "
+            f"{_keys(deletion.key_count)} by then; {_state_before(deletion.first_ms)}"
+        )
+
+
+def _state_before(time_ms: int) -> str:
+    return f"the state before is --to-time {time_text(time_ms - 1)}"
+
+
+def _keys(count: int) -> str:
+    return "1 key" if count == 1 else f"{count} keys"
 
 
 def _change_line(change: Change, *, has_value: bool) -> str:
-    time_ms, kind, entry = change
+    time_ms, kind, entry, deletion = change
     line = f"{time_text(time_ms)} {kind}"
+    if deletion is not None:
+        line += f"; its deletion had removed {_keys(deletion.key_count)} by then"
     if kind in {Kind.DELETED, Kind.CLEARED}:
-        line += f"; the state before is --to-time {time_text(time_ms - 1)}"
+        line += f"; {_state_before(time_ms if deletion is None else deletion.first_ms)}"
     elif entry is not None:
         line += f" revision={entry.revision} bytes={len(entry.value)}"
         if entry.kind == hashes.KIND:
@@ -332,7 +353,7 @@ def _open(url: str | None, key_file: Path | None) -> BackupFiles:
 
 
 def _note(text: str) -> None:
-    click.echo(f"note: {text}", err=True)
+    _say(f"note: {text}")
 
 
 def _databases(files: BackupFiles) -> dict[str, Database]:
@@ -367,20 +388,41 @@ def _choose(
     return chosen
 
 
+def _rebuild(
+    files: BackupFiles,
+    name: str | None,
+    chain: str | None,
+    time_ms: int | None,
+    deletions: Deletions,
+) -> Restored:
+    databases = _databases(files)
+    chosen = _choose(files, databases, name)
+    return rebuild(
+        files,
+        chosen,
+        time_ms=time_ms,
+        chain=chain,
+        wall_ms=now_ms,
+        progress=progress(),
+        others=[other for other in databases.values() if other is not chosen],
+        apply=None if time_ms is None else deletions.apply,
+    )
+
+
 def _show_lifetime(life: Lifetime) -> None:
     point = f" as of {life.origin.restored_time}" if life.origin.restored_time else ""
-    emit(
+    _emit(
         f"  origin: restored from {life.source}{point}"
         if life.source
         else "  origin: not a restore"
     )
-    emit(f"  nodes: {', '.join(life.nodes)}")
-    emit(
+    _emit(f"  nodes: {', '.join(life.nodes)}")
+    _emit(
         f"  last write: by {time_text(life.written_ms)}"
         if life.written_ms
         else "  last write: none in this backup"
     )
-    emit(f"  last upload: {time_text(life.uploaded_ms)}{', at a stop' if life.is_stopped else ''}")
+    _emit(f"  last upload: {time_text(life.uploaded_ms)}{', at a stop' if life.is_stopped else ''}")
 
 
 def _check_age(restored: Restored, listed_ms: int) -> None:
@@ -402,9 +444,9 @@ def _check_age(restored: Restored, listed_ms: int) -> None:
 def _show(restored: Restored) -> None:
     machine = restored.machine
     _warn_if_suspect(restored)
-    emit(f"database={restored.database.name}")
-    emit(f"chain={restored.chain}")
-    emit(f"time={time_text(restored.time_ms)}")
-    emit(f"sequence={machine.last_applied}")
-    emit(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
-    emit(f"users={len(machine.access.users)}")
+    _emit(f"database={restored.database.name}")
+    _emit(f"chain={restored.chain}")
+    _emit(f"time={time_text(restored.time_ms)}")
+    _emit(f"sequence={machine.last_applied}")
+    _emit(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
+    _emit(f"users={len(machine.access.users)}")

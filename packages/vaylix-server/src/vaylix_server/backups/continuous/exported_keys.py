@@ -1,0 +1,50 @@
+"""Which keys of a restored state `vaylix backup export` prints.
+
+An export is imported into a running server, where a holder of that time may have released its lock
+since. Nobody would release it again, so the holders are left out.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER, LOCK, META, SESSIONS, Lock
+from vaylix_storage.internal import SHARD_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from vaylix_storage import Entry, Keyspace
+
+
+class _Session(msgspec.Struct):
+    deletes_keys: bool
+
+
+def entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[bytes, Entry]]:
+    """Yield the live keys with a prefix."""
+    # The client takes over a free HTTP lock only if `K␛meta` was not written before `K`.
+    for is_meta in (False, True):
+        for shard in range(SHARD_COUNT):
+            for key in keyspace.table.keys_in(shard):
+                is_wanted = key.startswith(prefix) and key.endswith(META) == is_meta
+                if is_wanted and (entry := keyspace.table.find(key, time_ms)) is not None:
+                    yield key, entry
+
+
+def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int) -> bool:
+    """Return whether a key is a held lock or a session, or would be deleted with its session."""
+    if key.endswith(LOCK) or key.startswith(SESSIONS):
+        return True
+    if entry.expires_at_ms and CLIENT_LOCK_OWNER.match(entry.value):
+        return True
+    if lock := keyspace.table.value(key.removesuffix(META) + LOCK, time_ms):
+        # Other ports can write any value into these keys.
+        with suppress(ValueError, msgspec.DecodeError, RecursionError):
+            name = SESSIONS + msgspec.json.decode(lock, type=Lock).session.encode()
+            record = keyspace.table.value(name, time_ms) or b""
+            return msgspec.json.decode(record, type=_Session).deletes_keys
+    return False

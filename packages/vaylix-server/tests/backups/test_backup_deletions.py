@@ -1,0 +1,167 @@
+"""The time before a deletion of many keys, in logs whose times the test chooses."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+import pytest
+
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.deletions import LOOKBACK_MS, OWN_PAUSE_MS, WIDER_PAUSE_MS
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.builtin.backup_directory import DirectoryStore
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
+from vaylix_storage import Batch, BatchKind
+from vaylix_storage import commands as c
+
+pytestmark = pytest.mark.medium
+
+# When the mistake begins, in ms since the first write.
+BEGIN = 30_000
+KEYS = [b"app/config/%d" % number for number in range(60)]
+
+
+async def back_up(site, keys, *events) -> int:
+    """Back up a log that stores keys, and then has pairs of time and command; return its time 0."""
+    async with site.server():
+        await site.uploaded(0)
+    files = BackupFiles(DirectoryStore(site.store), read_key(site.key))
+    (database,) = read_databases(files).values()
+    ((name, chain),) = database.chains.items()
+    last, batches = chain.last_piece, []
+    index, zero_ms = last.last_index, last.time_ms + 1000
+    events = sorted([(0, c.MSet(tuple((key, b"v") for key in keys))), *events], key=lambda e: e[0])
+    for at, group in groupby(events, lambda event: event[0]):
+        commands = [command for _, command in group]
+        count = len(commands)
+        payload = join_payload(0, [("", count)], count, [encode_items(commands)])
+        fields = {"count": count, "term": 0, "kind": BatchKind.KEYSPACE, "payload": payload}
+        batches.append(Batch.create(first_index=index + 1, timestamp_ms=zero_ms + at, **fields))
+        index += count
+    piece = last._replace(serial=last.serial + 1, last_index=index, time_ms=zero_ms + 10**7)
+    files.put(piece, files.seal_piece(piece, database.heads[name], [batches]))
+    return zero_ms
+
+
+def deleting(keys, size, step_ms, first_ms=BEGIN):
+    pages = [tuple(keys[start : start + size]) for start in range(0, len(keys), size)]
+    return [(first_ms + number * step_ms, c.Del(page)) for number, page in enumerate(pages)]
+
+
+def each_20_ms(make):
+    return [(at, make(at)) for at in range(BEGIN - 4005, BEGIN + 2000, 20)]
+
+
+def named_time(site, key: bytes) -> str:
+    return site.tool("history", key.decode()).stdout.split()[-1]
+
+
+JOBS = [b"app/jobs/%d" % at for at in range(BEGIN - 8005, BEGIN + 2000, 20)]
+DELETIONS = {
+    "pages": deleting(KEYS, 20, 3),
+    "a failover between pages": deleting(KEYS, 20, OWN_PAUSE_MS),
+    "a loop": deleting(KEYS, 1, 1),
+    "a loop that sleeps": deleting(KEYS, 1, 3000),
+    "transactions": [(at, c.Exec((c.GetDel(each.keys[0]),))) for at, each in deleting(KEYS, 1, 5)],
+    "expiries of 0": [(at, c.Expire(each.keys[0], 0)) for at, each in deleting(KEYS, 1, 5)],
+}
+OTHERS = {
+    "a writer of many keys": [
+        (at, c.MSet(tuple((b"app/new/%d/%d" % (at, n), b"") for n in range(30))))
+        for at in range(BEGIN - 5, BEGIN + 70)
+    ],
+    "a writer of the prefix": each_20_ms(lambda at: c.Set(b"app/config/new%d" % at, b"")),
+    "a counter": [(at, c.Incr(b"app/config/hits")) for at in range(BEGIN - 50, BEGIN + 70)],
+    "a lock": each_20_ms(lambda at: c.Del((b"app/l",)) if at // 20 % 2 else c.Set(b"app/l", b"")),
+    "a queue with a backlog": [
+        *each_20_ms(lambda at: c.Set(b"app/jobs/%d" % at, b"")),
+        *[
+            (at + 10, each)
+            for at, each in each_20_ms(lambda at: c.Del((b"app/jobs/%d" % (at - 4000),)))
+        ],
+    ],
+    "an earlier delete": [(BEGIN - 1500, c.Del((JOBS[0],)))],
+    "an earlier cleanup": deleting(JOBS[:100], 50, 1, BEGIN - WIDER_PAUSE_MS - 2),
+    "keys that expire": [
+        (BEGIN - 2000, c.Expire(key, 1000 + 9 * n)) for n, key in enumerate(JOBS[:200])
+    ],
+}
+
+
+@pytest.mark.parametrize("kind", DELETIONS)
+async def test_each_key_names_the_time_before_the_deletion_and_later_times_warn(site, kind) -> None:
+    zero_ms = await back_up(site, KEYS, *DELETIONS[kind])
+    before, end_ms = time_text(zero_ms + BEGIN - 1), zero_ms + DELETIONS[kind][-1][0]
+    assert {named_time(site, key) for key in (KEYS[0], KEYS[30], KEYS[-1])} == {before}
+    for time in (before, time_text(zero_ms + BEGIN), time_text(end_ms - 1), time_text(end_ms)):
+        said = site.tool("export", "--prefix=app/", "--to-time", time).stderr
+        is_within = before < time < time_text(end_ms)
+        assert (f"the state before is --to-time {before}" in said) == is_within
+
+
+@pytest.mark.parametrize("other", OTHERS)
+async def test_other_writers_neither_hide_a_deletion_nor_move_its_time(site, other) -> None:
+    last_write = BEGIN - 200, c.Set(KEYS[40], b"last")
+    await back_up(site, KEYS + JOBS[:200], last_write, *DELETIONS["a loop"], *OTHERS[other])
+    exported = site.exported("--to-time", named_time(site, KEYS[-1]))
+    assert exported.keys() >= {key.decode() for key in KEYS}
+    assert exported[KEYS[40].decode()] == "last"
+
+
+@pytest.mark.parametrize("parent", [b"", b"app/"])
+async def test_a_deletion_is_found_from_a_key_that_is_unlike_the_others(site, parent) -> None:
+    keys = [*(parent + b"user:%d" % number for number in range(59)), parent + b"mail/host"]
+    writer = [(at, c.Set(b"new%d" % at, b"")) for at in range(BEGIN, BEGIN + 60) if parent]
+    zero_ms = await back_up(site, keys, *deleting(keys, 1, 1), *writer)
+    assert named_time(site, keys[-1]) == time_text(zero_ms + BEGIN - 1)
+
+
+# What precedes the deletion of the last key at `BEGIN`, and the first time that belongs to that.
+EARLIER = {
+    "a long pause": (deleting(KEYS[:20], 20, 0, BEGIN - OWN_PAUSE_MS - 1), BEGIN),
+    "a delete, and then the last write": (
+        [(BEGIN - 20, c.Del((KEYS[0],))), (BEGIN - 10, c.Set(KEYS[-1], b"last"))],
+        BEGIN,
+    ),
+    "a delete before a much larger one": (
+        [(BEGIN - 3000, c.Del((KEYS[0],))), *deleting(KEYS[1:31], 30, 0, BEGIN - 5)],
+        BEGIN - 5,
+    ),
+    "a write in the middle": (
+        [*deleting(KEYS[:20], 20, 0, BEGIN - 20), (BEGIN - 10, c.Set(KEYS[-1], b"last"))],
+        BEGIN - 20,
+    ),
+    "a deletion that was undone": (
+        [*deleting(KEYS, 60, 0, BEGIN - 20), *((BEGIN - 10, c.Set(key, b"")) for key in KEYS)],
+        BEGIN,
+    ),
+    "a clear": ([(BEGIN - 20, c.Clear()), (BEGIN - 10, c.Set(KEYS[-1], b"last"))], BEGIN),
+}
+
+
+@pytest.mark.parametrize("earlier", EARLIER)
+async def test_which_earlier_deletes_belong_to_a_deletion(site, earlier) -> None:
+    events, first_ms = EARLIER[earlier]
+    zero_ms = await back_up(site, KEYS, *events, (BEGIN, c.Del((KEYS[-1],))))
+    assert named_time(site, KEYS[-1]) == time_text(zero_ms + first_ms - 1)
+
+
+async def test_a_restore_warns_too_and_an_export_of_other_keys_does_not(site) -> None:
+    zero_ms = await back_up(site, [*KEYS, b"k"], *DELETIONS["pages"])
+    middle = "--to-time", time_text(zero_ms + BEGIN)
+    for done in (site.restore(*middle), site.tool("export", *middle)):
+        assert "middle of a deletion, which had removed 20 keys" in done.stderr
+    assert "keys=41" in site.restore(*middle).stdout
+    assert "warning" not in site.tool("export", "--prefix=k", *middle).stderr
+
+
+async def test_the_warnings_lead_to_the_begin_of_a_deletion_that_took_hours(site) -> None:
+    keys = [b"key%d" % number for number in range(2 * LOOKBACK_MS // OWN_PAUSE_MS)]
+    zero_ms = await back_up(site, keys, *deleting(keys, 1, OWN_PAUSE_MS))
+    times = [time_text(zero_ms + BEGIN + 3 * LOOKBACK_MS // 2)]
+    while "warning" in (said := site.tool("export", "--prefix=key", "--to-time", times[-1]).stderr):
+        times.append(said.split("--to-time ")[1].split()[0])
+    assert times[2:] == [named_time(site, keys[-1])] == [time_text(zero_ms + BEGIN - 1)]

@@ -1,0 +1,225 @@
+"""The remedies of the continuous backup: each test takes its steps from the printed text."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.backup_site import health, wait_for_reason
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from support.local_cluster import LocalCluster, until
+from vaylix_server.backups.continuous import files
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.backups.continuous.suspects import mark_suspects
+from vaylix_server.builtin.backup_directory import DirectoryStore
+from vaylix_server.errors import SettingsError
+from vaylix_server.interfaces import PermanentStoreError
+
+pytestmark = pytest.mark.medium
+
+
+def flag_in(done, name: str) -> str:
+    """Return the first value of a flag that a failed command proposes, as one argument."""
+    assert done.exit_code != 0, done.output
+    return re.search(rf"--{name} [\w.:-]*\d[\w.:-]*", done.stderr)[0].replace(" ", "=")
+
+
+def listed_database(site, text: str) -> str:
+    """Return the database that `list` shows with a text."""
+    (block,) = [each for each in site.tool("list").stdout.split("database ") if text in each]
+    return block.split()[0]
+
+
+@pytest.mark.parametrize("past", ["young", "restored", "only a snapshot"])
+async def test_every_command_asks_rather_than_take_an_older_staging_server(site, past) -> None:
+    async with site.server("staging") as staging:
+        await site.write(staging, b"staging")
+        running = site.running
+        off = {"backup_url": None, "backup_key_file": None} if past == "only a snapshot" else {}
+        async with site.server("production", **off) as client:
+            assert await client.ask(vtp.Set(b"k", b"production")) == vtp.Ok()
+        if past == "restored":
+            name = listed_database(site, str(site.path / "production"))
+            assert site.restore("--database", name, name="again").exit_code == 0
+        node = "again" if past == "restored" else "production"
+        if past != "young":
+            async with site.server(node):
+                pass
+        site.running = running
+        await site.write(staging, b"staging")
+    for done in (site.restore(), *map(site.tool, ("verify", "export")), site.tool("history", "k")):
+        assert (done.exit_code, done.stdout) == (1, "")
+        assert "`vaylix backup list` shows their origins, nodes" in done.stderr
+        assert done.stderr.endswith("name one of them with --database\n")
+    assert "the default" not in site.tool("list").stdout
+    name = listed_database(site, str(site.path / node))
+    assert await site.restored_value("--database", name) == b"production"
+    # The reference: delete the folder of a database that is not needed.
+    shutil.rmtree(site.store / listed_database(site, str(site.path / "staging")))
+    assert await site.restored_value() == b"production"
+
+
+async def test_an_empty_server_that_has_used_the_url_is_not_in_the_way(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+        running = site.running
+        async with site.server("stray", disable_auth=False):
+            await site.uploaded(0, chains=2)
+        site.running = running
+        await site.write(client, b"2")
+    assert await site.restored_value() == b"2"
+
+
+async def test_a_second_restore_names_the_database_that_has_the_time(site) -> None:
+    async with site.server() as client:
+        times = [time_text(await site.write(client, value)) for value in (b"0", b"1", b"2")]
+    assert site.restore("--to-time", times[2], name="b").exit_code == 0
+    async with site.server("b") as client:
+        await site.write(client, b"3")
+    again = "--to-time", times[1]
+    for done in (site.restore(*again), site.tool("export", *again)):
+        assert await site.restored_value(*again, flag_in(done, "database")) == b"1"
+    assert "has that time" not in site.restore("--to-time", "2001-01-01T00:00Z").stderr
+
+
+async def test_the_first_time_that_a_refusal_names_restores(site) -> None:
+    async with site.server(backup_url=None, backup_key_file=None) as client:
+        assert await client.ask(vtp.Set(b"k", b"first")) == vtp.Ok()
+    async with site.server() as client:
+        await site.uploaded(0)
+        await site.write(client, b"", b"other")
+    first = flag_in(site.restore("--to-time", "2001-01-01T00:00Z"), "to-time")
+    assert await site.restored_value(first) == b"first"
+
+
+async def test_an_unknown_database_or_chain_leads_to_the_right_name(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    database = site.restore("--database=x").stderr.split("name one of ")[1].strip()
+    assert "`vaylix backup list` shows the chains" in site.restore("--chain=x").stderr
+    chain = re.search(r"chain (\S+):", site.tool("list").stdout)[1]
+    assert await site.restored_value("--database", database, "--chain", chain) == b"1"
+
+
+async def test_both_ways_around_the_snapshots_of_a_diverged_node_restore(site) -> None:
+    alone = {"replication_election_timeout_min_ms": 150, "replication_election_timeout_max_ms": 160}
+    cluster = LocalCluster(site.path, 1, **site.settings, **alone)
+    (node,) = cluster.nodes
+    on = node.settings
+    for number in range(3):
+        async with cluster:
+            await cluster.roles()
+            await site.uploaded(0, chains=number + 1)
+            assert await node.ask(vtp.Set(b"k", b"%d" % number)) == vtp.Ok()
+            await site.uploaded(node.server.services.write_path.read_time_ms())
+            cluster_id = node.server.services.cluster.cluster_id
+        if number == 0:
+            # No backup has this write, so the later chains cannot continue the first.
+            node.settings = replace(on, backup_url=None, backup_key_file=None)
+            async with cluster:
+                await cluster.roles()
+                assert await node.ask(vtp.Set(b"k", b"lost")) == vtp.Ok()
+            node.settings = on
+    store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
+    (database,) = read_databases(store).values()
+    _, head, _ = (database.heads[name] for name in database.chains)
+    mark_suspects(store, (head.origin.node_id, cluster_id), range(head.origin.first_index, 10**6))
+    refusal = site.restore()
+    assert await site.restored_value(flag_in(refusal, "chain")) == b"2"
+    assert await site.restored_value(flag_in(refusal, "to-time")) == b"0"
+
+
+@pytest.mark.parametrize("way", ["put them back", "restart the node to accept the loss"])
+async def test_each_way_ends_the_report_of_lost_history(site, way) -> None:
+    async with site.server(backup_window_seconds=8) as client:
+        await site.uploaded(0)
+        time = time_text(await site.write(client, b"1"))
+        await site.write(client, b"2")
+        (chain,) = site.store.glob("*/*")
+        copy = chain.rename(site.path / "copy")
+        await wait_for_reason(client, way)
+        if way == "put them back":
+            shutil.copytree(copy, chain, dirs_exist_ok=True)
+            await wait_for_reason(client, "none")
+            assert await site.restored_value("--to-time", time) == b"1"
+    async with site.server() as client:
+        await site.write(client, b"", b"other")
+        assert (await health(client))["reason"] == "none"
+    assert site.tool("verify").exit_code == 0
+    assert await site.restored_value() == b"2"
+
+
+async def test_the_steps_after_a_node_had_another_key_end_the_report(site) -> None:
+    (wrong := site.path / "wrong.key").write_text("cd" * 32)
+    async with site.server(backup_key_file=wrong) as client:
+        await site.write(client, b"old")
+    assert "pass the --backup-key-file that its servers had" in site.restore().stderr
+    assert await site.restored_value("--backup-key-file", wrong) == b"old"
+    # The node has the right key now, which alone does not end the report.
+    async with site.server(backup_window_seconds=2) as client:
+        await site.write(client, b"new")
+        await wait_for_reason(client, "move away the folders that `vaylix backup list` shows with")
+        (site.store / listed_database(site, "another key")).rename(site.path / "moved")
+        await wait_for_reason(client, "none")
+    assert await site.restored_value() == b"new"
+
+
+async def test_the_command_that_a_start_names_makes_a_key_that_restores(site) -> None:
+    with pytest.raises(SettingsError) as refusal:
+        await site.server(backup_key_file=None).__aenter__()
+    site.key.unlink()
+    command = re.search("`(.*)`", str(refusal.value))[1]
+    subprocess.run(["sh", "-c", command], cwd=site.path, check=True)  # noqa: ASYNC221
+    async with site.server() as client:
+        await site.write(client, b"1")
+    assert await site.restored_value() == b"1"
+
+
+async def test_the_next_start_uploads_what_a_stop_could_not(site) -> None:
+    def fail() -> None:
+        raise PermissionError("denied")
+
+    async with site.server() as client:
+        await site.write(client, b"1")
+        site.fault = fail
+        await wait_for_reason(client, "check --backup-url, and the store's credentials")
+        assert await client.ask(vtp.Set(b"k", b"2")) == vtp.Ok()
+    assert "lacks the last writes until its next start" in site.running.output.getvalue()
+    site.fault = lambda: None
+    async with site.server():
+        await site.uploaded(0, chains=2)
+    assert await site.restored_value() == b"2"
+
+
+@pytest.mark.parametrize("answer", [PermissionError, PermanentStoreError, OSError, False])
+async def test_the_backup_does_without_a_has_file_that_a_proxy_spoils(
+    site, monkeypatch, answer
+) -> None:
+    def has_file(_store, _name) -> bool:
+        uploads_at_call.append(len(uploads))
+        if answer:
+            raise answer("the proxy refuses HEAD")
+        return False
+
+    async def has_asked_again() -> bool:
+        return len(uploads_at_call) > 1
+
+    uploads, uploads_at_call = [], []
+    site.fault = lambda: uploads.append(None)
+    monkeypatch.setattr(DirectoryStore, "has_file", has_file)
+    monkeypatch.setattr(files, "CHECKS_WITHOUT_HAS_FILE", 6)
+    async with site.server() as client:
+        await site.write(client, b"1")
+        await until(has_asked_again)
+        assert uploads_at_call[1] - uploads_at_call[0] >= 3
+        assert (await health(client))["reason"] == "none"
+        assert await site.restored_value() == b"1"
+        site.store.rename(site.path / "unmounted")
+        await wait_for_reason(client, "backup_history_lost")

@@ -1,0 +1,114 @@
+"""Servers in this process with a continuous backup, and `vaylix backup` on their store."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.local_cluster import until
+from vaylix_server import hookimpl
+from vaylix_server.app import housekeeping
+from vaylix_server.backups.continuous import writer
+from vaylix_server.builtin.backup_directory import DirectoryStore
+from vaylix_server.cli.tools import backup as backup_tool
+from vaylix_server.interfaces import BackupScheme
+from vaylix_server.settings import Settings
+from vaylix_server.testing import serve_in_memory
+
+
+class Site:
+    """A store, its key, and servers that use them. `fault` is called before each upload."""
+
+    def __init__(self, path) -> None:
+        self.path, self.store, self.key = path, path / "store", path / "backup.key"
+        self.key.write_text("ab" * 32 + "\n")
+        self.settings = {
+            "backup_url": str(self.store),
+            "backup_key_file": self.key,
+            "backup_interval_seconds": 1,
+        }
+        self.fault = lambda: None
+
+    @hookimpl
+    def vaylix_backup_stores(self) -> list[BackupScheme]:
+        site = self
+
+        class FaultyStore(DirectoryStore):
+            def put(self, name, chunks) -> None:
+                site.fault()
+                super().put(name, chunks)
+
+        return [BackupScheme(name="faulty", open=lambda _url: FaultyStore(self.store))]
+
+    @asynccontextmanager
+    async def server(self, name="a", **settings):
+        own = Settings(
+            **self.settings | {"backup_url": "faulty://", "disable_auth": True} | settings
+        )
+        async with serve_in_memory(self.path / name, own, extra_plugins=[self]) as running:
+            self.running = running
+            yield await running.handshake()
+
+    async def write(self, client, value: bytes, key=b"k") -> int:
+        """Store a value and wait for its upload; return a time that has it as the last write."""
+        assert await client.ask(vtp.Set(key, value)) == vtp.Ok()
+        time_ms = self.running.server.services.write_path.read_time_ms()
+        await self.uploaded(time_ms)
+        return time_ms
+
+    async def uploaded(self, time_ms: int, chains: int = 1) -> None:
+        async def is_there() -> bool:
+            pieces = self.store.rglob("*.log")
+            later = {path.parent for path in pieces if int(path.name.split("-")[2]) >= time_ms}
+            return len(later) >= chains
+
+        await until(is_there)
+
+    def tool(self, *arguments):
+        variables = {"VAYLIX_BACKUP_URL": str(self.store), "VAYLIX_BACKUP_KEY_FILE": str(self.key)}
+        runner = CliRunner(env=variables)
+        return runner.invoke(backup_tool, list(map(str, arguments)), catch_exceptions=False)
+
+    def exported(self, *flags) -> dict[str, str]:
+        done = self.tool("export", *flags)
+        assert done.exit_code == 0, done.output
+        return {line["key"]: line["value"] for line in map(json.loads, done.stdout.splitlines())}
+
+    def restore(self, *flags, name="restored"):
+        shutil.rmtree(self.path / name, ignore_errors=True)
+        return self.tool("restore", "--target-dir", self.path / name / "data", *flags)
+
+    async def restored_value(self, *flags):
+        done = self.restore(*flags)
+        assert done.exit_code == 0, done.output
+        async with serve_in_memory(self.path / "restored", Settings(disable_auth=True)) as running:
+            return (await (await running.handshake()).ask(vtp.Read((b"k",)))).items[0].value
+
+    def pieces_with_writes(self) -> list:
+        first = {path.name.split("-")[1]: path for path in sorted(self.store.rglob("*.log"))[::-1]}
+        return sorted(first.values())
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch) -> Site:
+    monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.03)
+    monkeypatch.setattr(writer, "SILENCE_SECONDS", 0.5)
+    monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
+    return Site(tmp_path)
+
+
+async def health(client) -> dict[str, str]:
+    reply = await client.ask(vtp.Health())
+    return {key.decode(): value.decode() for key, value in reply.pairs}
+
+
+async def wait_for_reason(client, text: str) -> None:
+    async def has_it() -> bool:
+        return text in (await health(client))["reason"]
+
+    await until(has_it)
