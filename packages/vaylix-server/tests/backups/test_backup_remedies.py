@@ -54,7 +54,8 @@ async def test_every_command_asks_rather_than_take_an_older_staging_server(site,
                 pass
         site.running = running
         await site.write(staging, b"staging")
-    for done in (site.restore(), *map(site.tool, ("verify", "export")), site.tool("history", "k")):
+    assert "--database" in site.tool("verify").stderr
+    for done in (site.restore(), site.tool("export"), site.tool("history", "k")):
         assert (done.exit_code, done.stdout) == (1, "")
         assert "`vaylix backup list` shows their origins, nodes" in done.stderr
         assert done.stderr.endswith("name one of them with --database\n")

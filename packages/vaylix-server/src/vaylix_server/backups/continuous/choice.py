@@ -76,19 +76,22 @@ class Lifetime:
 
     def supersedes(self, other: Lifetime) -> bool:
         """Return whether a restore prefers it to the other."""
+        may_replace = (
+            other.is_empty
+            or self.source == other.database.name
+            or self.database.name in other.ancestry
+            or (self.is_related(other) and self.begun_ms >= other.begun_ms)
+            or (bool(self.source) and self.origin.restored_from == other.origin.restored_from)
+        )
+        return may_replace and self.survives(other)
+
+    def survives(self, other: Lifetime) -> bool:
+        """Return whether it would supersede the other if the two were related."""
         is_original = other.source == self.database.name
         is_copy = self.source == other.database.name
         if is_original and other.is_stopped and not other.written_ms:
             # The copy has nothing of its own, so the next upload of the original is not awaited.
             return self.due_ms > other.due_ms
-        if not (
-            other.is_empty
-            or is_copy
-            or self.database.name in other.ancestry
-            or (self.is_related(other) and self.begun_ms >= other.begun_ms)
-            or (self.source and self.origin.restored_from == other.origin.restored_from)
-        ):
-            return False
         is_derived = bool(self.source or self.directories & other.directories)
         # An unrelated database has data of its own, even if it takes no writes.
         used_ms = other.written_ms if is_original or is_copy else other.uploaded_ms
@@ -130,10 +133,16 @@ def candidates(databases: Mapping[str, Database]) -> list[str]:
 def likeliest(databases: Mapping[str, Database]) -> list[str]:
     """Narrow the candidates by a guess, which only a check may use.
 
-    A database yields to one that resumes it, and a copy to its original while both upload.
+    A database yields to one that resumes it, and a copy to its original while both upload. One that
+    was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
     """
     lives, names = lifetimes(databases), candidates(databases)
-    ended = {name for name in lives if any(each.resumes(lives[name]) for each in lives.values())}
+    ended = {
+        name
+        for name, life in lives.items()
+        for each in lives.values()
+        if each.resumes(life) or (not life.source and each.survives(life))
+    }
     names = [name for name in names if name not in ended] or names
     originals = lives.keys() & names
     copies = {
