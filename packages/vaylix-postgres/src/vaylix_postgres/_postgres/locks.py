@@ -2,14 +2,24 @@
 
 A write waits for a lock only briefly, and then starts again. So no backend stays in the queue of a
 lock after its server is gone, and a commit needs no cancel.
+
+A lost server must not keep its locks. PostgreSQL ends a session that is idle, but has no timeout
+for one that is stalled in the middle of a request or a reply. The other servers end such a session.
+Its `transaction_timeout` would also end the wait for a synchronous standby.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
-from vaylix_postgres._connection import Statement
+from vaylix_postgres._connection import MARK, Connection, Statement, StatementError
 
+# Not Final: tests change these two. The first is for a write that waits for a lock, which then
+# succeeds within the default timeout of five seconds.
+STALLED_SECONDS_FOR_WRITE = 4
+# A slow transfer that delays no write gets more time.
+STALLED_SECONDS_FOR_SWEEP = 8
 LIMITS: Final = (
     Statement(b"SET LOCAL lock_timeout = '500ms'"),
     # A server that vanishes in a transaction would keep its locks until TCP times out.
@@ -19,3 +29,15 @@ LIMITS: Final = (
 CONFIGURED_TIMEOUT: Final = Statement(
     b"SELECT (extract(epoch FROM current_setting('lock_timeout')::interval) * 1000)::bigint"
 )
+_END_STALLED: Final = b"""
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE datname = current_database() AND starts_with(query, '%b') AND backend_xid IS NOT NULL
+    AND state = 'active' AND wait_event IN ('ClientRead', 'ClientWrite')
+    AND state_change < now() - interval '%d seconds'"""
+
+
+async def end_stalled_sessions(connection: Connection, seconds: int) -> None:
+    """End the write transactions that have waited so long for the rest of a transfer."""
+    # The role may lack the privilege.
+    with suppress(StatementError):
+        await connection.run(Statement(_END_STALLED % (MARK, seconds)))

@@ -1,0 +1,127 @@
+"""A server that is lost in the middle of a transfer loses its locks, and no other session does."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import tempfile
+from contextlib import asynccontextmanager, closing, suppress
+from typing import TYPE_CHECKING
+
+import psycopg
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_postgres import PostgresStore
+from vaylix_postgres._postgres import locks
+from vaylix_server import Settings
+from vaylix_server.interfaces import EngineUnavailableError
+from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Entry
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from conftest import Postgres
+
+pytestmark = pytest.mark.medium
+
+KEY, LARGE = b"page", Entry(bytes(4_000_000), 1, 0)
+WRITERS = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xid <> '0'"
+
+
+@asynccontextmanager
+async def lost_writer(postgres: Postgres, url: str, direction: str) -> AsyncIterator[None]:
+    """Replace a large value through a relay that stops within the request or the reply."""
+    is_cut, is_over, relays = asyncio.Event(), asyncio.Event(), []
+
+    async def copy(reader, writer, name: str) -> None:
+        left = 100_000 if name == direction else math.inf
+        with closing(writer), suppress(OSError):
+            while left > 0 and (data := await reader.read(65536)):
+                writer.write(data)
+                left -= len(data)
+            if left <= 0:
+                is_cut.set()
+                await is_over.wait()
+
+    async def relay(reader, writer) -> None:
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        await asyncio.gather(copy(reader, other[1], "request"), copy(other[0], writer, "reply"))
+
+    first = PostgresStore(url)
+    await first.transact([KEY], lambda _: {KEY: LARGE})
+    await first.close()
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            store = PostgresStore(url.replace(str(postgres.home), home))
+            call = asyncio.create_task(store.transact([KEY], lambda _: {KEY: LARGE}))
+            await is_cut.wait()
+            try:
+                yield
+            finally:
+                is_over.set()
+                await asyncio.gather(call, *relays, return_exceptions=True)
+
+
+@pytest.mark.parametrize("direction", ["request", "reply"])
+async def test_a_write_that_waits_for_a_lost_server_succeeds_and_so_do_the_others(
+    postgres: Postgres, tmp_path, monkeypatch, direction: str
+) -> None:
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 1)
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 3600)
+    url = postgres.new_database()
+    settings = Settings(
+        data_engine="postgres",
+        data_engine_url=url,
+        disable_auth=True,
+        replication_ack_timeout_ms=30_000,
+    )
+    async with serve_in_memory(tmp_path, settings) as server, lost_writer(postgres, url, direction):
+        clients = {key: await server.handshake() for key in (KEY, b"other")}
+        writes = [client.ask(vtp.Set(key, b"new")) for key, client in clients.items()]
+        assert await asyncio.gather(*writes) == [vtp.Ok(), vtp.Ok()]
+
+
+async def test_the_sweep_ends_a_lost_server_but_no_slow_one_and_no_other_program(
+    postgres: Postgres, monkeypatch
+) -> None:
+    url = postgres.new_database()
+    store = PostgresStore(url)
+    async with lost_writer(postgres, url, "request"):
+        with psycopg.connect(url) as other:
+            other.execute("INSERT INTO vaylix_entries VALUES (0, 'own', '', 1, 0)")
+            with other.cursor().copy("COPY vaylix_entries FROM STDIN"):
+                monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 3600)
+                await store.tend()
+                assert len(postgres.query(WRITERS, url)) == 2
+                monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 0)
+                while len(postgres.query(WRITERS, url)) == 2:
+                    await store.tend()
+    assert postgres.query("SELECT FROM vaylix_entries WHERE key = 'own'", url)
+    await store.close()
+
+
+async def test_a_configured_lock_timeout_still_ends_a_write(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    store = PostgresStore(url + "&options=-clock_timeout%3D700")
+    await store.transact([KEY], lambda _: {KEY: Entry(b"", 1, 0)})
+    with psycopg.connect(url) as other:
+        other.execute("SELECT FROM vaylix_entries FOR UPDATE")
+        with pytest.raises(EngineUnavailableError, match="lock timeout"):
+            await store.transact([KEY], lambda _: {KEY: None})
+
+
+async def test_a_role_that_may_end_no_session_still_writes(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    postgres.execute(
+        "CREATE ROLE modest LOGIN",
+        "GRANT ALL ON SCHEMA public TO modest",
+        "REVOKE ALL ON FUNCTION pg_terminate_backend FROM PUBLIC",
+        url=url,
+    )
+    store = PostgresStore(url.replace("user=vaylix", "user=modest"))
+    await store.transact([KEY], lambda _: {KEY: Entry(b"", 1, 1)})
+    assert await store.tend() == 1
+    await store.close()
