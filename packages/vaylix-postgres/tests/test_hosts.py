@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing, suppress
+import tempfile
+from contextlib import asynccontextmanager, closing, suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,6 +14,8 @@ from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from conftest import Postgres
 
 ENTRIES = {b"a": Entry(b"v", 1, 0)}
@@ -77,3 +80,53 @@ async def test_one_timeout_leaves_a_silent_host_however_many_connections_are_idl
     assert (await asyncio.wait_for(store.read([b"a"]), 60)).entries == {}
     await store.close()
     await asyncio.gather(*relays)
+
+
+@asynccontextmanager
+async def outdated_pooler(postgres: Postgres, *, was_standby: bool) -> AsyncIterator[str]:
+    """Yield a host whose logins are those of an earlier time, like PgBouncer's.
+
+    Its database was a standby and is the primary, or was the primary and is gone.
+    """
+    relays = []
+
+    def status(value: bytes) -> bytes:
+        body = b"in_hot_standby\0%b\0" % value
+        return b"S" + (len(body) + 4).to_bytes(4) + body
+
+    async def copy(reader, writer) -> None:
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    async def relay(reader, writer) -> None:
+        relays.append(asyncio.current_task())
+        server, to_server = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        to_server.write(await reader.read(65536))
+        login = await server.readuntil(b"Z\0\0\0\5I")
+        assert status(b"off") in login
+        if was_standby:
+            writer.write(login.replace(status(b"off"), status(b"on")))
+            await asyncio.gather(copy(reader, to_server), copy(server, writer))
+        else:
+            with closing(writer), closing(to_server):
+                writer.write(login)
+                await reader.read()
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            yield home
+            await asyncio.gather(*relays)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("hosts", ["{old},{new}", "{new}&target_session_attrs=primary"])
+async def test_a_promoted_standby_is_found_behind_poolers(postgres: Postgres, hosts: str) -> None:
+    async with (
+        outdated_pooler(postgres, was_standby=False) as old,
+        outdated_pooler(postgres, was_standby=True) as new,
+    ):
+        url = postgres.new_database().replace(str(postgres.home), hosts.format(old=old, new=new))
+        store = PostgresStore(url)
+        await asyncio.wait_for(store.transact(list(ENTRIES), lambda _: ENTRIES), 30)
+        await store.close()

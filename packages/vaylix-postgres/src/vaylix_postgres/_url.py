@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+from typing import TYPE_CHECKING
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
 def conninfo_of(url: str) -> str:
@@ -21,17 +25,17 @@ def conninfo_of(url: str) -> str:
     if re.match("[^/]*[^/,]@", host) or re.search("[^0-9, ]", port):
         raise ValueError("no valid host and port; in a password write @ as %40 and / as %2F")
 
-    def setting(name: str, variable: str) -> str:
-        return str(given.get(name) or os.environ.get(variable, ""))
-
     # An unresponsive host must leave time for the next one. libpq's minimum is two seconds.
     defaults = {"connect_timeout": given.get("connect_timeout", 2)}
     # A default here would override the choice of a service file.
-    if not setting("target_session_attrs", "PGTARGETSESSIONATTRS") + setting(
-        "service", "PGSERVICE"
-    ):
+    if not setting_of(given, "target_session_attrs") + setting_of(given, "service"):
         # A read-only primary still serves reads. Among several hosts it may have been replaced,
         # and its data be stale.
-        has_several = "," in setting("host", "PGHOST") + setting("hostaddr", "PGHOSTADDR")
+        has_several = "," in setting_of(given, "host") + setting_of(given, "hostaddr")
         defaults["target_session_attrs"] = "read-write" if has_several else "primary"
     return make_conninfo(url, **defaults)
+
+
+def setting_of(given: Mapping[str, object], name: str) -> str:
+    """Return a parameter, else its variable, for those that are named like PGHOSTADDR."""
+    return str(given.get(name) or os.environ.get("PG" + name.replace("_", "").upper(), ""))

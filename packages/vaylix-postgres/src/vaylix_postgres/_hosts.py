@@ -1,0 +1,65 @@
+"""Chooses a host by asking each for its role.
+
+libpq goes by the settings that a host reports at the login. PgBouncer reports those of its first
+connection for ever: also when its database is gone, or was promoted since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import psycopg
+from psycopg.conninfo import (
+    conninfo_attempts_async,
+    conninfo_to_dict,
+    make_conninfo,
+    timeout_from_conninfo,
+)
+
+from vaylix_postgres._connection import Connection, Statement, text_of
+from vaylix_postgres._url import setting_of
+
+# By `target_session_attrs`: the query that finds a host unsuitable, and libpq's text for that.
+_REFUSALS: Final = {
+    "primary": (b"SELECT pg_is_in_recovery()", "server is in hot standby mode"),
+    "read-write": (
+        b"SELECT current_setting('transaction_read_only') = 'on'",
+        "session is read-only",
+    ),
+}
+
+
+async def connect(conninfo: str) -> Connection:
+    """Connect to the first suitable host."""
+    given = conninfo_to_dict(conninfo)
+    refusal = _REFUSALS.get(setting_of(given, "target_session_attrs"))
+    # Only libpq knows the hosts of a service file.
+    if refusal is None or setting_of(given, "service"):
+        return await Connection.open(conninfo)
+    hosts = await conninfo_attempts_async({**given, "target_session_attrs": "any"})
+    # A busy pooler may take longer, which matters only if there is another host to try.
+    seconds = timeout_from_conninfo(given) if len(hosts) > 1 else None
+    failures = []
+    for host in hosts:
+        try:
+            return await _open_unless(make_conninfo("", **host), *refusal, seconds)
+        except (psycopg.Error, TimeoutError) as error:
+            why = text_of(error) if isinstance(error, psycopg.Error) else "no answer in time"
+            name = ":".join(filter(None, (setting_of(host, "host"), setting_of(host, "port"))))
+            failures.append(f"{name}: {why}" if len(hosts) > 1 else why)
+    raise psycopg.OperationalError("; ".join(failures))
+
+
+async def _open_unless(conninfo: str, query: bytes, why: str, seconds: int | None) -> Connection:
+    connection = await Connection.open(conninfo)
+    try:
+        async with asyncio.timeout(seconds):
+            (answer,) = await connection.run(Statement(query))
+    except BaseException:
+        await connection.close(cancels=False)
+        raise
+    if answer.get_value(0, 0) == b"\x01":
+        await connection.close()
+        raise psycopg.OperationalError(f"connection failed: {why}")
+    return connection
