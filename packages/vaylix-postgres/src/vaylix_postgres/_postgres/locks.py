@@ -16,10 +16,10 @@ from typing import Final
 from vaylix_postgres._connection import MARK, Connection, Statement, StatementError
 
 # Not Final: tests change these two. The first is for a write that waits for a lock, which then
-# succeeds within the default timeout of five seconds.
-STALLED_SECONDS_FOR_WRITE = 4
+# succeeds before the default timeouts of the ports, as do the writes that queue behind it.
+STALLED_SECONDS_FOR_WRITE = 2.5
 # A slow transfer that delays no write gets more time.
-STALLED_SECONDS_FOR_SWEEP = 8
+STALLED_SECONDS_FOR_SWEEP = 8.0
 LIMITS: Final = (
     Statement(b"SET LOCAL lock_timeout = '500ms'"),
     # A server that vanishes in a transaction would keep its locks until TCP times out.
@@ -33,10 +33,10 @@ _END_STALLED: Final = b"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 WHERE datname = current_database() AND starts_with(query, '%b') AND backend_xid IS NOT NULL
     AND state = 'active' AND wait_event IN ('ClientRead', 'ClientWrite')
-    AND state_change < now() - interval '%d seconds'"""
+    AND state_change < now() - interval '%g seconds'"""
 
 
-async def end_stalled_sessions(connection: Connection, seconds: int) -> None:
+async def end_stalled_sessions(connection: Connection, seconds: float) -> None:
     """End the write transactions that have waited so long for the rest of a transfer."""
     # The role may lack the privilege.
     with suppress(StatementError):
