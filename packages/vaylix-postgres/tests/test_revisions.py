@@ -261,3 +261,17 @@ async def test_a_caller_that_knows_no_revisions_sees_none_and_its_rows_get_one(
     assert (await store.read([KEY])).entries == {KEY: Entry(b"1", 1, 0)}
     assert (await store.read(revised())).entries[KEY].revision > 1
     await store.close()
+
+
+async def test_a_sequence_with_a_cache_is_reported_until_it_has_none(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    store = PostgresStore(url)
+    await store.tend()
+    assert store.warning is None
+    postgres.execute("ALTER SEQUENCE vaylix_revisions CACHE 100", url=url)
+    await store.tend()
+    await store.transact(revised(), create)
+    postgres.execute(store.warning.partition("; run ")[2], url=url)
+    await store.tend()
+    assert store.warning is None
+    await store.close()

@@ -10,10 +10,14 @@ from support.released_engine import (
     released_store,  # noqa: F401  # A fixture.
     upgrade_beside_a_release,
 )
+from vaylix_postgres import PostgresStore
+from vaylix_postgres._postgres.dialect import Postgres
 from vaylix_protocol import Auth, CreateRole, Ok
 from vaylix_server import Settings
 from vaylix_server.cli.command import root_command
+from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Entry
 
 pytestmark = pytest.mark.medium
 
@@ -80,3 +84,25 @@ def test_the_command_needs_an_engine():
 
 async def test_running_servers_use_an_upgrade(url, released_store, tmp_path):  # noqa: F811
     await upgrade_beside_a_release(url, released_store, tmp_path)
+
+
+def test_each_step_can_run_twice(url, monkeypatch):
+    assert upgrade(url).exit_code == 0
+    steps = tuple(step._replace(is_done=b"false") for step in Postgres.upgrades)
+    with monkeypatch.context() as patch:
+        patch.setattr(Postgres, "upgrades", steps)
+        assert upgrade(url).output.count("adding") == len(steps)
+    assert upgrade(url).output == "the tables are up to date\n"
+
+
+async def test_an_expression_index_sees_the_placeholder_unless_it_has_the_condition(postgres):
+    url = postgres.new_database()
+    store, entries = PostgresStore(url), {b"a": Entry(b"{}", 1, 0)}
+    await store.tend()
+    index = "CREATE INDEX own ON vaylix_entries ((encode(value, 'escape')::jsonb))"
+    postgres.execute(index, url=url)
+    with pytest.raises(EngineUnavailableError, match="json"):
+        await store.transact([b"a"], lambda _: entries)
+    postgres.execute("DROP INDEX own", index + " WHERE version <> 0", url=url)
+    await store.transact([b"a"], lambda _: entries)
+    await store.close()

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from vaylix_postgres._connection import Connection
+    from vaylix_postgres._dialect import Dialect
 
 
 class Upgrade(NamedTuple):
@@ -48,14 +49,17 @@ async def missing_features(connection: Connection, upgrades: Sequence[Upgrade]) 
     )
 
 
-async def apply_upgrade(connection: Connection, upgrade: Upgrade, writers: Statement) -> None:
-    """Run one step. `writers` selects the quoted names of the roles that may write entries."""
-    if upgrade.new_table is None:
-        for sql in upgrade.statements:
-            await connection.run(Statement(sql))
-        return
-    (roles,) = await connection.run(writers)
-    grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % upgrade.new_table
-    grants = [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]
-    # One transaction, so that no server finds a table that it may not read.
-    await connection.run(*map(Statement, (b"BEGIN", *upgrade.statements, *grants, b"COMMIT")))
+async def apply_upgrade(connection: Connection, upgrade: Upgrade, dialect: Dialect) -> None:
+    """Run one step. A new table appears together with its grants, or not at all."""
+    statements = list(upgrade.statements)
+    if (table := upgrade.new_table) is not None:
+        (roles,) = await connection.run(dialect.writers)
+        grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % table
+        statements += [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]
+        if dialect.has_transactional_ddl:
+            await connection.run(*map(Statement, (b"BEGIN", *statements, b"COMMIT")))
+            return
+        statements = [sql.replace(table, table + b"_new") for sql in statements]
+        statements.append(b"ALTER TABLE %b_new RENAME TO %b" % (table, table))
+    for sql in statements:
+        await connection.run(Statement(sql))

@@ -24,6 +24,11 @@ RESERVE: Final = (
     _TIMES + b"ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint))"
 )
 
+# Returns a row if sessions cache revisions.
+FIND_CACHE: Final = (
+    b"SELECT FROM pg_sequence WHERE seqrelid = 'vaylix_revisions'::regclass AND seqcache > 1"
+)
+
 WRITERS: Final = b"""
 SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
 FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
@@ -51,9 +56,12 @@ EXISTS (SELECT FROM pg_trigger
 
 # Other writers do not say what they did. A live row that differs only in its expiry counts as
 # renewed. An expired one does not: a new value starts at version 1 again, and may be an equal one.
+# An inserted row with a valid kind comes from a dump, and keeps that kind under its new revision.
 _FUNCTION: Final = (
     b"""
 CREATE OR REPLACE FUNCTION vaylix_assign_revision() RETURNS trigger LANGUAGE plpgsql AS $function$
+DECLARE
+    given bigint := NEW.revision;
 BEGIN
     IF TG_OP = 'UPDATE' AND NEW.expires_at_ms <> OLD.expires_at_ms AND NEW.version = OLD.version
         AND OLD.expires_at_ms NOT BETWEEN 1 AND %b AND NEW.key = OLD.key AND NEW.value = OLD.value
@@ -62,10 +70,26 @@ BEGIN
     ELSE
         NEW.revision := nextval(format('%%I.vaylix_revisions', TG_TABLE_SCHEMA)::regclass);
     END IF;
+    IF TG_OP = 'INSERT' AND given <> 1 THEN
+        BEGIN
+            NEW.kind_revision := CASE NEW.kind_revision WHEN given THEN NEW.revision END;
+        EXCEPTION WHEN undefined_column THEN NULL;
+        END;
+    END IF;
     RETURN NEW;
 END $function$"""
     % NOW
 )
+
+_USE_SCHEMA_OF_TABLE: Final = b"""
+set_config('search_path', relnamespace::regnamespace::text, true)
+FROM pg_class WHERE oid = 'vaylix_entries'::regclass"""
+
+TRIGGER_KEEPS_KINDS: Final = b"""
+NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+            WHERE tgrelid = to_regclass('vaylix_entries') AND tgname = 'vaylix_revision'
+                AND strpos(prosrc, 'kind_revision') = 0)"""
+REPLACE_FUNCTION: Final = b"DO $$ BEGIN PERFORM %b; %b; END $$" % (_USE_SCHEMA_OF_TABLE, _FUNCTION)
 
 # One statement, so that the exclusive lock is never held while the database waits for this server.
 MIGRATE: Final = b"""
@@ -83,8 +107,7 @@ BEGIN
     IF %(is_migrated)b THEN
         RETURN;
     END IF;
-    PERFORM set_config('search_path', relnamespace::regnamespace::text, true)
-    FROM pg_class WHERE oid = 'vaylix_entries'::regclass;
+    PERFORM %(use_schema)b;
 
     -- The table does not own it, so that neither TRUNCATE nor DROP TABLE resets it.
     CREATE SEQUENCE IF NOT EXISTS vaylix_revisions MINVALUE 2 CACHE 1;
@@ -104,5 +127,6 @@ END $$""" % {
     b"is_migrated": IS_MIGRATED,
     b"follow_clock": FOLLOW_CLOCK,
     b"function": _FUNCTION,
+    b"use_schema": _USE_SCHEMA_OF_TABLE,
     b"writers": WRITERS,
 }
