@@ -19,6 +19,7 @@ from vaylix_postgres import PostgresStore
 from vaylix_server import Settings
 from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, EngineView
 from vaylix_server.testing import ServerProcess, WireClient, serve_in_memory
+from vaylix_server.write.engine import lifecycle
 from vaylix_storage import Entry, make_entry, position_of
 
 if TYPE_CHECKING:
@@ -263,15 +264,22 @@ async def test_a_caller_that_knows_no_revisions_sees_none_and_its_rows_get_one(
     await store.close()
 
 
-async def test_a_sequence_with_a_cache_is_reported_until_it_has_none(postgres: Postgres) -> None:
+@pytest.mark.medium
+async def test_a_sequence_with_a_cache_degrades_a_server_that_keeps_serving(
+    postgres: Postgres, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def health_when(status: bytes) -> dict[bytes, bytes]:
+        while (facts := dict((await client.ask(vtp.Health())).pairs))[b"status"] != status:
+            await asyncio.sleep(0.02)
+        return facts
+
+    monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 0.05)
     url = postgres.new_database()
-    store = PostgresStore(url)
-    await store.tend()
-    assert store.warning is None
-    postgres.execute("ALTER SEQUENCE vaylix_revisions CACHE 100", url=url)
-    await store.tend()
-    await store.transact(revised(), create)
-    postgres.execute(store.warning.partition("; run ")[2], url=url)
-    await store.tend()
-    assert store.warning is None
-    await store.close()
+    async with client_of(url, tmp_path) as client:
+        await health_when(b"ready")
+        postgres.execute("ALTER SEQUENCE vaylix_revisions CACHE 100", url=url)
+        facts = await health_when(b"degraded")
+        assert facts[b"ready"] == b"true"
+        assert await client.ask(vtp.Set(KEY, b"1")) == vtp.Ok()
+        postgres.execute(facts[b"reason"].partition(b"; run ")[2].decode(), url=url)
+        await health_when(b"ready")

@@ -13,6 +13,7 @@ from vaylix_server.interfaces import (
     RosterStore,
     SealingStore,
     SharingStore,
+    WarningStore,
     WholeStore,
 )
 from vaylix_server.settings.reading import reread_secret
@@ -33,6 +34,7 @@ _OPTIONAL_PARTS: Final[dict[str, type]] = {
     "lists_servers": RosterStore,
     "seals_values": SealingStore,
     "reloads_url": ReloadingStore,
+    "has_warnings": WarningStore,
 }
 
 

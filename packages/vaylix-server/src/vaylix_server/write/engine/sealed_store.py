@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 # No value passes through these.
 _FORWARDED: Final = frozenset(
     {
-        *("scan", "close"),
+        *("scan", "close", "warning"),
         *("scan_prefix", "prefix_tags"),
         *("missing_features", "upgrade"),
         *("count", "can_replace_all", "is_being_replaced"),
