@@ -76,6 +76,12 @@ def test_a_user_who_may_not_count_is_asked_too(server, session):
     assert server.store.values == {}
 
 
+def test_on_a_data_engine_the_question_names_all_servers_and_counts_no_keys(server, session):
+    server.replies[Health] = Entries(((b"data_engine", b"postgres"),))
+    assert "affects all servers of its database" in session("clear\r", "y\r")
+    assert (server.store.values, DbSize() in server.received) == ({}, False)
+
+
 @pytest.mark.parametrize(("answer", "left"), [("y", [b"c"]), ("n", [b"a", b"b", b"c"])])
 def test_the_question_adds_nothing_to_a_transaction(server, session, answer, left):
     assert "At EXEC this deletes ALL keys" in session(

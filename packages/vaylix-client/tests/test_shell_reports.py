@@ -55,6 +55,28 @@ def test_the_initial_members_of_a_new_cluster_are_a_table():
     assert shown(ShowCluster(), fields)[-1].split() == ["a", "h:1", "missing"]
 
 
+def test_the_servers_of_a_data_engine_are_a_table_without_control_characters():
+    servers = {
+        "a.address": ("h:1", "ready", "900", "0.16.0"),
+        "\x1b[2J": ("h\n:2", "silent", "185000", "\x07"),
+    }
+    fields = {"role": "standalone", "server_count": "2"} | {
+        f"server.{name}.{key}": value
+        for name, values in servers.items()
+        for key, value in zip(("address", "state", "last_seen_ms", "version"), values, strict=True)
+    }
+    assert shown(ShowCluster(), fields) == [
+        "role          standalone",
+        "server_count  2",
+        "",
+        "SERVER     ADDRESS  STATE   SEEN       VERSION",
+        "a.address  h:1      ready   0.9 s ago  0.16.0",
+        r"\u001b[2J  h\n:2    silent  3 min ago  \u0007",
+    ]
+    assert "server.a.address.state" in "".join(shown(ShowCluster(), fields, output=OutputMode.JSON))
+    assert shown(ShowCluster(), {"servers_unknown": "no route"}) == ["servers_unknown  no route"]
+
+
 def test_health_counts_the_extensions_unless_a_table_is_asked_for():
     fields = {"status": "ready", "extensions": "read,wait", "reason": "a\nb"}
     assert shown(Health(), fields) == [

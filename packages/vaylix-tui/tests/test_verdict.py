@@ -182,6 +182,43 @@ def test_each_situation_has_its_verdict(situation):
     assert verdict.consequence == consequence
 
 
+def on_engine(*states, said=(), **others):
+    """Return a server whose data engine lists servers in these states."""
+    listed = {"server_count": str(len(states))}
+    for name, state in enumerate(states):
+        listed |= {f"server.{name}.address": f"h:{name}", f"server.{name}.state": state}
+    said = {"role": "standalone", "data_engine": "pg"} | dict(said)
+    return node("node-1", said=said, **{"replication": {}, "cluster": listed} | others)
+
+
+@pytest.mark.parametrize(
+    ("server", "text"),
+    [
+        (on_engine("ready", "ready"), "● 2 of 2 servers are ready: The data engine pg keeps"),
+        (
+            on_engine("ready", "silent", "not_ready"),
+            "▲ 1 of 3 servers is ready: 1 silent. 1 not ready. The data engine",
+        ),
+        (
+            on_engine("ready", said={"ready": "false", "reason": "data_engine: no route"}),
+            "is not serving: data_engine",
+        ),
+        (on_engine("ready", said=MAINTENANCE), "▲ Maintenance on"),
+        (on_engine("ready", failure="timed out"), "does not answer"),
+        (
+            on_engine(cluster={"servers_unknown": "no table"}),
+            "○ One node, ready: The other servers are unknown: no table",
+        ),
+        (on_engine(cluster={}, **READER), "ada cannot see the other servers without the admin"),
+        # A server of 0.15 has no list.
+        (on_engine(cluster={"role": "standalone"}), "● One node, ready: The data engine pg keeps"),
+    ],
+)
+def test_the_verdict_counts_the_servers_of_an_engine_and_is_no_better_than_health(server, text):
+    verdict = assess(cluster(server))
+    assert text in f"{verdict.grade.sign} {verdict.headline}: {verdict.consequence}"
+
+
 def test_the_line_below_names_leader_term_and_quorum():
     assert summary(cluster(*HEALTHY)) == "leader node-1 · term 7 · commit 1 284 913 · quorum 2 of 3"
     lost = cluster(electing("node-1"), silent("node-2"), silent("node-3"))

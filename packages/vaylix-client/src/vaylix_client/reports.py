@@ -168,7 +168,9 @@ def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
     remarks = {node: _backup_remark(health) for node, health in healths.items() if rows}
     notes = _gaps(replies, "show_backups") + _grouped(remarks)
     if any("data_engine" in health for health in healths.values()):
-        return Report("A data engine keeps the keys; back them up with its tools", rows, notes)
+        has_dumps = any(_offers(health, "dump_download") for health in healths.values())
+        means = "BACKUP or its tools" if has_dumps else "its tools"
+        return Report(f"A data engine keeps the keys; back them up with {means}", rows, notes)
     if not rows:
         return Report("No continuous backup; --backup-url starts one", rows, notes)
     # Without a restorable time, the lag of a node is only its uptime.

@@ -76,9 +76,12 @@ def restore_from(runtime: Runtime, file: DumpFile, *, check: bool) -> Steps[int]
 
 
 def download(
-    runtime: Runtime, write: Callable[[bytes], None], progress: Callable[[int, int], None]
+    runtime: Runtime, write: Callable[[bytes], None], progress: Callable[[int, int | None], None]
 ) -> Steps[None]:
-    """Pass a dump to `write`; its end only after the check. `progress` gets keys done and due."""
+    """Pass a dump to `write`; its end only after the check.
+
+    `progress` gets the keys done and due. A data engine knows the latter only at the end.
+    """
     part = yield from _begin(runtime, call_of(DumpDownload(0), reply.entries), _WHOLE_DUMP_SECONDS)
     if part is None:
         write((yield from _send(runtime, call_of(Backup(), reply.value))))
@@ -92,7 +95,8 @@ def download(
             why = "the dump has changed on its way; fetch it again"
             raise server_error(error_reply(ErrorCode.BACKUP_VERIFICATION_FAILED, detail=why))
         write(part["data"])
-        progress(int(part["keys"]), int(part["keys_expected"]))
+        done, due = int(part["keys"]), int(part["keys_expected"])
+        progress(done, None if done == due and expected is None else due)
         if expected is not None:
             return
         part = yield from _send(runtime, call_of(DumpDownload(offset), reply.entries))

@@ -54,7 +54,9 @@ class Server:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        extensions = client.health().get("extensions", "").lower().split(",")
+        health = client.health()
+        self.has_engine = "data_engine" in health
+        extensions = health.get("extensions", "").lower().split(",")
         self.has_atomic, self.has_kinds = "atomic" in extensions, "set_typed" in extensions
         info: dict[str, str] = {}
         with suppress(PermissionDeniedError):

@@ -15,16 +15,19 @@ def destroys_all_keys(command: Command) -> bool:
     return isinstance(command, Clear | Restore | RestoreFrom)
 
 
-def question(command: Command, server: str, key_count: int | None, *, is_queued: bool) -> str:
+def question(
+    command: Command, server: str, key_count: int | None, *, is_queued: bool, has_engine: bool
+) -> str:
     """Return what the command would destroy, and the question; `None` is an unknown count."""
     keys = {None: "ALL keys", 1: "the 1 key"}.get(key_count) or f"all {key_count:,} keys"
     when = "At EXEC this" if is_queued else "This"
-    unknown = " (they cannot be counted here)" if key_count is None else ""
+    unknown = " (they cannot be counted here)" if key_count is None and not has_engine else ""
+    others = "This affects all servers of its database.\n" if has_engine else ""
     if isinstance(command, Clear):
         effect = f"deletes {keys} of {server}{unknown}. Ctrl-L clears the screen."
     else:
         effect = f"replaces {keys} of {server}{unknown} by those of the dump."
-    return f"{when} {effect}\nGo on? [y/N] "
+    return f"{when} {effect}\n{others}Go on? [y/N] "
 
 
 def prefix_effect(prefix: str, server: str, key_count: int) -> str:

@@ -45,7 +45,7 @@ def download(exchange: Callable[[Command], Reply], screen: Screen) -> ErrorReply
         head = head or data
         write(data)
 
-    def progress(keys: int, keys_expected: int) -> None:
+    def progress(keys: int, keys_expected: int | None) -> None:
         nonlocal advance, shown
         # The first part tells the length. A dump of one part needs no bar.
         advance = advance or bar.enter_context(

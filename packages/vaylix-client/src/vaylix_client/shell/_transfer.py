@@ -62,8 +62,8 @@ def run_transfer(
 
 def _export(client: Client, request: ExportRequest) -> None:
     server, expected, is_piped = Server(client), None, request.file == "-"
-    if not request.prefix:
-        # A data engine does not count, and a user may lack the permission.
+    # A data engine would scan its whole table for the count, and a user may lack the permission.
+    if not (request.prefix or server.has_engine):
         with suppress(ServerError):
             expected = client.dbsize()
     try:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vaylix_tui.facts.cluster import ClusterFacts
+    from vaylix_tui.facts.node import NodeFacts
 
 
 _NAMED_MAX: Final = 5
@@ -31,6 +32,13 @@ def effects(command: vtp.Command, cluster: ClusterFacts, *, name: str, node: str
         or _on_nodes(command, cluster, node)
         or [f"This changes {name}."]
     )
+
+
+def shared_effects(node: NodeFacts | None) -> list[str]:
+    """Return the warning that CLEAR or RESTORE at `node` also changes other servers, if it does."""
+    if node is None or node.data_engine is None:
+        return []
+    return ["This affects ALL SERVERS OF THE DATABASE. Their writes wait or fail until it ends."]
 
 
 def _keys(keys: Sequence[bytes]) -> str:
@@ -76,9 +84,10 @@ def _on_all_keys(command: vtp.Command, cluster: ClusterFacts, name: str) -> list
     count = None if source is None else as_number(source.info.get("storage.key_count"))
     present = "" if count is None else f" It has {number(count)} now."
     if isinstance(command, vtp.Clear):
-        return [f"ALL KEYS OF {name} ARE DELETED.{present}", _FINAL]
+        return [f"ALL KEYS OF {name} ARE DELETED.{present}", *shared_effects(source), _FINAL]
     return [
         f"ALL KEYS OF {name} ARE REPLACED by those of the backup.{present}",
+        *shared_effects(source),
         "Later writes are lost. Users and roles are kept.",
     ]
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_client.reports import DumpRow, backups_report, dump_rows
+from vaylix_tui.facts.effects import shared_effects
 from vaylix_tui.facts.text import Grade, counted, number, size
 from vaylix_tui.facts.user_input import required
 from vaylix_tui.screens.acts import Action
@@ -81,8 +82,9 @@ class BackupsScreen(TableScreen):
         self.rows.columns = (self.columns[0], Column("NODE", width), *self.columns[2:])
         self.rows.fill(_row(addresses[dump.node], dump) for dump in dump_rows(replies))
         searched = [reply for reply in replies if not reply.failure]
-        can_write = any("data_engine" not in reply.health for reply in searched)
-        self.rows.empty_text = "No dumps; press n to write one." if can_write else ""
+        self.rows.empty_text = "No dumps; press n to write one." if searched else ""
+        if not any(node.makes_dumps for node in self.console.fleet.cluster.answering):
+            self.rows.empty_text = "No dumps on this data engine; :backup says why."
         report = backups_report(replies)
         title, *lines = report.summary.split("\n")
         dumps = f"{counted(len(self._listed), 'dump')}; {counted(len(searched), 'node')} searched"
@@ -159,6 +161,7 @@ class BackupsScreen(TableScreen):
         title, command = f"Restore {name} at {node.name}", vtp.RestoreFrom(name)
         lines = [
             f"ALL KEYS OF {context} ARE REPLACED by the {number(checked.value)} of this backup.",
+            *shared_effects(node),
             "Later writes are lost. Users and roles are kept.",
         ]
         must_lead = node.role == "follower"

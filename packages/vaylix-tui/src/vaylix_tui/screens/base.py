@@ -126,7 +126,8 @@ class ConsoleScreen(Screen[None]):
         acts = (*self.acts, *(act for act in COMMON if act.key not in own))
         nodes = self.console.fleet.cluster.answering
         if nodes and all(node.data_engine for node in nodes):
-            refused = {"backup", "restore", "snapshot"}
+            has_dumps = any(node.makes_dumps for node in nodes)
+            refused = {"snapshot"} if has_dumps else {"backup", "restore", "snapshot"}
             acts = tuple(act for act in acts if act.permission not in refused)
         return tuple(act for act in acts if act.is_offered(self.console.fleet.rights))
 

@@ -187,7 +187,7 @@ class KeysScreen(TableScreen):
         self._shows_progress = True
         if not found <= set(self._found.values()):
             self._show_keys(found | set(self._found.values()))
-        # A data engine does not count its keys.
+        # INFO has no count on a data engine, where COUNT would scan the whole table.
         total = as_number(node.info.get("storage.key_count"))
         done = f", {min(99, 100 * pages * keys.PAGE_KEYS // total)} % searched" if total else ""
         self.caption(self._title, f"{number(len(found))} found so far{done}; esc stops")

@@ -1,4 +1,4 @@
-"""The two tables of the first screen: how each node serves, and what it uses."""
+"""The tables of the first screen: how each node serves, what it uses, and an engine's servers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from vaylix_tui.widgets.rows import GAP, Column, Row
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_tui.facts.cluster import ClusterFacts
+    from vaylix_tui.facts.cluster import ClusterFacts, ListedServer
     from vaylix_tui.facts.node import NodeFacts
 
 
@@ -25,6 +25,7 @@ _Cell = str | tuple[str, str]
 _METER_WIDTH: Final = 10
 _METERS_FROM_WIDTH: Final = 110
 _SHRUNK_WIDTH_MIN: Final = 8
+_ADDRESS_WIDTH_MIN: Final = 14
 _WARNING_SHARE: Final = 0.8
 _BAD_SHARE: Final = 0.9
 
@@ -67,6 +68,7 @@ _RESOURCES: Final = (
     _Spec("KEYS", is_optional=True),
 )
 _OF_CLUSTERS: Final = frozenset(("ROLE", "LAG", "CONTACT", "TERM", "ADDRESS"))
+_SERVER_GRADES: Final = {"ready": Grade.GOOD, "silent": Grade.BAD}
 
 
 def service_table(cluster: ClusterFacts, width: int) -> Table:
@@ -80,6 +82,26 @@ def resource_table(cluster: ClusterFacts, width: int) -> Table:
         _resources(cluster, node, has_meters=width >= _METERS_FROM_WIDTH) for node in cluster.nodes
     ]
     return _fitted(_RESOURCES, cluster, cells, width)
+
+
+def server_table(cluster: ClusterFacts, width: int) -> Table:
+    """Return the servers of a data engine. A long address must not push the state out of sight."""
+    longest = max((cell_len(server.address) for server in cluster.servers), default=0)
+    columns = (
+        Column("SERVER", max(_ADDRESS_WIDTH_MIN, min(longest, width * 3 // 8))),
+        Column("STATE", 11),
+        Column("SEEN", 10, is_right=True),
+        Column("VERSION", 8),
+        Column("ID"),
+    )
+    return columns, [_server(server) for server in cluster.servers]
+
+
+def _server(server: ListedServer) -> Row:
+    grade = _SERVER_GRADES.get(server.state, Grade.WARNING)
+    state = (f"{grade.sign} {server.state.replace('_', ' ')}", GRADES[grade])
+    seen = f"{duration((as_number(server.last_seen_ms) or 0) // 1000)} ago"
+    return Row(server.name, (server.address, state, seen, server.version, server.name))
 
 
 def _service(cluster: ClusterFacts, node: NodeFacts) -> list[_Cell]:
