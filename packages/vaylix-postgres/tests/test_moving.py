@@ -37,6 +37,10 @@ class Operator:
         """Run the commands of the numbered steps; without flags of an engine, as the way back."""
         section = PAGE.read_text(encoding="utf-8").partition("### From one server")[2]
         steps = re.search(r"(?ms)^1\. .*?\n\n", section)[0].replace("9174", str(self._other_port))
+        # The variant for an engine without RESTORE. test_moving_to_engine.py uses dumps.
+        variant = re.search(r"use `(.*?)` in step 2, and `(.*?)` in step 4", section)
+        steps = steps.replace("backup > dump.json", variant[1])
+        steps = steps.replace("restore < dump.json", variant[2])
         for program, rest in re.findall(r"`(vaylix|vaylix-client) (.*?)`", steps):
             if program == "vaylix":
                 if shared_at:
