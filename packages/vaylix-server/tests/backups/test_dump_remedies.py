@@ -145,17 +145,28 @@ async def test_a_dump_saves_the_keys_of_a_server_whose_directory_is_gone(tmp_pat
 
 
 async def test_a_dump_takes_the_keys_out_of_a_log_that_is_ahead(tmp_path, monkeypatch) -> None:
+    year_seconds, minute = 365 * 86_400, vtp.Expiration(vtp.TimeUnit.SECONDS, 60)
     with monkeypatch.context() as patch:
-        ahead_ms = time.time_ns() // 1_000_000 + 86_400_000
+        ahead_ms = time.time_ns() // 1_000_000 + 1000 * year_seconds
         patch.setattr("vaylix_server.app.composition.wall_ms", lambda: ahead_ms)
-        async with serve(tmp_path) as client:
-            assert await client.ask(vtp.Set(b"k", b"ahead")) == Ok()
-    async with serve_in_memory(tmp_path / "server", Settings(backup_dir=tmp_path / "dumps")) as old:
-        assert "run BACKUP TO, then RESTORE FROM that dump in a new" in old.output.getvalue()
+        async with serve_in_memory(tmp_path / "old") as old:
+            commands = [vtp.Set(b"k", b"ahead", expiration=minute), vtp.CreateRole("readers")]
+            assert await (await old.login()).ask_all(commands) == [Ok()] * 2
+    async with serve_in_memory(tmp_path / "old") as old:
+        remedy = old.output.getvalue()
         assert await (await old.login()).ask(vtp.BackupTo("a")) == Ok()
-    async with serve(tmp_path, "new") as client:
+    folder = re.search(r"copy the dump and its sidecar from (\S+) into the new backup dir", remedy)[
+        1
+    ]
+    async with serve_in_memory(tmp_path / "new") as new:
+        shutil.copytree(folder, tmp_path / "new/data/backups", dirs_exist_ok=True)
+        client = await new.login()
         assert await restored_value(client) == b"ahead"
         assert (b"reason", b"none") in (await client.ask(vtp.Health())).pairs
+        assert "The dump has no users, passwords and roles" in remedy
+        assert await client.ask(vtp.CreateRole("readers")) == Ok()
+        assert "its expiries are too late" in remedy
+        assert (await client.ask(vtp.Ttl(b"k"))).value > year_seconds - 3600
 
 
 @pytest.mark.medium
