@@ -120,7 +120,7 @@ def undo(recipe: Recipe) -> None:
         assert put(f"session/destroy/{session}")
         wait_for_upload(recipe.path(STORE))
         history = recipe.script(recipe.text_of("Undo one mistake").splitlines()[0])
-        assert "its deletion had removed" in history.stdout, history
+        assert "part of a deletion" in history.stderr, history
         recipe.fill_in({"'1h ago'": history.stdout.split()[-1]})
         undone = recipe.sh()
         assert "warning" not in undone.stderr

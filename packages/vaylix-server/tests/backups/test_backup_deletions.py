@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import groupby
 
 import pytest
@@ -10,6 +11,7 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.deletions import LOOKBACK_MS, OWN_PAUSE_MS, WIDER_PAUSE_MS
 from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.key_history import BRIEF_MS
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.restore import read_databases
 from vaylix_server.builtin.backup_directory import DirectoryStore
@@ -20,7 +22,7 @@ from vaylix_storage import commands as c
 pytestmark = pytest.mark.medium
 
 # When the mistake begins, in ms since the first write.
-BEGIN = 30_000
+BEGIN = 90_000
 KEYS = [b"app/config/%d" % number for number in range(60)]
 
 
@@ -147,6 +149,54 @@ async def test_which_earlier_deletes_belong_to_a_deletion(site, earlier) -> None
     events, first_ms = EARLIER[earlier]
     zero_ms = await back_up(site, KEYS, *events, (BEGIN, c.Del((KEYS[-1],))))
     assert named_time(site, KEYS[-1]) == time_text(zero_ms + first_ms - 1)
+
+
+def cleanup(seconds: int):
+    """Return other keys, and a job that deletes 20 of them a second until `BEGIN` has passed."""
+    keys = [b"tmp/%d" % number for number in range(20 * seconds + 20)]
+    return keys, deleting(keys, 1, 50, BEGIN - 1000 * seconds - 7)
+
+
+# For how many seconds a cleanup has run, the mistake, and the key that was written meanwhile.
+BESIDE_A_CLEANUP = {
+    "pages": (5, DELETIONS["pages"], KEYS[40]),
+    "a loop, and the key was written": (5, DELETIONS["a loop"], KEYS[-1]),
+    "a loop, late in the cleanup": (BRIEF_MS // 1000, DELETIONS["a loop"], KEYS[40]),
+}
+
+
+@pytest.mark.parametrize("case", BESIDE_A_CLEANUP)
+async def test_a_cleanup_of_other_keys_leads_to_no_outdated_value(site, case) -> None:
+    seconds, mistake, written = BESIDE_A_CLEANUP[case]
+    others, job = cleanup(seconds)
+    await back_up(site, KEYS + others, *job, (BEGIN - 200, c.Set(written, b"last")), *mistake)
+    exported = site.exported("--prefix=app/", "--to-time", named_time(site, KEYS[-1]))
+    assert (len(exported), exported[written.decode()]) == (len(KEYS), "last")
+
+
+async def test_the_note_on_an_early_time_leads_to_the_last_values(site) -> None:
+    others, job = cleanup(5)
+    last_write = BEGIN - 200, c.Set(KEYS[40], b"last")
+    await back_up(site, KEYS + others, *job, last_write, *DELETIONS["a loop"])
+    done = site.tool("history", KEYS[-1].decode())
+    # Scripts parse this line.
+    assert re.fullmatch(
+        r"\S+ deleted; the state before is --to-time \S+", done.stdout.split("\n")[-2]
+    )
+    assert "began 5.066 s earlier" in done.stderr
+    assert "lacks later writes" in done.stderr
+    warning = site.tool("export", "--prefix=app/", "--to-time", done.stderr.split()[-1]).stderr
+    exported = site.exported(
+        "--prefix=app/", re.search(r"--to-time \S+", warning)[0].replace(" ", "=")
+    )
+    assert (len(exported), exported[KEYS[40].decode()]) == (len(KEYS), "last")
+
+
+async def test_a_key_that_was_created_late_in_a_slow_purge_is_in_the_named_state(site) -> None:
+    key = b"app/config/77"
+    purge = deleting(KEYS[:30], 1, 3000, BEGIN - 80_000)
+    await back_up(site, KEYS, *purge, (BEGIN - 200, c.Set(key, b"new")), (BEGIN, c.Del((key,))))
+    assert site.exported("--to-time", named_time(site, key))[key.decode()] == "new"
 
 
 async def test_a_restore_warns_too_and_an_export_of_other_keys_does_not(site) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -10,6 +11,8 @@ import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.http_port import serve_http
 from support.resp import serve_resp
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.exported_keys import LEASE_MS_MAX
 
 pytestmark = pytest.mark.medium
 
@@ -19,9 +22,9 @@ async def until_uploaded(site, services) -> None:
 
 
 def check_undo(site, keys: list[str]) -> None:
-    lines = [site.tool("history", key).stdout for key in keys[:: len(keys) // 4 + 1]]
-    assert any("its deletion had removed" in line for line in lines)
-    (time,) = {line.split()[-1] for line in lines}
+    histories = [site.tool("history", key) for key in keys[:: len(keys) // 4 + 1]]
+    assert any("part of a deletion" in done.stderr for done in histories)
+    (time,) = {done.stdout.split()[-1] for done in histories}
     assert site.exported("--to-time", time).keys() >= set(keys)
 
 
@@ -45,26 +48,40 @@ async def test_a_flushdb_beside_another_database_is_undone_whole(site, prefix) -
 
 
 async def test_an_export_has_no_holder_of_a_lock_and_nothing_that_ends_with_one(site) -> None:
-    owner, hour = b"0" * 32 + b":", vtp.Expiration(vtp.TimeUnit.SECONDS, 3600)
+    owner = b"0" * 32 + b":"
+    expiring = {
+        b"client": (owner, 86_400),
+        b"shell": (owner + "␛pid=1 host=h".encode(), 86_400),
+        b"leader": (owner + b"10.0.0.1", LEASE_MS_MAX // 1000),
+        b"token": (owner + b"salt", LEASE_MS_MAX // 1000 + 100),
+    }
     async with serve_http(site.path, **site.settings) as server:
         await site.uploaded(0)
         for behavior in ("release", "delete"):
             session = await server.client.session(Behavior=behavior)
             assert await server.client.put(f"kv/{behavior}?acquire={session}&flags=7", b"v")
         writes = [
-            vtp.Set(b"client", owner, vtp.SetCondition.NONE, hour),
+            *(
+                vtp.Set(
+                    key, value, vtp.SetCondition.NONE, vtp.Expiration(vtp.TimeUnit.SECONDS, ttl)
+                )
+                for key, (value, ttl) in expiring.items()
+            ),
             vtp.MSet(((b"data", owner), ("data␛lock".encode(), b"junk"))),
         ]
-        assert await server.admin.ask_all(writes) == [vtp.Ok()] * 2
+        assert await server.admin.ask_all(writes) == [vtp.Ok()] * 5
         stored = await server.expiries()
-    exported = site.exported()
-    assert exported.keys() == {"data", "release", "release␛meta"}
+        time = "--to-time", time_text(server.services.write_path.read_time_ms())
+        await until_uploaded(site, server.services)
+    exported = site.exported(*time)
+    assert exported.keys() == {"data", "token", "release", "release␛meta"}
     assert (list(exported)[-1], exported["release"]) == ("release␛meta", "v")
-    assert site.exported("--prefix=delete") == {}
-    assert (
-        "left out 8 keys of held locks and sessions; --with-holders" in site.tool("export").stderr
-    )
-    assert site.exported("--with-holders").keys() == stored.keys()
+    assert site.exported("--prefix=delete", *time) == {}
+    named = re.findall("left out (.*), which", site.tool("export", *time).stderr)
+    assert sorted(named) == sorted(stored.keys() - exported.keys())
+    assert f"keys={len(stored)}\n" in site.restore(*time).stdout
+    # The newest state undoes nothing.
+    assert site.exported().keys() == site.exported("--with-holders", *time).keys() == stored.keys()
 
 
 async def test_no_command_prints_a_control_character(site) -> None:

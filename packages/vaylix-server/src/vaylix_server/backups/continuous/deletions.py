@@ -37,9 +37,9 @@ _WIDER_KEYS_PER_MS: Final = 0.01
 _PARENTS_MAX: Final = 4
 # Counting slows a replay down, so one that ends at a time counts only for so long before it.
 LOOKBACK_MS: Final = 3_600_000
-# After a pause, a batch that deletes so many times as much as all before it is a new deletion.
+# A batch that deletes so many times as much as any in a second or more is a new deletion.
 _JUMP_FACTOR: Final = 10
-_JUMP_PAUSE_MS: Final = 1000
+_JUMP_AFTER_MS: Final = 1000
 # What similar keys share: the text before the first number, or else up to the last separator.
 _STEM: Final = re.compile(rb"\D+(?=\d)|.*[/:]|", re.DOTALL)
 
@@ -60,7 +60,7 @@ class _Scope:
         self._pause_ms = OWN_PAUSE_MS if is_own else WIDER_PAUSE_MS
         self._keys_per_ms = 0 if is_own else _WIDER_KEYS_PER_MS
         self.deletion: Deletion | None = None
-        self._fall = 0
+        self._fall = self._largest_fall = 0
 
     def add(self, time_ms: int, fall: int) -> None:
         """Take the change of a batch, which is negative for more keys."""
@@ -70,16 +70,17 @@ class _Scope:
         if not self._fall:
             self.deletion = None
         elif self.deletion is None:
-            self.deletion = Deletion(time_ms, time_ms, self._fall)
+            self.deletion, self._largest_fall = Deletion(time_ms, time_ms, self._fall), 0
         elif self._fall > self.deletion.key_count:
             self.deletion = Deletion(self.deletion.first_ms, time_ms, self._fall)
+        self._largest_fall = max(self._largest_fall, fall)
 
     def _continues(self, deletion: Deletion, time_ms: int, fall: int) -> bool:
-        pause_ms = time_ms - deletion.last_ms
+        age_ms = time_ms - deletion.first_ms
         return (
-            0 <= pause_ms <= self._pause_ms
-            and self._fall >= self._keys_per_ms * (time_ms - deletion.first_ms)
-            and (pause_ms < _JUMP_PAUSE_MS or fall < _JUMP_FACTOR * self._fall)
+            0 <= time_ms - deletion.last_ms <= self._pause_ms
+            and self._fall >= self._keys_per_ms * age_ms
+            and (age_ms < _JUMP_AFTER_MS or fall < _JUMP_FACTOR * self._largest_fall)
         )
 
 

@@ -1,13 +1,13 @@
 """Which keys of a restored state `vaylix backup export` prints.
 
-An export is imported into a running server, where a holder of that time may have released its lock
-since. Nobody would release it again, so the holders are left out.
+An earlier state is imported into a running server, where a holder of that time may have released
+its lock since. Nobody would release it again, so the holders are left out.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from vaylix_storage import Entry, Keyspace
+
+
+# Ordinary data can look like a client's lock with a value. A key that outlives this is kept.
+LEASE_MS_MAX: Final = 600_000
 
 
 class _Session(msgspec.Struct):
@@ -39,8 +43,11 @@ def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int
     """Return whether a key is a held lock or a session, or would be deleted with its session."""
     if key.endswith(LOCK) or key.startswith(SESSIONS):
         return True
-    if entry.expires_at_ms and CLIENT_LOCK_OWNER.match(entry.value):
-        return True
+    if entry.expires_at_ms and (owner := CLIENT_LOCK_OWNER.match(entry.value)):
+        value = entry.value[owner.end() :]
+        is_bare = not value or value.startswith("␛pid=".encode())
+        if is_bare or entry.expires_at_ms - time_ms <= LEASE_MS_MAX:
+            return True
     if lock := keyspace.table.value(key.removesuffix(META) + LOCK, time_ms):
         # Other ports can write any value into these keys.
         with suppress(ValueError, msgspec.DecodeError, RecursionError):

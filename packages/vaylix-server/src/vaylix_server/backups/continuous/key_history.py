@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 # The state before a smaller deletion is of no use if it lacks the last write of the key.
 _MANY_KEYS: Final = 10
+# An older deletion may be a cleanup job that runs beside the mistake.
+BRIEF_MS: Final = 60_000
 
 
 class Kind(StrEnum):
@@ -66,7 +68,7 @@ class KeyHistory:
         self._files, self._key, self._progress = files, key, progress
         self._entry: Entry | None = None
         self._deletions = Deletions.around(key)
-        self._created_ms = self._written_ms = -1
+        self._written_ms = -1
         # The last entry that was compared, and the same for the previous chain of a single server.
         self._index = self._previous_index = -1
         self.damage: list[str] = []
@@ -142,23 +144,18 @@ class KeyHistory:
                     kind = _kind(before, self._entry, is_cleared=is_cleared)
                     deletion = self._deletion(time_ms) if kind == Kind.DELETED else None
                     yield Change(time_ms, kind, self._entry, deletion)
-                    if before is None or is_cleared:
-                        self._created_ms = time_ms
                     self._written_ms = time_ms
 
     def _deletion(self, time_ms: int) -> Deletion | None:
         """Return the earliest deletion under way that the key, which is gone now, belongs to."""
         own, *wider = self._deletions.under_way()
-        found = [own, *(each for each in wider if each and self._created_ms < each.first_ms)]
-        return min(
-            (
-                each
-                for each in found
-                if each and each.first_ms < time_ms
-                if self._written_ms < each.first_ms or each.key_count >= _MANY_KEYS
-            ),
-            default=None,
-        )
+        written_ms, brief_ms = self._written_ms, time_ms - BRIEF_MS
+        found = [each for each in wider if each and each.first_ms > max(written_ms, brief_ms)]
+        if own and (
+            own.first_ms > written_ms or (own.first_ms > brief_ms and own.key_count >= _MANY_KEYS)
+        ):
+            found.append(own)
+        return min((each for each in found if each.first_ms < time_ms), default=None)
 
     def _expiry(self, time_ms: int) -> Iterator[Change]:
         if self._entry is not None and 0 < self._entry.expires_at_ms <= time_ms:

@@ -215,7 +215,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
 @_time_option
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
 @click.option(
-    "--with-holders", is_flag=True, help="Also held locks, and sessions of the HTTP port."
+    "--with-holders", is_flag=True, help="With --to-time: also held locks, and HTTP sessions."
 )
 @_database_option
 @_chain_option
@@ -240,16 +240,15 @@ def export_command(
         restored = _rebuild(files, database, chain, time_ms, deletions)
     _note_damage(restored)
     _warn_if_suspect(restored)
-    keyspace, count, left_out = restored.machine.keyspace, 0, 0
+    keyspace, count = restored.machine.keyspace, 0
+    is_filtered = time_ms is not None and not with_holders
     for key, entry in entries(keyspace, os.fsencode(prefix), restored.time_ms):
-        if not with_holders and belongs_to_holder(keyspace, key, entry, restored.time_ms):
-            left_out += 1
+        if is_filtered and belongs_to_holder(keyspace, key, entry, restored.time_ms):
+            _note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
             continue
         expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
         _emit(encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
         count += 1
-    if left_out:
-        _note(f"left out {_keys(left_out)} of held locks and sessions; --with-holders prints them")
     _warn_if_within(deletions.interrupted(files, restored))
     _say(f"exported {_keys(count)} of {restored.database.name} as of {time_text(restored.time_ms)}")
 
@@ -282,6 +281,14 @@ def history_command(
                 # Erases the progress bar.
                 click.echo("\x1b[K", err=True, nl=False)
             _emit(_change_line(change, has_value=values))
+            if (deletion := change.deletion) is not None:
+                seconds = (change.time_ms - deletion.first_ms) / 1000
+                _note(
+                    f"this is part of a deletion that began {seconds} s earlier, and had removed "
+                    f"{_keys(deletion.key_count)} by then. The state before it lacks later writes, "
+                    "and has keys that were rightly deleted since. For this key alone, take "
+                    f"{time_text(change.time_ms - 1)}"
+                )
     for line in history.damage:
         _say(f"unusable: {line}")
     if history.damage:
@@ -317,8 +324,6 @@ def _keys(count: int) -> str:
 def _change_line(change: Change, *, has_value: bool) -> str:
     time_ms, kind, entry, deletion = change
     line = f"{time_text(time_ms)} {kind}"
-    if deletion is not None:
-        line += f"; its deletion had removed {_keys(deletion.key_count)} by then"
     if kind in {Kind.DELETED, Kind.CLEARED}:
         line += f"; {_state_before(time_ms if deletion is None else deletion.first_ms)}"
     elif entry is not None:
