@@ -104,6 +104,20 @@ async def test_a_dump_keeps_its_kinds_in_tables_that_exist(
     assert await kind_after_a_restore() == 0
 
 
+async def test_the_tables_of_an_upgrade_take_a_dump_of_only_data(
+    postgres: Postgres, tmp_path
+) -> None:
+    old, new = postgres.new_database(), postgres.new_database()
+    source, target = PostgresStore(old), PostgresStore(new)
+    await apply(source, WRITE_HASH)
+    await target.upgrade(lambda _: None)
+    for store in (source, target):
+        await store.close()
+    copy = 'pg_dump --data-only "$OLD" | psql -X --set=ON_ERROR_STOP=1 "$NEW"'
+    assert await shell(copy, tmp_path, OLD=old, NEW=new) == 0
+    assert await kind_in(new) == hashes.KIND
+
+
 async def test_a_table_without_kinds_takes_rows_with_revisions(
     postgres: Postgres, tmp_path
 ) -> None:

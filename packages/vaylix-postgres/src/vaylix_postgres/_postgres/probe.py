@@ -31,18 +31,27 @@ _START: Final = (
 _RECORD: Final = b"""
 INSERT INTO vaylix_care AS care VALUES (%d, %b)
 ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""
+_RECORD_START: Final = _RECORD % (2, _START) + b" WHERE care.tended_at_ms <> excluded.tended_at_ms"
+# Unused tables have no earlier commits or revisions. They stay empty until the first probe, so that
+# a dump or a subscription can fill them.
+_IS_USED: Final = b"EXISTS (SELECT FROM vaylix_care WHERE id = 1)"
+_RECORD_FIRST_START: Final = (
+    b"INSERT INTO vaylix_care SELECT 2, %b WHERE NOT %b ON CONFLICT DO NOTHING" % (_START, _IS_USED)
+)
 
-RECORD_START: Final = _RECORD % (2, _START) + b" WHERE care.tended_at_ms <> excluded.tended_at_ms"
 # The last result is for `Connection.probed_start`.
 PROBE: Final = (
+    Statement(_RECORD_FIRST_START),
     Statement(_RECORD % (1, NOW)),
     # These two need the lock of that row.
     Statement(b"SELECT " + FOLLOW_CLOCK),
-    Statement(b"WITH new AS (%b RETURNING id) SELECT %b, new" % (RECORD_START, PASS_CLOCK)),
+    Statement(b"WITH new AS (%b RETURNING id) SELECT %b, new" % (_RECORD_START, PASS_CLOCK)),
     Statement(b"SELECT pg_postmaster_start_time()"),
 )
 # Returns a row if the standby may lack visible commits.
 NEEDS_PROBE: Final = Statement(
-    b"SELECT WHERE %b AND NOT EXISTS (SELECT FROM vaylix_care WHERE id = 2 AND tended_at_ms = %b)"
-    % (_HAS_STANDBYS, _START)
+    b"""
+SELECT WHERE %b AND %b
+    AND NOT EXISTS (SELECT FROM vaylix_care WHERE id = 2 AND tended_at_ms = %b)"""
+    % (_HAS_STANDBYS, _IS_USED, _START)
 )
