@@ -1,6 +1,6 @@
 """The digest: a signature over the verified beginning of a log and of its checkpoints.
 
-Hashing the bytes is twenty times faster than verifying them again. The digest is only a cache:
+Hashing the bytes is about twenty times faster than verifying them again. The digest is only a cache:
 if it is missing, damaged or stale, both files are verified in full. The hashes cover bytes that
 this process has verified or written. They are never read back, since another program may have
 changed the files meanwhile.
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import zlib
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
@@ -31,17 +32,28 @@ _FORMAT: Final = b'{"digest_version":1,"checkpoints_bytes":%b,"signature":"%b"}\
 _LINE: Final = re.compile(re.escape(_FORMAT) % (b"([0-9]{1,18})", b"((?:[0-9a-f]{2})*)"))
 
 
+@dataclass(slots=True)
+class _Checksum:
+    """A running CRC-32. It suffices for old checkpoints: the newest one makes them redundant."""
+
+    value: int = 0
+
+    def update(self, data: bytes) -> None:
+        self.value = zlib.crc32(data, self.value)
+
+
 @dataclass(frozen=True, slots=True)
 class Digest:
     """Running hashes of both files, which begin with the checkpoints that `covered` describes."""
 
     covered: CheckpointScan = NO_CHECKPOINTS
-    log: hashlib._Hash = field(default_factory=hashlib.sha256)
-    checkpoints: hashlib._Hash = field(default_factory=hashlib.sha256)
+    # SHA-256 takes half as long again on a processor without instructions for it.
+    log: hashlib._Hash = field(default_factory=hashlib.sha512)
+    checkpoints: _Checksum = field(default_factory=_Checksum)
 
     def message(self) -> bytes:
         """Return the bytes to sign."""
-        return _PREFIX + self.log.digest() + self.checkpoints.digest()
+        return _PREFIX + self.log.digest() + self.checkpoints.value.to_bytes(4, "big")
 
 
 def write_digest(
