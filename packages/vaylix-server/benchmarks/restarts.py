@@ -2,6 +2,7 @@
 
 history  a server and an only voter with retained log, beside copies without it
 keys     many keys, after a stop and after a kill just before the next snapshot, beside Valkey
+slowest  few keys, killed after single writes just before a snapshot; a full audit file
 files    a year's number of segments, archive files, dumps and audit files; also SAVE and HEALTH
 """
 
@@ -49,6 +50,8 @@ YEAR_SEGMENTS = 12 * 128
 YEAR_HOURS = 365 * 24
 # At two logins a second.
 YEAR_AUDIT_FILES = 120
+# Just below the number that causes an interim snapshot, with default settings.
+INTERIM_BATCHES = 32_500
 KEEP_ALL = "--wal-retain-segments=100000"
 
 
@@ -90,7 +93,7 @@ def open_engine(directory: Path, archive: Path | None = None) -> closing[Engine]
     return closing(Engine.open(directory / "data", options=options, now_ms=time.time_ns() // 10**6))
 
 
-def append_writes(engine: Engine, log_bytes: int, value_bytes: int) -> None:
+def append_writes(engine: Engine, log_bytes: int, value_bytes: int, count_max: int = 2**62) -> None:
     """Append SETs of one key, each in a frame of its own."""
     log = engine.log
     first = next(batch for batch in log.read(1) if batch.kind == BatchKind.KEYSPACE)
@@ -112,7 +115,7 @@ def append_writes(engine: Engine, log_bytes: int, value_bytes: int) -> None:
 
     before = log.size_bytes
     append()
-    for _ in range(log_bytes // (log.size_bytes - before) - 1):
+    for _ in range(min(log_bytes // (log.size_bytes - before), count_max) - 1):
         append()
     log.append([], HardState(state.term, state.vote, log.last_index if state.term else 0))
 
@@ -133,6 +136,45 @@ def repeat_snapshot(engine: Engine) -> None:
     engine.commit_snapshot(writer.finish())
 
 
+def only_voter() -> tuple[str, ...]:
+    address = f"--replication-advertise-addr=127.0.0.1:{free_port()}"
+    return "--node-id=a", "--replication-role=leader", address
+
+
+def slowest(directory: Path, _: Path, options: argparse.Namespace) -> None:
+    def show(name: str, path: Path, *flags: str, rounds: int = options.rounds) -> None:
+        runs = []
+        for _ in range(rounds):
+            with server(path, *flags, kill=True) as started:
+                assert started.client.exists("key")
+                runs.append(started.cpu_seconds)
+        print(f"| {name} | {statistics.median(runs):.2f} |", flush=True)
+
+    def begin(name: str, *flags: str, kill: bool = True) -> Path:
+        with server(directory / name, *flags, kill=kill) as started:
+            started.client.set("key", "value")
+        return directory / name
+
+    print("| start after a kill | CPU s |\n| --- | --- |")
+    show("new server", audited := begin("audited", kill=False))
+    add_audit_files(audited, options.audit_mib * MIB)
+    (audited / "data" / "audit.log.digest").unlink(missing_ok=True)
+    show(f"{options.audit_mib} MiB of audit log, without its digest", audited, rounds=1)
+    show("the same, with it", audited)
+    shutil.rmtree(audited)
+    for name, flags in (("standalone", ()), ("only voter", only_voter())):
+        path = begin(name, *flags)
+        with open_engine(path) as engine:
+            append_writes(engine, max(options.log_mib - 8, 8) * MIB, 64)
+        with server(path, *flags, kill=True) as started:
+            print(f"| {name}, without interim snapshots | {started.cpu_seconds:.2f} |")
+            while not (path / "data" / "snapshot.bin").exists():
+                time.sleep(0.05)
+        with open_engine(path) as engine:
+            append_writes(engine, options.log_mib * MIB, 64, count_max=INTERIM_BATCHES)
+        show(f"{name}, just before an interim snapshot", path, *flags)
+
+
 def history(directory: Path, _: Path, options: argparse.Namespace) -> None:
     old, young = directory / "old", directory / "young"
     with server(old) as started:
@@ -145,12 +187,7 @@ def history(directory: Path, _: Path, options: argparse.Namespace) -> None:
         repeat_snapshot(engine)
     print("| | history MiB | start s | without s | ratio | of CPU time | replay s/MiB |")
     print("| --- " * 7 + "|")
-    member = (
-        "--node-id=a",
-        "--replication-role=leader",
-        f"--replication-advertise-addr=127.0.0.1:{free_port()}",
-    )
-    for name, flags in (("standalone", (KEEP_ALL,)), ("member", (KEEP_ALL, *member))):
+    for name, flags in (("standalone", (KEEP_ALL,)), ("member", (KEEP_ALL, *only_voter()))):
         with server(old, *flags) as started:
             started.client.save()
         with open_engine(old) as engine:
@@ -253,6 +290,7 @@ def add_audit_files(directory: Path, size_bytes: int) -> None:
     login = [
         event for event in events if event.opcode == "AUTH" and event.event_type != "slow_command"
     ]
+    assert login, "the server has not written its first login"
     lines = []
     with AuditLog.open(path, signer=signer) as log:
         for _ in range(YEAR_AUDIT_FILES):
@@ -265,7 +303,7 @@ def add_audit_files(directory: Path, size_bytes: int) -> None:
     checkpoints_path(path).write_bytes(b"".join(lines))
 
 
-def files(directory: Path, _: Path, options: argparse.Namespace) -> None:
+def files(directory: Path, _: Path, _options: argparse.Namespace) -> None:
     kinds: dict[str, Callable[[Path], None]] = {
         "none": lambda _: None,
         f"{YEAR_SEGMENTS} segments": add_segments,
@@ -274,9 +312,6 @@ def files(directory: Path, _: Path, options: argparse.Namespace) -> None:
         ),
         f"{YEAR_HOURS} dumps": add_dumps,
         f"{YEAR_AUDIT_FILES} rotated audit files": lambda path: add_audit_files(path, 0),
-        f"{options.audit_mib} MiB in the current audit file": lambda path: add_audit_files(
-            path, options.audit_mib * MIB
-        ),
     }
     print("| old files | start s | CPU s | SAVE, CPU ms | HEALTH, CPU ms | idle, CPU ms/s |")
     print("| --- " * 6 + "|")
@@ -307,12 +342,12 @@ def files(directory: Path, _: Path, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (history, keys, files)}
+    parts = {part.__name__: part for part in (history, keys, slowest, files)}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("--only", choices=parts)
-    parser.add_argument("--rounds", type=int, default=5, help="of the part `history`")
+    parser.add_argument("--rounds", type=int, default=5, help="of `history` and `slowest`")
     parser.add_argument("--history-mib", type=int, default=8192)
     parser.add_argument("--keys", type=int, nargs="+", default=[1_000_000, 5_000_000])
     parser.add_argument("--log-mib", type=int, default=256, help="the log to replay after a kill")

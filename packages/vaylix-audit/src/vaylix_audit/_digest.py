@@ -1,6 +1,6 @@
 """The digest: a signature over the verified beginning of a log and of its checkpoints.
 
-Hashing the bytes is about twenty times faster than verifying them again. The digest is only a cache:
+Hashing the bytes is twenty times faster than verifying them again. The digest is only a cache:
 if it is missing, damaged or stale, both files are verified in full. The hashes cover bytes that
 this process has verified or written. They are never read back, since another program may have
 changed the files meanwhile.

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 IDENTITY_NAME: Final = "node.json"
+INTERIM_NAME: Final = "interim.json"
 KEYRING_NAME: Final = "keyring.bin"
 # Where a storage key is kept unless the user says otherwise.
 KEY_NAME: Final = "storage.key"

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -61,6 +62,8 @@ class DiskSpaceWatch:
         self._next_at = 0.0
         self._is_polling = False
         self.missing_bytes = 0
+        # How much more free space there is than wanted; none before the first poll.
+        self.spare_bytes = math.inf if self._disk is None else -math.inf
 
     @property
     def freed_bytes(self) -> int:
@@ -141,6 +144,7 @@ class DiskSpaceWatch:
         wanted = wanted_bytes(self._disk.snapshot_bytes, space.total, self._snapshot_wal_bytes)
         # Some file systems do not know their size.
         self.missing_bytes = max(wanted - space.free, 0) if space.total else 0
+        self.spare_bytes = space.free - wanted if space.total else math.inf
         self._metrics.disk_free_bytes, self._metrics.disk_total_bytes = space.free, space.total
         used_percent = 100 - 100 * space.free // max(space.total, 1)
         self._metrics.disk_used_percent = used_percent if self.missing_bytes else 0

@@ -14,6 +14,9 @@ When the disk is nearly full (`disk_watch`), more history is removed than the po
 between two snapshots. The size of a compressed snapshot is not known beforehand. So one that finds
 the disk full removes more history, and begins again.
 
+Small batches take long to replay, and make the log grow slowly. So between two regular snapshots
+there can be *interim* ones, which skip step 4 and do not postpone the next regular one.
+
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
 
@@ -27,12 +30,14 @@ from __future__ import annotations
 import asyncio
 import errno
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.write.write_path import errno_of
+from vaylix_storage.backend import InterimSnapshotPort
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
@@ -55,6 +60,8 @@ RETRY_SECONDS = 10.0
 _SHORT_LOG_BYTES = 4 * 1024 * 1024
 # More than a snapshot has for an entry beside its key and value.
 _ENTRY_BYTES = 40
+# 32 768 batches, which a start replays in less than a second.
+_REPLAY_BYTES = 32 * 1024 * 1024
 # A restore without a new chunk for so long has lost its sender, and could not be aborted yet.
 STALLED_SECONDS = 10.0
 _STOPPING = "the server is stopping"
@@ -79,6 +86,8 @@ class Snapshotter:
         self._loop = asyncio.get_running_loop()
         self._settings = settings
         self._snapshots = storage.snapshots
+        snapshots = storage.snapshots
+        self._interim = snapshots if isinstance(snapshots, InterimSnapshotPort) else None
         self._storage_log = storage.log
         self._machine = machine
         self._write_path = write_path
@@ -92,11 +101,15 @@ class Snapshotter:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-snapshot")
         # The futures that wait for the next snapshot to begin and end.
         self._waiting: list[asyncio.Future[None]] = []
+        # The future of the newest request for an interim snapshot.
+        self._interim_request: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_stopping = False
         self._begun_at = self._loop.time()
-        # What the log had when the last snapshot was done.
+        # The size of the log after the last regular snapshot was taken.
         self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
+        if self._interim is not None:
+            self._log_bytes = min(self._log_bytes, self._interim.regular_bytes)
         # When a log that is long enough may ask again after a failure.
         self._retry_at = 0.0
         # In a cluster: called before the log is shortened.
@@ -129,6 +142,15 @@ class Snapshotter:
         return 0 if current is None else current.index
 
     @property
+    def _is_interim(self) -> bool:
+        return self._interim is not None and self._interim.is_interim
+
+    @property
+    def _state_bytes(self) -> int:
+        table = self._machine.keyspace.table
+        return table.content_bytes + _ENTRY_BYTES * table.entry_count
+
+    @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being taken, or disk space being freed."""
         return self._task is not None
@@ -138,16 +160,19 @@ class Snapshotter:
         self._disk.poll(self._loop.time())
         self._watch_restore()
         lock = self._iteration_lock
-        lock.is_snapshot_due = self._task is None and not self._waiting and self._is_due()
+        is_idle = self._task is None and not self._waiting and self._write_path.failure is None
+        is_regular = is_idle and self._is_due()
+        lock.is_snapshot_due = is_regular or (is_idle and self._is_interim_due())
         # Under steady load, snapshots would otherwise cancel every digest.
         if lock.is_snapshot_due and (lock.cancel_background is None or self._disk.missing_bytes):
-            self.request()
+            self.request(is_interim=not is_regular)
         self._begin()
 
-    def request(self) -> None:
+    def request(self, *, is_interim: bool = False) -> None:
         """Begin a snapshot that no request waits for."""
         done: asyncio.Future[None] = self._loop.create_future()
         done.add_done_callback(self._report_unexpected)
+        self._interim_request = done if is_interim else None
         self._waiting.append(done)
         self._begin()
 
@@ -171,8 +196,8 @@ class Snapshotter:
             self._loop.call_exception_handler({"message": "a snapshot failed", "exception": error})
 
     def _is_due(self) -> bool:
-        """Return whether time or the length of the log ask for a snapshot."""
-        if self._write_path.failure is not None or self._machine.last_applied <= self._last_index:
+        """Return whether time or the length of the log ask for a regular snapshot."""
+        if self._machine.last_applied <= self._last_index and not self._is_interim:
             return False
         interval = self._settings.snapshot_interval_seconds
         if interval is not None and self._loop.time() - self._begun_at >= interval:
@@ -183,6 +208,21 @@ class Snapshotter:
         if self._disk.missing_bytes:
             bound = min(bound, max(self._machine.keyspace.table.content_bytes, _SHORT_LOG_BYTES))
         return bound > 0 and self._written_bytes - self._log_bytes >= bound
+
+    def _is_interim_due(self) -> bool:
+        """Return whether the replay would take long, and longer than loading a new snapshot."""
+        bound, state_bytes = self._settings.snapshot_wal_bytes, self._state_bytes
+        # The limit follows the setting, and is an eighth of its default.
+        limit = max(min(bound, _REPLAY_BYTES), bound // 8, state_bytes)
+        return (
+            self._interim is not None
+            and bound > 0
+            and self._machine.replay_bytes >= limit
+            and self._machine.last_applied > self._last_index
+            and self._loop.time() >= self._retry_at
+            # A disk that is short of space would remove history for it.
+            and self._disk.spare_bytes >= state_bytes
+        )
 
     @property
     def _written_bytes(self) -> int:
@@ -218,7 +258,7 @@ class Snapshotter:
         waiting, self._waiting = self._waiting, []
         failure: Exception | None = None
         try:
-            if not await self._take_with_room():
+            if not await self._take_with_room(is_interim=waiting == [self._interim_request]):
                 self._waiting = waiting + self._waiting
                 waiting = []
         except StateReplacedError as error:
@@ -262,24 +302,23 @@ class Snapshotter:
         self._task = None
         self._begin()
 
-    async def _take_with_room(self) -> bool:
+    async def _take_with_room(self, *, is_interim: bool) -> bool:
         """Do as `_take`; on a full disk, remove history and do it once more."""
         try:
-            return await self._take()
+            return await self._take(is_interim=is_interim)
         except (StorageError, OSError) as error:
             if self._write_path.failure or errno_of(error) not in {errno.ENOSPC, errno.EDQUOT}:
                 raise
-            table = self._machine.keyspace.table
-            if not await self._disk.plan_snapshot(
-                table.content_bytes + _ENTRY_BYTES * table.entry_count
-            ):
+            if not await self._disk.plan_snapshot(self._state_bytes):
                 raise
         await self._retain()
-        return await self._take()
+        return await self._take(is_interim=False)
 
-    async def _take(self) -> bool:
+    async def _take(self, *, is_interim: bool) -> bool:
         """Take a snapshot; False when a restore has begun meanwhile."""
-        self._begun_at = started = self._loop.time()
+        started = self._loop.time()
+        if not is_interim:
+            self._begun_at = started
         await self._write_path.wait_applied()
         if self._write_path.failure is not None:
             raise LogPoisonedError(f"the log has failed: {self._write_path.failure}")
@@ -289,26 +328,40 @@ class Snapshotter:
             # Checked only now, so that nothing comes between the check and the iteration.
             if self._machine.keyspace.is_being_restored:
                 return False
-            if self._machine.last_applied <= self._last_index:
+            interim = self._interim
+            if self._machine.last_applied > self._last_index:
+                await self._store(interim if is_interim else None)
+                self.last_duration_ms = round((self._loop.time() - started) * 1000)
+                self._metrics.snapshots += 1
+            elif interim is not None and interim.is_interim and not is_interim:
+                now_ms = self._wall_ms()
+                await self._write_path.between_batches(lambda: interim.make_regular(now_ms))
+            else:
                 return True
-            state = StateSnapshot(self._machine, created_at_ms=self._wall_ms())
-            try:
-                writer = await self._in_thread(lambda: self._snapshots.create(state.meta))
-                await self._write(state, writer)
-            except StorageError:
-                # The storage refuses a snapshot that an installed one has overtaken.
-                self._iteration_lock.check(state.meta.index)
-                raise
-            finally:
-                state.close()
-        self.last_duration_ms = round((self._loop.time() - started) * 1000)
-        self._metrics.snapshots += 1
         self._problems.resolve("snapshot_failed")
-        await self._retain()
-        self._log_bytes = self._written_bytes
+        if not is_interim:
+            await self._retain()
+            self._log_bytes = self._written_bytes
         return True
 
-    async def _write(self, state: StateSnapshot, writer: SnapshotSink) -> None:
+    async def _store(self, interim: InterimSnapshotPort | None) -> None:
+        """Write and commit a snapshot; the caller holds the iteration lock."""
+        machine, covered_bytes = self._machine, self._machine.replay_bytes
+        state = StateSnapshot(machine, created_at_ms=self._wall_ms())
+        try:
+            writer = await self._in_thread(lambda: self._snapshots.create(state.meta))
+            await self._write(state, writer, interim)
+        except StorageError:
+            # The storage refuses a snapshot that an installed one has overtaken.
+            self._iteration_lock.check(state.meta.index)
+            raise
+        finally:
+            state.close()
+        machine.replay_bytes = max(machine.replay_bytes - covered_bytes, 0)
+
+    async def _write(
+        self, state: StateSnapshot, writer: SnapshotSink, interim: InterimSnapshotPort | None
+    ) -> None:
         """Write all chunks, one in the thread while the next one is encoded, and commit."""
         try:
             section = ""
@@ -325,8 +378,8 @@ class Snapshotter:
             if writing is not None:
                 await writing
             await self._in_thread(writer.finish)
-            now_ms = self._wall_ms()
-            await self._write_path.between_batches(lambda: self._snapshots.commit(now_ms))
+            commit = partial(self._snapshots.commit, self._wall_ms())
+            await self._write_path.between_batches(interim.commit_interim if interim else commit)
         except BaseException:
             await self._in_thread(writer.abandon)
             raise

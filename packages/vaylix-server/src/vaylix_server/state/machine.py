@@ -70,6 +70,9 @@ SOURCES_VERSION: Final = 7
 # even while the log still names an older one, or none yet.
 BASELINE_VERSION: Final = 2
 
+# Replaying a batch, however small, takes about as long as loading this much of a snapshot.
+BATCH_REPLAY_BYTES: Final = 1024
+
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
 _HAS_REVISIONS: Final = 5
@@ -138,6 +141,9 @@ class StateMachine:
         self.last_applied = 0
         self.last_term = 0
         self.last_timestamp_ms = 0
+        # The cost of replaying the log after the newest snapshot, beyond that of its size, in bytes
+        # of a snapshot. Anything that is short in the log and slow to apply adds to it.
+        self.replay_bytes = 0
         # On a node of a cluster: what its snapshots say of the entry that they end with, and what
         # the snapshot said that this state began with.
         self.describe_entry: Callable[[int], bytes] | None = None
@@ -239,6 +245,7 @@ class StateMachine:
         assert batch.first_index == self.last_applied + 1, "batches are applied in order, once"
         assert batch.timestamp_ms >= self.last_timestamp_ms, "time does not go back"
         self.last_applied += batch.count
+        self.replay_bytes += BATCH_REPLAY_BYTES
         self.last_term = batch.term
         previous_ms, self.last_timestamp_ms = self.last_timestamp_ms, batch.timestamp_ms
         if self.period_ms and previous_ms // self.period_ms != batch.timestamp_ms // self.period_ms:
@@ -257,6 +264,7 @@ class StateMachine:
         self._set_maintenance(other.maintenance_reason)
         self.semantics_version = other.semantics_version
         self.last_applied = other.last_applied
+        self.replay_bytes = other.replay_bytes
         self.last_term = other.last_term
         self.last_timestamp_ms = other.last_timestamp_ms
         if self.outcomes is not None:

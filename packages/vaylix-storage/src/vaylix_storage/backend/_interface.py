@@ -265,6 +265,29 @@ class SnapshotPort(Protocol):
         """
 
 
+@runtime_checkable
+class InterimSnapshotPort(Protocol):
+    """Further methods of a `SnapshotPort`, for snapshots that only shorten the next start.
+
+    An interim snapshot becomes the current one, but it changes nothing about the history that is
+    kept: nothing is pruned after it, and the next snapshot replaces it.
+    """
+
+    @property
+    def is_interim(self) -> bool:
+        """Whether the current snapshot is an interim one."""
+
+    @property
+    def regular_bytes(self) -> int:
+        """The size of the segments that the newest regular snapshot covers."""
+
+    def commit_interim(self) -> None:
+        """Commit the snapshot that was finished last as an interim one; called as `commit` is."""
+
+    def make_regular(self, now_ms: int) -> None:
+        """Turn the current snapshot into one that `commit` has committed; called as that is."""
+
+
 class DiskPort(Protocol):
     """The disk that a storage lies on.
 

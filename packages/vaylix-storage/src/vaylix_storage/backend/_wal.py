@@ -113,13 +113,40 @@ class _Snapshots:
         return self._writer
 
     def commit(self, now_ms: int) -> None:
+        with self._lock:
+            self._commit(is_interim=False)
+            self._plan_retention(now_ms)
+
+    def commit_interim(self) -> None:
+        with self._lock:
+            self._commit(is_interim=True)
+
+    def make_regular(self, now_ms: int) -> None:
+        with self._lock:
+            assert self.current is not None
+            self._engine.mark_snapshot(self.current.index, is_interim=False)
+            self._plan_retention(now_ms)
+
+    def _commit(self, *, is_interim: bool) -> None:
         assert self._writer is not None, "no snapshot was begun"
         assert self._writer.info is not None, "the snapshot has not been finished"
-        with self._lock:
-            self._engine.commit_snapshot(self._writer.info)
-            self._on_snapshot()
-            self._plan = self._engine.plan_retention(None, now_ms, needed_from=self._needed_from)
-            self._committed_ms = now_ms
+        self._engine.mark_snapshot(self._writer.info.meta.index, is_interim=is_interim)
+        self._engine.commit_snapshot(self._writer.info)
+        self._on_snapshot()
+
+    def _plan_retention(self, now_ms: int) -> None:
+        self._plan = self._engine.plan_retention(None, now_ms, needed_from=self._needed_from)
+        self._committed_ms = now_ms
+
+    @property
+    def is_interim(self) -> bool:
+        return len(self._engine.regular_snapshots) < len(self._engine.manifest.snapshots)
+
+    @property
+    def regular_bytes(self) -> int:
+        index = max((entry.meta.index for entry in self._engine.regular_snapshots), default=0)
+        sealed = self._engine.log.catalog()[:-1]
+        return sum(part.size_bytes for part in sealed if part.last_index <= index)
 
     @property
     def removes_before(self) -> int:

@@ -33,6 +33,7 @@ from vaylix_storage.directory._archive_retention import prune_archive
 from vaylix_storage.directory._archiver import Archiver
 from vaylix_storage.directory._directory import DataDirectory
 from vaylix_storage.directory._foreign_identity import refuse_foreign_identity
+from vaylix_storage.directory._interim import InterimList
 from vaylix_storage.directory._retention import RetentionPolicy, kept_snapshots, removable_before
 from vaylix_storage.errors import (
     RESTORE_REMEDY,
@@ -101,6 +102,7 @@ class Engine:
     __slots__ = (
         "_archiver",
         "_in_doubt",
+        "_interim",
         "_options",
         "_random_bytes",
         "_vfs",
@@ -137,6 +139,7 @@ class Engine:
         self._writers: dict[Path, SnapshotWriter] = {}
         # Snapshots whose commit has failed: the manifest on the disk may name them or not.
         self._in_doubt: set[Path] = set()
+        self._interim = InterimList(directory.path, vfs)
 
     @classmethod
     def open(
@@ -194,6 +197,13 @@ class Engine:
     def archive_set_aside(self) -> Path | None:
         """Where the archived files were moved to that do not lead to this log; usually None."""
         return self._archiver.set_aside
+
+    @property
+    def regular_snapshots(self) -> tuple[ManifestEntry, ...]:
+        """The snapshots of the manifest, without the current one if that is an interim snapshot."""
+        snapshots = self.manifest.snapshots
+        is_interim = snapshots and snapshots[-1].meta.index in self._interim.indexes
+        return snapshots[:-1] if is_interim else snapshots
 
     def open_snapshot(self, entry: ManifestEntry | None = None) -> SnapshotReader | None:
         """Open a snapshot of the manifest, without an argument the current one; None if none is.
@@ -257,8 +267,15 @@ class Engine:
         self._writers[path] = writer
         return writer
 
+    def mark_snapshot(self, index: int, *, is_interim: bool) -> None:
+        """Note whether the next commit replaces the snapshot of `index`. Raises FileSystemError."""
+        known = self._interim.indexes
+        if (index in known) != is_interim:
+            first_index = self.log.first_index - 1
+            self._interim.store({one for one in known ^ {index} if one >= first_index})
+
     def commit_snapshot(self, info: SnapshotInfo, *, installed: bool = False) -> None:
-        """Make a finished snapshot the current one, durably; older ones stay in the manifest.
+        """Make a finished snapshot the current one, durably; older regular ones stay.
 
         `installed` is for one that came from elsewhere: it may be ahead of the log, which is then
         reset. Any other must not be, or LogOrderError. When this raises FileSystemError or
@@ -277,7 +294,7 @@ class Engine:
                 raise LogOrderError(f"entry {meta.index} of the log is not of term {meta.term}")
             self.log.rotate()
         entry = ManifestEntry(meta, info.size_bytes, info.end_tag, info.key_id, installed)
-        manifest = Manifest(self.manifest.timeline, (*self.manifest.snapshots, entry))
+        manifest = Manifest(self.manifest.timeline, (*self.regular_snapshots, entry))
         self._in_doubt.add(info.path)
         self._store(manifest)
         if installed and (meta.index > self.log.last_index or self._contradicts_log(meta)):
@@ -326,6 +343,7 @@ class Engine:
             now_ms=now_ms,
             needed_from=needed_from,
             time_of=self.log.time_of,
+            uncounted=set(self._interim.uncounted(segments[:-1], self._options.segment_bytes_max)),
         )
         gone = [part for part in segments if part.is_sealed and part.last_index < before]
         return RetentionPlan(

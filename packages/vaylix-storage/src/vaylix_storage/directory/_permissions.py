@@ -38,6 +38,7 @@ _OWN_NAMES: Final = frozenset(
         "data-diverged.json",
         "data-engine",
         "fence.json",
+        "interim.json",
         "keyring.bin",
         "maintenance.mode",
         "manifest.bin",

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Container, Sequence
 
     from vaylix_storage.log._segment_facts import SegmentStat
 
@@ -64,15 +64,17 @@ def removable_before(
     now_ms: int,
     needed_from: int | None = None,
     time_of: Callable[[int], int] = lambda _: 0,
+    uncounted: Container[int] = (),
 ) -> int:
     """Return the index before which segments may be removed; `Log.remove_before` takes it.
 
     `segments` are those of the log, oldest first. `snapshot_index` is where the current snapshot
     ends, 0 without one. `needed_from` is the first entry that a live follower still needs.
-    `time_of` is `Log.time_of`, for segments whose times are unknown.
+    `time_of` is `Log.time_of`, for segments whose times are unknown. `uncounted` has the first
+    indexes of segments that `segments_max` does not count.
     """
     sealed = [segment for segment in segments if segment.is_sealed]
-    kept_count = len(sealed)
+    kept_count = sum(segment.first_index not in uncounted for segment in sealed)
     kept_bytes = sum(segment.size_bytes for segment in sealed)
     bound = snapshot_index
     if needed_from is not None and _is_within_follower_limit(segments, needed_from, policy):
@@ -87,7 +89,7 @@ def removable_before(
         ):
             break
         removable = segment.last_index
-        kept_count -= 1
+        kept_count -= segment.first_index not in uncounted
         kept_bytes -= segment.size_bytes
     return removable + 1
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_storage._names import (
     IDENTITY_NAME,
+    INTERIM_NAME,
     KEY_NAME,
     KEYRING_NAME,
     LOG_BEGUN_NAME,
@@ -44,6 +45,7 @@ SMALL_NAMES: Final = (
     KEY_NAME,
     MANIFEST_NAME,
     LOG_BEGUN_NAME,
+    INTERIM_NAME,
     "migration.json",
 )
 # An attempt takes milliseconds, and so does what can disturb it.

@@ -16,6 +16,7 @@ import msgspec
 
 from vaylix_storage._names import (
     IDENTITY_NAME,
+    INTERIM_NAME,
     KEY_NAME,
     KEYRING_NAME,
     LOG_BEGUN_NAME,
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
 
 _KNOWN_NAMES: Final = OTHER_NAMES | {
     IDENTITY_NAME,
+    INTERIM_NAME,
     KEYRING_NAME,
     KEY_NAME,
     LOG_BEGUN_NAME,

@@ -1,0 +1,60 @@
+"""Interim snapshots, which only shorten the next start. They must not shorten the history.
+
+Retention counts snapshots and segments, and each snapshot ends a segment. So the next snapshot
+replaces an interim one without archiving it, and the short segments count by their size.
+
+`interim.json` lists the indexes of these snapshots, as far back as the log. Earlier releases would
+refuse a mark in the manifest. Without the list all snapshots and segments count as usual.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from vaylix_storage._names import INTERIM_NAME
+from vaylix_storage._vfs import replace_file_durably
+from vaylix_storage.errors import REPAIR_REMEDY, FileSystemError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
+    from vaylix_storage._vfs import Vfs
+    from vaylix_storage.log._segment_facts import SegmentStat
+
+
+class InterimList:
+    """The indexes of the interim snapshots of one directory."""
+
+    def __init__(self, directory: Path, vfs: Vfs) -> None:
+        self._path, self._vfs = directory / INTERIM_NAME, vfs
+        try:
+            with closing(vfs.open(self._path)) as file:
+                self.indexes = msgspec.json.decode(file.read_at(0, file.size()), type=set[int])
+        except (OSError, msgspec.MsgspecError):
+            self.indexes = set()
+
+    def store(self, indexes: set[int]) -> None:
+        """Replace the list durably. Raises FileSystemError."""
+        try:
+            replace_file_durably(self._vfs, self._path, msgspec.json.encode(sorted(indexes)))
+        except OSError as error:
+            reason = f"cannot be written: {error}"
+            raise FileSystemError(reason, path=self._path, remedy=REPAIR_REMEDY) from error
+        self.indexes = indexes
+
+    def uncounted(self, sealed: Sequence[SegmentStat], segment_bytes: int) -> Iterator[int]:
+        """Yield the first index of each segment that only an interim snapshot has split off."""
+        indexes, room = sorted(self.indexes), 0
+        for part in reversed(sealed):
+            if bisect_left(indexes, part.first_index) == bisect_left(indexes, part.last_index + 1):
+                room = segment_bytes
+            elif part.size_bytes > room:
+                room = max(room, 0) + segment_bytes
+            else:
+                yield part.first_index
+            room -= part.size_bytes
