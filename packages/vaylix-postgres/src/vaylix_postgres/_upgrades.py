@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from vaylix_postgres._connection import Connection
-    from vaylix_postgres._dialect import Dialect
 
 
 class Upgrade(NamedTuple):
@@ -49,14 +48,19 @@ async def missing_features(connection: Connection, upgrades: Sequence[Upgrade]) 
     )
 
 
-async def apply_upgrade(connection: Connection, upgrade: Upgrade, dialect: Dialect) -> None:
-    """Run one step. A new table appears together with its grants, or not at all."""
+async def apply_upgrade(
+    connection: Connection, upgrade: Upgrade, writers: Statement, *, has_transactional_ddl: bool
+) -> None:
+    """Run one step. A new table appears together with its grants, or not at all.
+
+    `writers` selects the quoted names of the roles that may write entries.
+    """
     statements = list(upgrade.statements)
     if (table := upgrade.new_table) is not None:
-        (roles,) = await connection.run(dialect.writers)
+        (roles,) = await connection.run(writers)
         grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % table
         statements += [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]
-        if dialect.has_transactional_ddl:
+        if has_transactional_ddl:
             await connection.run(*map(Statement, (b"BEGIN", *statements, b"COMMIT")))
             return
         statements = [sql.replace(table, table + b"_new") for sql in statements]
