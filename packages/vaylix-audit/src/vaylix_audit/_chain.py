@@ -20,7 +20,13 @@ from vaylix_audit._event import (
     hash_record,
     usual_hash,
 )
-from vaylix_audit.errors import AuditError, BrokenChainError, InvalidLineError, InvalidTextError
+from vaylix_audit.errors import (
+    NEW_LOG_REMEDY,
+    AuditError,
+    BrokenChainError,
+    InvalidLineError,
+    InvalidTextError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator
@@ -218,7 +224,10 @@ def has_unwritten_sector(line: Line) -> bool:
 
 def problem_error(problem: ChainProblem, path: Path | None = None) -> AuditError:
     """Return the exception for a problem."""
-    remedy = f"restore the file from a copy, or look at byte {problem.offset} and repair it by hand"
+    remedy = (
+        f"restore the file from a copy, or look at byte {problem.offset} and repair it by hand; "
+        f"if its checkpoints are missing, restore them; or {NEW_LOG_REMEDY}"
+    )
     if problem.reason == NOT_TEXT:
         return InvalidTextError(problem.reason, path=path, remedy=remedy)
     return BrokenChainError(f"line {problem.line}: {problem.reason}", path=path, remedy=remedy)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_audit._chain import GENESIS, ChainHead, Line, has_unwritten_sector, split_lines
 from vaylix_audit._json import JsonError, JsonObject, encode_json, parse_json
-from vaylix_audit.errors import CheckpointError
+from vaylix_audit.errors import NEW_LOG_REMEDY, CheckpointError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -229,6 +229,6 @@ def _error(number: int, what: str, path: Path) -> CheckpointError:
     return CheckpointError(
         f"checkpoint {number} {what}",
         path=path,
-        remedy="if the signing key was lost or changed, check the log and move this file away; "
-        "otherwise the file was tampered with",
+        remedy="if the signing key was lost or changed, restore it; otherwise the file was "
+        f"tampered with: restore it from a copy; or {NEW_LOG_REMEDY}",
     )

@@ -22,7 +22,13 @@ from vaylix_audit._checkpoints import CheckpointScan, scan_checkpoints
 from vaylix_audit._digest import Digest
 from vaylix_audit._event import LINE_BYTES_MAX
 from vaylix_audit._files import RealFileSystem, read_chunks
-from vaylix_audit.errors import FileSystemError, InvalidLineError, Loss, LostRecordsError
+from vaylix_audit.errors import (
+    NEW_LOG_REMEDY,
+    FileSystemError,
+    InvalidLineError,
+    Loss,
+    LostRecordsError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,8 +40,7 @@ if TYPE_CHECKING:
 
 
 _REMEDY: Final = (
-    "find out who removed records and restore the log from a copy; or move the log and its "
-    "checkpoints away to begin a new one"
+    f"find out who removed records and restore the log from a copy; or {NEW_LOG_REMEDY}"
 )
 
 

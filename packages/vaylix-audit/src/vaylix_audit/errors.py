@@ -58,6 +58,10 @@ class AuditError(Exception):
 
 # For a full or broken disk, while the log is still intact.
 REPAIR_REMEDY: Final = "free some space or repair the disk, then try again"
+# A new log begins at record 1, so it would not continue the rotated files of the old one.
+NEW_LOG_REMEDY: Final = (
+    "move the log, its checkpoints and its rotated files away to begin a new one"
+)
 
 
 class FileSystemError(AuditError):

@@ -40,7 +40,8 @@ def signing_key(path: Path, *, create: bool = True) -> bytes:
             "Audit Chain Verification Failure",
             f"{path} is not the key that signs the audit log: it needs {2 * KEY_BYTES} "
             f"hexadecimal digits",
-            "restore the file, or move it away together with the checkpoint file",
+            "restore the file, or move the key, the log, its checkpoints and its rotated files "
+            "away to begin a new one",
         )
     return key
 

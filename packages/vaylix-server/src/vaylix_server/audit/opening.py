@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_audit import AuditLog, HmacSigner, checkpoints_path
 from vaylix_audit.errors import AuditError, FileSystemError
 from vaylix_server.audit.key import KEY_NAME, signing_key
-from vaylix_server.audit.outside_rotation import rotation_remedy
+from vaylix_server.audit.outside_rotation import new_log_remedy, rotation_remedy
 from vaylix_server.audit.trail import AuditTrail, Retention
 from vaylix_server.errors import StartupError
 
@@ -48,8 +48,7 @@ def open_trail(
             "SRV-028",
             "Audit Chain Verification Failure",
             f"{key} is missing; it is the key that signed {checkpoints}",
-            f"copy it from the data directory that wrote this log; or move {path.name} and "
-            f"{checkpoints.name} away to begin a new one",
+            f"copy it from the data directory that wrote this log; or {new_log_remedy(path)}",
         )
     signer = HmacSigner(signing_key(key))
     try:

@@ -39,10 +39,15 @@ def rotation_remedy(error: Exception, log: Path, file: Path | None = None) -> st
         f"another program, such as logrotate, has moved or emptied {file.name}{seen}; if none is "
         "set up, find out who did. Turn that rotation off: the server rotates this log itself. "
         f"Then put the newest copy that has records back as {file.name}, uncompressed and owned "
-        "by the server's user; it will be verified. Without a complete copy, move "
-        f"{log.name}, {checkpoints_path(log).name} and {log.stem}-*{log.suffix} away to begin a "
-        "new log"
+        "by the server's user; it will be verified. Without a complete copy, "
+        f"{new_log_remedy(log)}"
     )
+
+
+def new_log_remedy(log: Path) -> str:
+    """Return the step that begins a new log, which would not continue the rotated files."""
+    names = f"{log.name}, {checkpoints_path(log).name} and {log.stem}-*{log.suffix}"
+    return f"move {names} away to begin a new log"
 
 
 def _is_cleared(file: Path) -> bool:

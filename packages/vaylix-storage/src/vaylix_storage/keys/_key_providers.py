@@ -250,7 +250,10 @@ def _parse_key(text: str, source: str) -> bytes:
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise KeyringError(f"{source} does not hold {2 * KEY_BYTES} hexadecimal digits")
+        raise KeyringError(
+            f"{source} does not hold {2 * KEY_BYTES} hexadecimal digits",
+            remedy="supply the key this data was written with; for new data, any such digits",
+        )
     return key
 
 
@@ -268,5 +271,5 @@ def _unwrap(wrapping_key: bytes, wrapped: bytes, context: bytes, source: str) ->
         raise KeyringError(
             f"{source} holds another key than the one that wrapped the keyring",
             remedy="supply the key this data was written with; to change to another key, run "
-            "`vaylix keys rewrap`",
+            "`vaylix keys rewrap`; if the keyring was replaced, restore keyring.bin from a copy",
         ) from None

@@ -109,7 +109,11 @@ class Keyring:
             return self._keys[key_id]
         except KeyError:
             raise KeyringError(
-                f"the keyring does not hold the storage key {key_id.hex()}", remedy=_REMEDY
+                f"the keyring does not hold the storage key {key_id.hex()}",
+                remedy="if this file was copied from another directory, move it away; otherwise "
+                "keep the present keyring, and restore keyring.bin from a copy that was made after "
+                "the last `vaylix keys rotate` or `rewrap`, or from the archive; without it the "
+                "data cannot be read",
             ) from None
 
     def joined(self, others: Iterable[Keyring]) -> Keyring:

@@ -49,6 +49,7 @@ from vaylix_storage.errors import (
     RESTORE_REMEDY,
     CorruptionError,
     ForeignFormatError,
+    KeyringError,
 )
 from vaylix_storage.format._batch import HardState
 from vaylix_storage.format._segment_format import (
@@ -339,7 +340,10 @@ def read_segment_header(
         ) from error
     except FormatError as error:
         raise _corrupt(path, 0, str(error)) from error
-    cipher = SegmentCipher(keyring.key(header.key_id), header.salt)
+    try:
+        cipher = SegmentCipher(keyring.key(header.key_id), header.salt)
+    except KeyringError as error:
+        raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
     if cipher.header_tag(data) != tag:
         raise _corrupt(path, 0, "the header of the segment was altered")
     if header.timeline != timeline:
