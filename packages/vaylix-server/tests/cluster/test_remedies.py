@@ -225,6 +225,13 @@ async def replace_lost(cluster, node, text):
     await check_data(cluster, voters=len(cluster.nodes))
 
 
+async def replace_stopped(cluster, node, text=""):
+    """Replace a node as the guide does, for a remedy that names no command."""
+    await start_empty(node)
+    steps = f"CLUSTER REMOVE {node.name}, CLUSTER JOIN {node.name} HOST:PORT"
+    await replace_lost(cluster, node, f"{text} {steps}")
+
+
 @pytest.mark.parametrize("voters", [2, 3])
 @pytest.mark.parametrize("source", ["SHOW CLUSTER", "HEALTH", "fence"])
 async def test_a_voter_that_has_lost_its_directory_is_replaced(tmp_path, source, voters):
@@ -290,6 +297,71 @@ async def test_an_unreadable_cluster_state_is_restored(tmp_path):
         await check_data(cluster, voters=2)
 
 
+async def test_a_cluster_state_of_another_directory_is_restored_or_its_node_replaced(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, node, _ = await written(cluster)
+        path = node.settings.data_dir / "cluster-state.json"
+        for is_restored in (True, False):
+            await node.stop()
+            content = path.read_bytes()
+            shutil.copy(leader.settings.data_dir / path.name, path)
+            assert "restore it, or replace the node" in await refusal_to_start(node)
+            if is_restored:
+                path.write_bytes(content)
+                await node.start()
+                await check_data(cluster, voters=3)
+            else:
+                await replace_stopped(cluster, node)
+
+
+async def test_an_unreadable_fence_is_deleted_only_if_its_reason_has_ended(tmp_path):
+    async with LocalCluster(tmp_path, 2) as cluster:
+        fenced, node = await written(cluster)
+        await stop_all(cluster.nodes)
+        mistake = replace(node.settings, data_dir=tmp_path / "mistake")
+        shutil.copytree(node.settings.data_dir, mistake.data_dir)
+        tool("vaylix cluster recover", f"--data-dir={mistake.data_dir}", "--yes")
+        witness = LocalNode(mistake, ())
+        await witness.start()
+        try:
+            await fenced.start()
+            await reason(fenced, "superseded_by_recovery")
+            await fenced.stop()
+            (path := fenced.settings.data_dir / "fence.json").write_text("{")
+            assert "delete the file only if" in await refusal_to_start(fenced)
+            # Too early: the node is fenced again.
+            path.unlink()
+            await fenced.start()
+            await reason(fenced, "superseded_by_recovery")
+        finally:
+            await witness.stop()
+        path.unlink()
+        await restart(fenced)
+        await node.start()
+        await check_data(cluster, voters=2)
+
+
+async def test_a_node_with_an_unreadable_divergence_is_replaced_or_loses_the_file(tmp_path):
+    async with LocalCluster(tmp_path, **COMPARED) as cluster:
+        leader, bad, good = await cluster.roles()
+        await write_and_agree(leader, *cluster.nodes)
+        corrupt(bad)
+        await reason(bad, "majority, since")
+        for node in (bad, good):
+            await node.stop()
+            has_diverged = "data_diverged" in node.output.getvalue()
+            assert has_diverged == (node is bad)
+            (path := node.settings.data_dir / "data-diverged.json").write_text("{")
+            text = await refusal_to_start(node)
+            assert "replace the node if its earlier log reports data_diverged; otherwise" in text
+            if has_diverged:
+                await replace_stopped(cluster, node)
+            else:
+                path.unlink()
+                await node.start()
+                await check_data(cluster, voters=3)
+
+
 @pytest.mark.parametrize("voters", [1, 2, 3])
 async def test_a_node_whose_log_has_lost_the_secret_is_replaced_or_recovered(tmp_path, voters):
     async with LocalCluster(tmp_path, voters) as cluster:
@@ -305,9 +377,7 @@ async def test_a_node_whose_log_has_lost_the_secret_is_replaced_or_recovered(tmp
             await recover(node, text)
             await check_data(cluster, voters=1)
         else:
-            await start_empty(node)
-            steps = f"CLUSTER REMOVE {node.name}, CLUSTER JOIN {node.name} HOST:PORT"
-            await replace_lost(cluster, node, f"{text} {steps}")
+            await replace_stopped(cluster, node, text)
 
 
 # Recoveries, removals and copies

@@ -57,7 +57,8 @@ def check_startup(
         if stored.directory_id != storage.node_id:
             raise startup_error(
                 f"{settings.data_dir / STATE_NAME} belongs to another data directory",
-                "start the node with the directory that it joined the cluster with",
+                "start the node with the directory that it joined the cluster with; if only this "
+                "file was replaced, restore it, or replace the node by one with an empty directory",
             )
         _check_name(stored, settings)
         return stored
