@@ -98,6 +98,8 @@ class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     is_diverged: bool = False
     # Replaces `digests` while its data are a copy, so that no release takes it for a witness.
     copy_digests: tuple[Digest, ...] = ()
+    # It is not ready, or in maintenance, so a handover prefers another member.
+    is_unready: bool = False
 
     @property
     def is_reachable(self) -> bool | None:

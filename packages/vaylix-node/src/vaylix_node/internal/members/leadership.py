@@ -30,7 +30,10 @@ _HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
 def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
-    """Transfer leadership to the most up-to-date fit voter; return its name if that has begun."""
+    """Transfer leadership to the most up-to-date fit voter; return its name if that has begun.
+
+    A voter that answers and is ready comes before all others.
+    """
     status = driver.status.raft
     if status is None or not driver.status.is_active_leader:
         return None
@@ -38,7 +41,14 @@ def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -
     voters = [peer for peer in status.peers if peer.node_id in fit and has_link(peer.node_id)]
     if not voters:
         return None
-    successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))
+    ready = [
+        peer
+        for peer in voters
+        # `match` is 0 until a member has answered in this term.
+        if peer.match and peer.contact_ticks < driver.status.election_ticks_min
+        if peer.node_id not in driver.unready_members
+    ]
+    successor = max(ready or voters, key=lambda peer: (peer.match, -peer.contact_ticks))
     with suppress(RefusedError):
         driver.transfer_to(successor.node_id)
         return successor.node_id

@@ -181,6 +181,8 @@ class Driver:
         self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=self._notify_capacity)
         # Set by the application: the members that must not get the leadership by a transfer.
         self.unfit_leaders: set[str] = set()
+        # Likewise: those that a handover chooses only if there is no other.
+        self.unready_members: set[str] = set()
         self._read_requests = ReadIndexRequests()
         self._commit_timer = CommitTimer(self._state.backlog, now, self._announce_commit)
 

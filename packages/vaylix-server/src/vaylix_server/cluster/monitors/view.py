@@ -40,7 +40,7 @@ _TIMEOUT_MS_MIN: Final = 3000
 class ViewExchange:
     """Builds, sends and receives views of the cluster. Used on the loop's thread only."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
         options: Options,
         *,
@@ -49,6 +49,7 @@ class ViewExchange:
         voters: VoterWatch,
         maintenance: Maintenance,
         data_check: DataCheck,
+        is_ready: Callable[[], bool],
         backup_lag_seconds: Callable[[], int | None] = lambda: None,
         disk_bytes: Callable[[], int | None] = lambda: None,
     ) -> None:
@@ -60,6 +61,7 @@ class ViewExchange:
         self._voters = voters
         self._maintenance = maintenance
         self._data_check = data_check
+        self._is_ready = is_ready
         self._received: ClusterView | None = None
         self._received_at = 0.0
         self._sent_summary: object = None
@@ -109,6 +111,10 @@ class ViewExchange:
         """Return the members whose last report, however old, says that they have diverged."""
         return {name for name, (report, _) in self._reports.items() if report.is_diverged}
 
+    def unready(self) -> set[str]:
+        """Return the members whose last report says that they do not serve all requests."""
+        return {name for name, (report, _) in self._reports.items() if report.is_unready}
+
     def receive(self, sender: str, view: ClusterView) -> None:
         """Keep the view of the present leader, and what the sender says of itself."""
         own = view.members.get(sender)
@@ -123,8 +129,8 @@ class ViewExchange:
         if status is None:
             return
         if not self._driver.is_leader:
-            # The leader may hand over at any moment, so it learns of a divergence at once.
-            if self._is_due(self._data_check.divergence):
+            # The leader may hand over at any moment, so it learns of these at once.
+            if self._is_due((self._data_check.divergence, self._is_unready)):
                 self._report(status)
             return
         members = self._members(status)
@@ -132,6 +138,10 @@ class ViewExchange:
         summary = (status.term, self._maintenance.scope, states, self._silent_among(members))
         if self._is_due(summary):
             self._send(self._leader_view(status, members), status)
+
+    @property
+    def _is_unready(self) -> bool:
+        return not self._is_ready() or self._maintenance.node_reason is not None
 
     def _is_due(self, summary: object) -> bool:
         """Return whether to send now, after a change or an interval; if so, record that."""
@@ -184,6 +194,7 @@ class ViewExchange:
                 digests=() if check.is_copy else check.digests,
                 is_diverged=check.divergence is not None,
                 copy_digests=check.digests if check.is_copy else (),
+                is_unready=self._is_unready,
             )
         contact = self._peers.contact(name)
         if contact is None:

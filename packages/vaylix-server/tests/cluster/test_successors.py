@@ -1,0 +1,46 @@
+"""A leader hands over to a voter that can serve clients, if there is one."""
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster
+from support.nodes import until
+from support.remedies import send
+
+pytestmark = pytest.mark.medium
+
+
+async def hold_back(node, leader, command):
+    """Send a command to a follower, and return when the leader knows of it and of no other."""
+    assert await send(node, command) == vtp.Ok()
+    driver = leader.server.services.cluster._driver
+    await until(lambda: driver.unready_members == {node.name})
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"),
+    [("MAINTENANCE ON", "stop"), ("MAINTENANCE ON", "removal"), ("PAUSE REPLICATION", "stop")],
+)
+async def test_a_voter_that_serves_is_preferred(tmp_path, command, cause):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, held, good = await cluster.roles()
+        await hold_back(held, leader, command)
+        # Of equally current nodes, the first one would get the leadership.
+        assert held.name < good.name
+        if cause == "stop":
+            await leader.stop()
+        else:
+            assert await leader.ask(vtp.ClusterRemove(leader.name)) == vtp.Ok()
+        await good.wait_for(role="leader", ready="true")
+        assert f"{held.name} leads in term" not in held.output.getvalue()
+        assert await good.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
+
+
+async def test_a_paused_voter_takes_over_if_the_other_is_down(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, down, paused = await cluster.roles()
+        await hold_back(paused, leader, "PAUSE REPLICATION")
+        await down.stop()
+        # The paused node is no majority alone, so only a handover elects it.
+        await leader.stop()
+        assert f"{paused.name} leads in term" in paused.output.getvalue()
