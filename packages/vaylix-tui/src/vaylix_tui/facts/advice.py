@@ -27,6 +27,14 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     return _of_node(cluster, node)
 
 
+def emptied_remedy(cluster: ClusterFacts, node: NodeFacts) -> str:
+    """Return what to do about a member that has lost its data directory."""
+    if node.name in cluster.voters:
+        return "Remove it (d), and join it again (a)."
+    # A removal would fence a replica that has rejoined by then.
+    return "A read replica rejoins by itself."
+
+
 def _recovery(cluster: ClusterFacts) -> list[str]:
     """Return the steps after a loss of the quorum, from the survivor with the newest data."""
     best = max(cluster.answering, key=lambda node: node.applied or 0)
@@ -55,10 +63,11 @@ def _of_node(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     if not node.answers:
         return _unreachable(cluster, node)
     if cluster.is_emptied(node):
-        return [f"{node.name} has lost its data directory. Remove it (d), and join it again (a)."]
+        return [f"{node.name} has lost its data directory. {emptied_remedy(cluster, node)}"]
     if node.problem is not None:
         lines = [each.strip() for each in node.problem.split(";")]
-        if node.has_failed:
+        # The other reasons name their remedy, or end without a restart.
+        if node.problem.startswith("log_failed"):
             lines.append("Fix the cause, then restart the server.")
         return lines
     return [f"State of {node.name}: {words}."]
