@@ -109,10 +109,8 @@ def test_no_prefix_is_deleted_by_mistake(client, shell, monkeypatch, words, code
     [
         "import --prefix $UNSET --dry-run keys.jsonl",
         "import --prefix $UNSET --on-conflict=skip keys.jsonl",
-        "export --prefix $UNSET keys.jsonl",
         "export --prefix $UNSET --disable-compression",
         "lock job --value $UNSET --wait=0 -- true",
-        "read --prefix $UNSET",
         "--host $UNSET --fenced set a 1",
     ],
 )
@@ -121,10 +119,15 @@ def test_an_option_without_its_value_is_a_usage_error(client, shell, tmp_path, m
     (tmp_path / "keys.jsonl").write_text('{"key":"a","value":"1"}\n')
     code, out, errors = shell(*line.replace("$UNSET", "").split())
     assert (code, out, client.dbsize()) == (2, "", 0)
-    assert "needs a value" in errors or "give a prefix" in errors
+    assert "needs a value" in errors
 
 
-@pytest.mark.parametrize("line", ["-- read --prefix", "read -- --prefix"])
+def test_an_export_warns_of_a_file_name_as_its_prefix(shell):
+    code, out, errors = shell("export", "--prefix", "keys.jsonl")
+    assert (code, out, "No file was written" in errors) == (0, "", True)
+
+
+@pytest.mark.parametrize("line", ["read --prefix", "-- read --prefix", "read -- --prefix"])
 def test_a_key_with_the_name_of_an_option_can_be_read(client, shell, line):
     client.set("--prefix", "stored")
     assert "stored" in shell(*line.split())[1]

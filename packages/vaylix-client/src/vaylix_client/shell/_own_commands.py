@@ -206,8 +206,6 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
         parse = _parse_report
     elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
         parse = _parse_delete
-    elif line.lower().split(maxsplit=2) == ["read", "--prefix"]:
-        raise click.UsageError('--prefix needs a value; for a key of that name: read "--prefix"')
     elif name == "usage":
         parse = _parse_usage
     elif name == "holder":

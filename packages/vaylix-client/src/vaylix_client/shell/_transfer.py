@@ -81,8 +81,8 @@ def _export(client: Client, request: ExportRequest) -> None:
         why = f"{request.file}: {describe_os_error(error)}"
         raise unusable_file(why, "name a file that can be written, on a disk with space") from error
     if is_piped and not total and request.prefix.endswith(b".jsonl"):
-        # As after `export --prefix $UNSET keys.jsonl`.
-        raise configuration_error("no key has this prefix, which names a file; give a prefix first")
+        # As after `export --prefix $UNSET keys.jsonl`. No error, since such a prefix is valid.
+        complain("No file was written: its name was taken as the value of --prefix.")
     complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
 
 

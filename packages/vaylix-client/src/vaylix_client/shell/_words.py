@@ -38,7 +38,7 @@ _VALUES: Final = {
 
 
 class _Key(str):
-    """A key behind `--`. It gets quotes, so that it is never taken for an option."""
+    """An operand of `del` behind `--`. It gets quotes, so that it is never taken for an option."""
 
     __slots__ = ()
 
@@ -88,8 +88,8 @@ def checked_words(words: Words, *, has_value: bool) -> Words:
 
 
 def _with_keys(words: Words, start: int) -> Words:
-    has_keys = words[0].lower() in DELETE_NAMES or words[1:] == ("--prefix",)
-    return (*words[:start], *map(_Key, words[start:])) if has_keys else words
+    is_delete = words[0].lower() in DELETE_NAMES
+    return (*words[:start], *map(_Key, words[start:])) if is_delete else words
 
 
 def refuse_flag(word: str, remedy: str = "") -> None:
