@@ -598,8 +598,25 @@ def test_hashes_leave_the_memory_for_the_strings_and_for_later_writes(
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(("count", "stored"), [(99, 99), (101, 95)])
+def test_the_last_memory_is_used_only_if_all_hashes_then_fit(
+    shell, client, valkey, monkeypatch, count, stored
+):
+    # Each hash takes a little less than a hundredth of the limit.
+    monkeypatch.setattr(Server, "memory_bytes", lambda _: (client.dbsize() * 20_000, 2_000_000))
+    with redis_at(valkey) as source:
+        for number in range(count):
+            source.hset(f"h{number}", "body", bytes(19_850))
+    for flags in (["--dry-run"], []):
+        ended = shell("import", "--prefix=p/", *flags, f"redis://127.0.0.1:{valkey}")
+        assert f" {stored} keys" in ended.out
+        assert ("memory" in ended.out) == (stored < count)
+    assert len(list(client.scan("p/h*"))) == stored
+
+
+@pytest.mark.medium
 def test_a_hash_that_a_full_server_refuses_is_counted(shell, valkey, tmp_path, monkeypatch):
-    monkeypatch.setattr(Server, "free_bytes", lambda _: 2**30)
+    monkeypatch.setattr(Server, "memory_bytes", lambda _: (0, 2**30))
     with redis_at(valkey) as source:
         source.hset("hash", "a", "1")
     with ServerProcess(tmp_path / "full", "--max-memory-bytes=16MiB") as full:

@@ -12,7 +12,7 @@ from vaylix_client.errors import configuration_error
 from vaylix_protocol import hashes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Container, Iterable, Sequence
 
     from vaylix_client.errors import ConfigurationError
 
@@ -63,7 +63,8 @@ class Source:
     `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
     the keys that are not imported as they are, by reason; it is complete after the last entry.
     `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
-    counted, and does not stop the import of the strings, which come first.
+    counted, and does not stop the import of the strings, which come first. `read_hashes` then reads
+    those with the given keys again.
     """
 
     name: str
@@ -72,6 +73,7 @@ class Source:
     largest: Sequence[Entry] = ()
     first_hash: Entry | None = None
     hashes_are_optional: bool = False
+    read_hashes: Callable[[Container[bytes]], Iterable[Entry]] | None = None
     remarks: Counter[str] = field(default_factory=Counter)
     warnings: list[str] = field(default_factory=list)
 

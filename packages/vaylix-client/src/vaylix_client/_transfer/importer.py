@@ -37,6 +37,8 @@ _WINDOW_BYTES: Final = 4 * 1024 * 1024
 _EXPIRY_TOLERANCE_MS: Final = 2000
 # About what a server needs for each key beside its name and its value.
 _ENTRY_BYTES: Final = 100
+# Unless all hashes fit, the rest of the memory limit stays free for the writes of applications.
+_MEMORY_SHARE: Final = 0.95
 _NO_HASHES: Final = (
     "the server stores no hashes; they need state machine version 9, "
     "and on a data engine `vaylix engine upgrade`"
@@ -91,6 +93,9 @@ class Importer:
         self._first_conflict: ConflictError | None = None
         # Of the entries that are accepted and not yet written, and of those that do not fit.
         self._reserved_bytes = self._missing_bytes = 0
+        self._memory_share = _MEMORY_SHARE
+        # The keys of the hashes that do not fit into that share; None once they exceed the limit.
+        self._postponed: set[bytes] | None = set()
         self.tally = Tally()
 
     def run(self, advance: Callable[[int], None]) -> None:
@@ -113,6 +118,7 @@ class Importer:
                 overwrites = self._on_conflict == "replace"
                 self._source.remarks += store_flags(self._server, flagged, overwrites=overwrites)
             advance(len(window))
+        self._store_postponed()
         if self._missing_bytes:
             self._source.warnings.append(
                 f"the hashes that do not fit need about {(self._missing_bytes >> 20) + 1:,} MiB; "
@@ -122,6 +128,18 @@ class Importer:
             raise self._size_error(self._oversized(self._largest_oversized))
         if self._first_conflict is not None:
             raise self._first_conflict
+
+    def _store_postponed(self) -> None:
+        """Use the rest of the memory limit, if that makes the import complete."""
+        keys, read = self._postponed, self._source.read_hashes
+        if not keys or read is None:
+            return
+        used, limit = self._server.memory_bytes()
+        if used + self._reserved_bytes + self._missing_bytes <= limit:
+            self._source.remarks[_HASH_NO_MEMORY] -= len(keys)
+            self._memory_share, self._missing_bytes, self._postponed = 1, 0, None
+            for window in _windows(read(keys)):
+                self._store(self._fitting(window))
 
     def _chosen(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries of the chosen kinds, and count the others."""
@@ -150,13 +168,18 @@ class Importer:
         self._source.remarks[_HASH_DENIED if is_denied else _HASH_NO_MEMORY] += 1
         return True
 
-    def _reserve(self, entry: Entry, item: Item, free_bytes: float) -> bool:
+    def _reserve(self, entry: Entry, item: Item, used: int, limit: float) -> bool:
         """Count the memory that an entry adds; return false if it is optional and does not fit."""
         size = len(entry.key) + len(entry.value) + _ENTRY_BYTES
         if item.value is not None:
             size = len(entry.value) - len(item.value) if self._on_conflict == "replace" else 0
-        if size > max(0, free_bytes - self._reserved_bytes) and not self._is_required(entry):
+        used += self._reserved_bytes
+        if size > max(0, self._memory_share * limit - used) and not self._is_required(entry):
             self._missing_bytes += size
+            if self._postponed is not None and used + self._missing_bytes <= limit:
+                self._postponed.add(entry.key)
+            else:
+                self._postponed = None
             return False
         self._reserved_bytes += size
         return True
@@ -218,12 +241,12 @@ class Importer:
         """Return the entries that must be written, and count the others."""
         server, tally, wanted = self._server, self.tally, []
         by_key = {entry.key: entry for entry in entries}
-        free_bytes = inf if all(map(self._is_required, entries)) else server.free_bytes()
+        memory = (0, inf) if all(map(self._is_required, entries)) else server.memory_bytes()
         for item in server.read(list(by_key), lambda key, error: self._skips(by_key[key], error)):
             entry = by_key[item.key]
             if 0 < entry.expires_at_ms <= server.now_ms:
                 tally.expired += 1
-            elif not self._reserve(entry, item, free_bytes):
+            elif not self._reserve(entry, item, *memory):
                 self._source.remarks[_HASH_NO_MEMORY] += 1
             elif item.value is None:
                 wanted.append(entry)

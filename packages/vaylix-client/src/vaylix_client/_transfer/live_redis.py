@@ -72,10 +72,27 @@ def open_redis(
     )
     with _reported(source.name), client:
         _describe(client, database, source)
-        source.entries = (
-            replace(entry, key=stored_key(database, prefix + entry.key))
-            for entry in _entries(client, source, check, with_hashes=hashes.KIND in kinds)
-        )
+        is_absolute = _has_absolute_expiry(client)
+
+        def stored(key: bytes) -> bytes:
+            return stored_key(database, prefix + key)
+
+        def read_hashes(only: Container[bytes] | None) -> Iterator[Entry]:
+            for page in _pages(client):
+                keys = [key for key in page if only is None or stored(key) in only]
+                for entry in _hashes(client, keys, source, is_absolute=is_absolute):
+                    yield replace(entry, key=stored(entry.key))
+            check.at_end(client)
+
+        def read_all() -> Iterator[Entry]:
+            for entry in _all_strings(client, source, is_absolute=is_absolute):
+                yield replace(entry, key=stored(entry.key))
+            if hashes.KIND in kinds and source.remarks.pop("left out, of type hash", 0):
+                yield from read_hashes(None)
+            else:
+                check.at_end(client)
+
+        source.entries, source.read_hashes = read_all(), read_hashes
         yield source
 
 
@@ -214,26 +231,23 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
             source.remarks[remark] = facts["keys"]
 
 
-def _entries(
-    client: redis.Redis, source: Source, check: _SourceCheck, *, with_hashes: bool
-) -> Iterator[Entry]:
-    """Yield the strings and then the hashes, under their names in Redis."""
+def _has_absolute_expiry(client: redis.Redis) -> bool:
     try:
         client.execute_command("PEXPIRETIME", "")  # type: ignore[no-untyped-call]
-        is_absolute = True
     except redis.ResponseError:
         # Before Redis 7.
-        is_absolute = False
+        return False
+    return True
+
+
+def _all_strings(client: redis.Redis, source: Source, *, is_absolute: bool) -> Iterator[Entry]:
+    """Yield the strings under their names in Redis, and count the other keys."""
     for keys in _pages(client):
         groups, oversized = _by_size(client, keys)
         for key, size in oversized.items():
             yield Entry(key, b"", unread_bytes=size)
         for group in groups:
             yield from _strings(client, group, source, is_absolute=is_absolute)
-    if with_hashes and source.remarks.pop("left out, of type hash", 0):
-        for keys in _pages(client):
-            yield from _hashes(client, keys, source, is_absolute=is_absolute)
-    check.at_end(client)
 
 
 def _pages(client: redis.Redis) -> Iterator[list[bytes]]:

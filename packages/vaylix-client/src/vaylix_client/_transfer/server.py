@@ -7,6 +7,7 @@ expiry to the second only.
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import suppress
 from math import inf
@@ -45,8 +46,7 @@ _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
 # So many changes fit the default limits. A refused batch is split.
 _CHANGES_MAX: Final = 64
-# The rest of the memory limit stays free for the writes of applications.
-_MEMORY_SHARE: Final = 0.95
+_MEMORY_LOW: Final = re.compile(rb"memory_low: the process holds (\d+) of (\d+) bytes")
 
 
 class Server:
@@ -72,16 +72,17 @@ class Server:
         self.now_ms = 0
         """The time of the server at the last read."""
 
-    def free_bytes(self) -> float:
-        """Return how much memory further keys may take. HEALTH tells only when a tenth is left."""
+    def memory_bytes(self) -> tuple[int, float]:
+        """Return the memory in use, and its limit. HEALTH tells them only when a tenth is left."""
         reply = self._send(vtp.Info() if self._has_info else vtp.Health())
         assert isinstance(reply, vtp.Entries)
         facts = dict(reply.pairs)
         if b"storage.data_engine" in facts or b"data_engine" in facts:
-            return inf
+            return 0, inf
         if (limit := facts.get(b"usage.memory_limit_bytes", b"")).isdigit():
-            return max(0, _MEMORY_SHARE * int(limit) - int(facts[b"usage.memory_bytes"]))
-        return 0 if b"memory_low" in facts.get(b"reason", b"") else inf
+            return int(facts[b"usage.memory_bytes"]), int(limit)
+        found = _MEMORY_LOW.search(facts.get(b"reason", b""))
+        return (int(found[1]), int(found[2])) if found else (0, inf)
 
     def scan(self, prefix: bytes) -> Iterator[list[bytes]]:
         """Yield the keys below a literal prefix, in pages."""
