@@ -41,6 +41,8 @@ _RECORD_FIRST_START: Final = (
 
 # The last result is for `Connection.probed_start`.
 PROBE: Final = (
+    # A scan of the sequence looks so costly under `enable_seqscan = off` that it would be compiled.
+    Statement(b"SET LOCAL jit = off"),
     Statement(_RECORD_FIRST_START),
     Statement(_RECORD % (1, NOW)),
     # These two need the lock of that row.
