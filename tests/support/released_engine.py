@@ -4,7 +4,7 @@ import asyncio
 import importlib
 import subprocess
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from unittest.mock import patch
 
 import pytest
@@ -38,6 +38,15 @@ def released_store(tmp_path_factory):
         module = importlib.import_module("vaylix_postgres._store")
     assert module.__file__.startswith(str(root))
     return module.PostgresStore
+
+
+@asynccontextmanager
+async def opened(store):
+    """Close a store at the end."""
+    try:
+        yield store
+    finally:
+        await store.close()
 
 
 async def upgrade_beside_a_release(url, released_store, directory):

@@ -59,9 +59,12 @@ class Postgres:
         self._databases.append(name)
         return self.url(name)
 
+    def dump(self, url: str, *options: str) -> bytes:
+        return subprocess.check_output([BINARIES[-1] / "pg_dump", *options, url])
+
     def restored_copy(self, url: str) -> str:
         """Return the URL of a new database with the content of a `pg_dump`."""
-        dump = subprocess.check_output([BINARIES[-1] / "pg_dump", "--format=custom", url])
+        dump = self.dump(url, "--format=custom")
         copy = self.new_database()
         subprocess.run([BINARIES[-1] / "pg_restore", f"--dbname={copy}"], input=dump, check=True)
         return copy

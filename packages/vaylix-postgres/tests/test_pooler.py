@@ -13,6 +13,7 @@ import pytest
 
 from vaylix_postgres import PostgresStore, vaylix_data_engines
 from vaylix_postgres._postgres.dialect import _LOCK
+from vaylix_postgres._postgres.dialect import Postgres as PostgresDialect
 from vaylix_server.interfaces import EngineKeys
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry
@@ -121,7 +122,7 @@ async def test_the_checks_fail_with_snapshot_isolation_and_no_locks(postgres: Po
     (engine,) = vaylix_data_engines()
     async with proxy_for(postgres) as proxy:
         proxy.rewrite = lambda sql: sql.replace(b"SERIALIZABLE", b"REPEATABLE READ").replace(
-            _LOCK, b""
+            PostgresDialect().statement(_LOCK).sql, b""
         )
         with pytest.raises(AssertionError, match="write skew"):
             await CHECKS["check_prevents_write_skew"](EngineUnderTest(engine=engine, url=proxy.url))

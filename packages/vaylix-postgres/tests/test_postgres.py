@@ -244,7 +244,10 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
     await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 2**60)))
     await store.close()
     with psycopg.connect(url) as connection:
-        *before, removal = (*dialect.Postgres.begin_write[1:], *sweep.SWEEP)
+        *before, removal = (
+            *dialect.Postgres.begin_write[1:],
+            *sweep.sweep_statements(dialect.Postgres()),
+        )
         for statement in before:
             connection.execute(statement.sql)
         plan = connection.execute(b"EXPLAIN ANALYZE " + removal.sql).fetchall()
@@ -271,7 +274,7 @@ async def test_a_server_that_stops_in_a_transaction_loses_its_locks(
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patch:
-        patch.setattr(_store, "_commit", stop)
+        patch.setattr(_store, "commit", stop)
         call = asyncio.create_task(stopped.transact([b"a"], lambda _: {b"a": Entry(b"1", 1, 0)}))
         await has_written.wait()
     async with asyncio.timeout(30):

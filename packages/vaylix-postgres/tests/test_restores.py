@@ -86,7 +86,7 @@ async def test_a_dump_keeps_its_kinds_in_tables_that_exist(
         unpack(archives("postgres")["66e3540-postgres"], tmp_path)
         postgres.execute((tmp_path / "table.sql").read_text(), url=new)
         await apply(target, WRITE_HASH)
-        assert target.missing_features == {"hashes in restores"}
+        assert target.missing_features == {"hashes in restores", "list of servers"}
         assert await kind_in(new) == hashes.KIND
         await target.upgrade(lambda _: None)
     await target.tend()

@@ -34,8 +34,11 @@ def vaylix_data_engines() -> list[DataEngine]:
         DataEngine(
             name="postgres",
             open=lambda url: _store_class()(url),  # noqa: PLW0108  # Not imported until then.
-            how_to_count="count with SELECT count(*) FROM vaylix_entries WHERE version <> 0",
-            how_to_clear="clear with TRUNCATE vaylix_entries",
+            how_to_count=(
+                "`vaylix-client count` counts all databases together, like "
+                "SELECT count(*) FROM vaylix_entries WHERE version <> 0"
+            ),
+            how_to_clear="clear with TRUNCATE vaylix_entries, or vaylix_sealed if it is encrypted",
             how_to_back_up="back up and restore with the tools of the database, such as pg_dump",
             # A B-tree index entry is limited to 2704 bytes.
             key_bytes_max=2600,

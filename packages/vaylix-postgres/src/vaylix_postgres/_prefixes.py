@@ -27,7 +27,7 @@ SELECT key, CASE WHEN octet_length(value) <= %b THEN value END, %b, octet_length
 _POSTGRES_DIGEST: Final = b"""
 ('x' || left(encode(sha256(key || int8send(revision)), 'hex'), 13))::bit(52)::bigint"""
 _POSTGRES_NOW: Final = b"SELECT (extract(epoch FROM now()) * 1000)::bigint"
-_POSTGRES_RANGE: Final = b"FROM vaylix_entries WHERE key >= $1::bytea AND key < $2::bytea"
+_POSTGRES_RANGE: Final = b"FROM {table} WHERE key >= $1::bytea AND key < $2::bytea"
 _POSTGRES_LIVE: Final = (
     b"%b AND expires_at_ms NOT BETWEEN 1 AND (%b) ORDER BY key LIMIT $3::bigint"
     % (_POSTGRES_RANGE, _POSTGRES_NOW)
@@ -55,7 +55,7 @@ WHERE position >= $4::bigint ORDER BY position, key LIMIT $3::bigint"""
 _COCKROACH_DIGEST: Final = b"fnv64a(sha256(id, revision::STRING::BYTES)) & %d" % (_DIGESTS - 1)
 _COCKROACH_NOW: Final = b"(now()::DECIMAL * 1000)::INT8"
 _COCKROACH_RANGE: Final = (
-    b"FROM vaylix_entries@vaylix_entries_key WHERE key >= $1:::BYTES AND key < $2:::BYTES"
+    b"FROM {table}@vaylix_entries_key WHERE key >= $1:::BYTES AND key < $2:::BYTES"
 )
 _COCKROACH_LIVE: Final = (
     b"%b AND version <> 0 AND expires_at_ms NOT BETWEEN 1 AND %b ORDER BY key LIMIT $3:::INT8"

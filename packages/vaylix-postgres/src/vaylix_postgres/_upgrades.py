@@ -6,28 +6,15 @@ all releases work before, during and after each step.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from vaylix_postgres._connection import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from vaylix_postgres._connection import Connection
-
-
-class Upgrade(NamedTuple):
-    """The step that adds one feature to the schema."""
-
-    feature: str
-    # An SQL condition that holds once the step is complete.
-    is_done: bytes
-    # Each runs on its own, beside running servers. After an interruption all run again.
-    statements: tuple[bytes, ...]
-    # What runs instead while the tables are created, if it differs.
-    at_creation: tuple[bytes, ...] | None = None
-    # A table that the statements create. The roles that may write entries get access to it.
-    new_table: bytes | None = None
+    from vaylix_postgres._dialect import Dialect, Upgrade
 
 
 def creation_statements(upgrades: Iterable[Upgrade]) -> list[bytes]:
@@ -39,31 +26,32 @@ def creation_statements(upgrades: Iterable[Upgrade]) -> list[bytes]:
     ]
 
 
-async def missing_features(connection: Connection, upgrades: Sequence[Upgrade]) -> frozenset[str]:
+async def missing_features(connection: Connection, dialect: Dialect) -> frozenset[str]:
     """Return the features whose steps are not complete."""
+    upgrades = dialect.upgrades
     query = b"SELECT " + b", ".join(each.is_done for each in upgrades)
-    (done,) = await connection.run(Statement(query))
+    (done,) = await connection.run(dialect.statement(query))
     return frozenset(
         each.feature for column, each in enumerate(upgrades) if done.get_value(0, column) != b"\x01"
     )
 
 
-async def apply_upgrade(
-    connection: Connection, upgrade: Upgrade, writers: Statement, *, has_transactional_ddl: bool
-) -> None:
-    """Run one step. A new table appears together with its grants, or not at all.
-
-    `writers` selects the quoted names of the roles that may write entries.
-    """
+async def apply_upgrade(connection: Connection, upgrade: Upgrade, dialect: Dialect) -> None:
+    """Run one step. A new table appears together with its grants, or not at all."""
     statements = list(upgrade.statements)
     if (table := upgrade.new_table) is not None:
-        (roles,) = await connection.run(writers)
-        grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % table
-        statements += [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]
-        if has_transactional_ddl:
+        statements += await grants_to_writers(connection, dialect, table)
+        if dialect.has_transactional_ddl:
             await connection.run(*map(Statement, (b"BEGIN", *statements, b"COMMIT")))
             return
         statements = [sql.replace(table, table + b"_new") for sql in statements]
         statements.append(b"ALTER TABLE %b_new RENAME TO %b" % (table, table))
     for sql in statements:
-        await connection.run(Statement(sql))
+        await connection.run(dialect.statement(sql))
+
+
+async def grants_to_writers(connection: Connection, dialect: Dialect, table: bytes) -> list[bytes]:
+    """Return the statements that open a table to the roles that may write entries."""
+    (roles,) = await connection.run(dialect.statement(dialect.writers))
+    grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % table
+    return [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]

@@ -36,6 +36,27 @@ def conninfo_of(url: str) -> str:
     return make_conninfo(url, **defaults)
 
 
+def with_credentials_of(url: str, conninfo: str) -> str | None:
+    """Return `conninfo` with the user and password of a URL, if they differ.
+
+    None also for a URL of another database, so that the pool never leads to two.
+    """
+    try:
+        old, new = conninfo_to_dict(conninfo), conninfo_to_dict(url)
+    except psycopg.Error:
+        return None
+    credentials = {name: new.get(name) for name in ("user", "password")}
+    if _place_of(old) != _place_of(new) or all(old.get(n) == v for n, v in credentials.items()):
+        return None
+    return make_conninfo("", **(old | credentials))
+
+
+def _place_of(given: Mapping[str, object]) -> list[object]:
+    # By default, the database has the name of the user.
+    database = given.get("dbname") or os.environ.get("PGDATABASE") or given.get("user")
+    return [database, *map(given.get, ("host", "hostaddr", "port", "service"))]
+
+
 def setting_of(given: Mapping[str, object], name: str) -> str:
     """Return a parameter, else its variable, for those that are named like PGHOSTADDR."""
     return str(given.get(name) or os.environ.get("PG" + name.replace("_", "").upper(), ""))

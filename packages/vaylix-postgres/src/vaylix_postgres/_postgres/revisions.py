@@ -32,7 +32,7 @@ FIND_CACHE: Final = (
 WRITERS: Final = b"""
 SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
 FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
-WHERE oid = 'vaylix_entries'::regclass AND privilege_type IN ('INSERT', 'UPDATE')"""
+WHERE oid = '{table}'::regclass AND privilege_type IN ('INSERT', 'UPDATE')"""
 
 # The time is a floor, so that revisions also grow when the database goes back to a backup. `setval`
 # could lower the sequence, so one session at a time runs this, and it leaves a margin of a million:
@@ -48,11 +48,18 @@ PASS_CLOCK: Final = (
     b"setval('vaylix_revisions', greatest(last_value, %b * 1024) + 1024000) FROM vaylix_revisions"
     % NOW
 )
+# Passes the parameter and the clock by that margin. Unlike PASS_CLOCK, repeating it adds no lead.
+PASS_FLOOR: Final = (
+    b"""
+SELECT setval('vaylix_revisions', floor + 1024000)
+FROM vaylix_revisions, greatest($1::bigint, %b * 1024) AS floor WHERE last_value < floor"""
+    % NOW
+)
 
 # The trigger is created last.
 IS_MIGRATED: Final = b"""
 EXISTS (SELECT FROM pg_trigger
-        WHERE tgrelid = to_regclass('vaylix_entries') AND tgname = 'vaylix_revision')"""
+        WHERE tgrelid = to_regclass('{table}') AND tgname = 'vaylix_revision')"""
 
 # Other writers do not say what they did. A live row that differs only in its expiry counts as
 # renewed. An expired one does not: a new value starts at version 1 again, and may be an equal one.
@@ -81,15 +88,15 @@ END $function$"""
     % NOW
 )
 
-_USE_SCHEMA_OF_TABLE: Final = b"""
+USE_SCHEMA_OF_TABLE: Final = b"""
 set_config('search_path', relnamespace::regnamespace::text, true)
-FROM pg_class WHERE oid = 'vaylix_entries'::regclass"""
+FROM pg_class WHERE oid = '{table}'::regclass"""
 
 TRIGGER_KEEPS_KINDS: Final = b"""
 NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
-            WHERE tgrelid = to_regclass('vaylix_entries') AND tgname = 'vaylix_revision'
+            WHERE tgrelid = to_regclass('{table}') AND tgname = 'vaylix_revision'
                 AND strpos(prosrc, 'kind_revision') = 0)"""
-REPLACE_FUNCTION: Final = b"DO $$ BEGIN PERFORM %b; %b; END $$" % (_USE_SCHEMA_OF_TABLE, _FUNCTION)
+REPLACE_FUNCTION: Final = b"DO $$ BEGIN PERFORM %b; %b; END $$" % (USE_SCHEMA_OF_TABLE, _FUNCTION)
 
 # One statement, so that the exclusive lock is never held while the database waits for this server.
 MIGRATE: Final = b"""
@@ -101,7 +108,7 @@ BEGIN
     -- waiting it interrupts an autovacuum. YugabyteDB lacks it.
     SET LOCAL lock_timeout = '2s';
     BEGIN
-        LOCK TABLE vaylix_entries IN SHARE UPDATE EXCLUSIVE MODE;
+        LOCK TABLE {table} IN SHARE UPDATE EXCLUSIVE MODE;
     EXCEPTION WHEN feature_not_supported THEN NULL;
     END;
     IF %(is_migrated)b THEN
@@ -119,14 +126,14 @@ BEGIN
 
     -- Everyone queues behind a request for the exclusive lock. A constant default rewrites no row.
     SET LOCAL lock_timeout = '200ms';
-    ALTER TABLE vaylix_entries ADD COLUMN IF NOT EXISTS revision bigint NOT NULL DEFAULT 1;
-    CREATE TRIGGER vaylix_revision BEFORE INSERT OR UPDATE ON vaylix_entries FOR EACH ROW
+    ALTER TABLE {table} ADD COLUMN IF NOT EXISTS revision bigint NOT NULL DEFAULT 1;
+    CREATE TRIGGER vaylix_revision BEFORE INSERT OR UPDATE ON {table} FOR EACH ROW
         WHEN (current_setting('vaylix.assigns_revisions', true) IS DISTINCT FROM 'on')
         EXECUTE FUNCTION vaylix_assign_revision();
 END $$""" % {
     b"is_migrated": IS_MIGRATED,
     b"follow_clock": FOLLOW_CLOCK,
     b"function": _FUNCTION,
-    b"use_schema": _USE_SCHEMA_OF_TABLE,
+    b"use_schema": USE_SCHEMA_OF_TABLE,
     b"writers": WRITERS,
 }

@@ -1,0 +1,178 @@
+"""`vaylix engine encrypt`, `decrypt` and `rewrap` on PostgreSQL."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+
+import psycopg
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.released_engine import opened, released_store  # noqa: F401  # A fixture.
+from support.whole_engine import login_with_kinds
+from vaylix_postgres import PostgresStore
+from vaylix_postgres._postgres import bulk
+from vaylix_protocol import hashes
+from vaylix_server import Settings
+from vaylix_server.cli.command import root_command
+from vaylix_server.errors import StartupError
+from vaylix_server.interfaces import EngineUnavailableError
+from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Entry
+
+pytestmark = pytest.mark.medium
+
+SECRET, USER = b"a-secret-value", "a-secret-user"
+KEYS = vtp.Read((b"text", b"empty", b"large", b"hash"))
+WRITES = [
+    vtp.MSet(((b"text", SECRET), (b"empty", b""), (b"large", SECRET * 9000))),
+    vtp.SetTyped(b"hash", hashes.encode_hash({b"field": SECRET}), hashes.KIND),
+    vtp.Expire(b"hash", 3600),
+    vtp.CreateUser(USER, "app secret 12345"),
+]
+
+
+class Site:
+    def __init__(self, postgres, path):
+        self.postgres, self.path, self.key = postgres, path, path / "engine.key"
+        self.url = postgres.new_database()
+        self._count = 0
+
+    def serve(self, key=None, **changes):
+        self._count += 1
+        settings = Settings(
+            data_engine="postgres",
+            data_engine_url=self.url,
+            data_engine_key_file=key,
+            share_users=True,
+            replication_ack_timeout_ms=20_000,
+        )
+        return serve_in_memory(self.path / str(self._count), replace(settings, **changes))
+
+    async def tool(self, *words, key=None, code=0):
+        flags = ["--data-engine=postgres", f"--data-engine-url={self.url}"]
+        flags.append(f"--data-engine-key-file={key or self.key}")
+        done = await asyncio.to_thread(
+            CliRunner().invoke, root_command(), [*flags, "engine", *words]
+        )
+        assert done.exit_code == code, done.output
+        return done.output
+
+    async def items(self, key=None, writes=(), **changes):
+        async with self.serve(key, **changes) as server:
+            *replies, found = await (await login_with_kinds(server)).ask_all([*writes, KEYS])
+            assert not [reply for reply in replies if isinstance(reply, vtp.ErrorReply)]
+            await server.login(USER, "app secret 12345")
+        return found.items
+
+    def table_files(self):
+        """Return the content of the files of all our tables, with their dead rows."""
+        self.postgres.execute("CHECKPOINT")
+        query = """
+            SELECT pg_relation_filepath(oid) FROM pg_class WHERE relkind IN ('r', 't') AND (
+                relname ~ '^vaylix' OR oid IN (
+                    SELECT reltoastrelid FROM pg_class WHERE relname ~ '^vaylix'))"""
+        paths = [
+            Path(self.postgres.home, "data", *row) for row in self.postgres.query(query, self.url)
+        ]
+        return b"".join(path.read_bytes() for path in paths)
+
+
+@pytest.fixture
+def site(postgres, tmp_path):
+    return Site(postgres, tmp_path)
+
+
+async def test_encryption_keeps_keys_and_users_and_leaves_nothing_readable(site):
+    items = await site.items(writes=WRITES)
+    assert all(text in site.table_files() for text in (SECRET, USER.encode()))
+    assert f"--data-engine-key-file {site.key}" in await site.tool("encrypt")
+    assert await site.items(site.key) == items
+    items = await site.items(site.key, WRITES[:3])
+    assert not any(text in site.table_files() for text in (SECRET, USER.encode()))
+    site.url = site.postgres.restored_copy(site.url)
+    assert await site.items(site.key) == items
+    await site.tool("decrypt")
+    assert await site.items() == items
+
+
+async def test_no_server_without_the_key_reads_or_writes(site, released_store):  # noqa: F811
+    async with site.serve() as running, opened(released_store(site.url)) as old:
+        await old.tend()
+        client = await running.login()
+        await site.tool("encrypt")
+        for command in (vtp.Get(b"k"), vtp.Set(b"k", SECRET), vtp.CreateRole("more")):
+            assert (await client.ask(command)).code == "SRV-003"
+        # The first call has a connection from before.
+        for _ in range(2):
+            with pytest.raises(EngineUnavailableError):
+                await old.transact([b"k"], lambda _: {b"k": Entry(SECRET, 1, 0)})
+    with pytest.raises(StartupError, match="are encrypted; set --data-engine-key-file"):
+        await site.items()
+    assert SECRET not in site.table_files()
+    assert not site.postgres.query(
+        "SELECT FROM pg_class WHERE relname = 'vaylix_entries'", site.url
+    )
+
+
+async def test_a_key_file_for_clear_data_names_the_command(site):
+    with pytest.raises(StartupError, match="not encrypted; run `vaylix engine encrypt` first"):
+        await site.items(site.key)
+    assert "are not encrypted" in await site.tool("decrypt", code=1)
+    await site.tool("encrypt")
+    other = site.path / "other.key"
+    assert "are encrypted; nothing was changed" in await site.tool("encrypt", key=other, code=1)
+    assert not other.exists()
+
+
+async def test_a_key_file_is_replaced_while_servers_run(site):
+    await site.tool("encrypt")
+    items, new = await site.items(site.key, WRITES), site.path / "new.key"
+    async with site.serve(site.key) as running:
+        await site.tool("rewrap", "--add", str(new))
+        assert await site.items(site.key) == await site.items(new) == items
+        await site.tool("rewrap", key=new)
+        assert (await (await login_with_kinds(running)).ask(KEYS)).items == items
+    assert "holds another key" in await site.tool("rewrap", code=1)
+    assert await site.items(new) == items
+
+
+async def test_an_encryption_that_fails_at_its_end_changes_nothing(site, monkeypatch):
+    monkeypatch.setattr(bulk, "LOCK_SECONDS", 0.05)
+    items = await site.items(writes=WRITES)
+    with psycopg.connect(site.url) as dump:
+        dump.execute("SELECT FROM vaylix_entries")
+        assert "such as a restore or a dump; nothing was changed" in await site.tool(
+            "encrypt", code=1
+        )
+    assert await site.items() == items
+
+
+async def test_old_tables_are_upgraded_and_keep_their_owner_and_grants(site, released_store):  # noqa: F811
+    database = site.url.partition("///")[2].partition("?")[0]
+    site.postgres.execute(
+        *(f"CREATE ROLE {name}_{database} LOGIN" for name in ("owner", "app", "backup")),
+        f"GRANT CREATE ON SCHEMA public TO owner_{database}",
+        url=site.url,
+    )
+    owner, app, backup = (
+        site.url.replace("user=vaylix", f"user={name}_{database}")
+        for name in ("owner", "app", "backup")
+    )
+    async with opened(released_store(owner)) as old:
+        await old.tend()
+    async with opened(PostgresStore(owner)) as store:
+        await store.upgrade(lambda _: None)
+    for privileges, role in (("ALL", "app"), ("SELECT", "backup")):
+        for kind in ("TABLES", "SEQUENCES"):
+            grant = f"GRANT {privileges} ON ALL {kind} IN SCHEMA public TO {role}_{database}"
+            site.postgres.execute(grant, url=owner)
+    site.postgres.execute("DROP INDEX vaylix_entries_key", "DROP TABLE vaylix_servers", url=owner)
+    await site.tool("encrypt")
+    items = await site.items(site.key, WRITES, data_engine_url=app)
+    dumped = site.postgres.dump(backup, "--exclude-table=vaylix_servers")
+    assert (b"large".hex().encode() in dumped, SECRET.hex().encode() in dumped) == (True, False)
+    site.url = owner
+    await site.tool("decrypt")
+    assert await site.items(data_engine_url=app) == items

@@ -1,0 +1,91 @@
+"""The role of the URL: its password, and its privileges."""
+
+import os
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_server import Settings
+from vaylix_server.errors import StartupError
+from vaylix_server.testing import serve_in_memory
+
+pytestmark = pytest.mark.medium
+
+SET, GET = vtp.Set(b"k", b"1"), vtp.Get(b"k")
+
+
+def settings_for(url, **others):
+    return Settings(
+        data_engine="postgres", data_engine_url=url, replication_ack_timeout_ms=20_000, **others
+    )
+
+
+async def test_only_a_server_with_its_own_password_serves_beside_unreadable_users(
+    postgres, tmp_path
+):
+    url = postgres.new_database()
+    narrow = settings_for(url.replace("user=vaylix", "user=narrow"))
+    async with serve_in_memory(tmp_path / "owner", settings_for(url)):
+        grant = "GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO narrow"
+        postgres.execute("CREATE ROLE narrow LOGIN", grant, url=url)
+    # Nothing is shared yet.
+    async with serve_in_memory(tmp_path / "narrow", narrow) as server:
+        assert await (await server.login()).ask(SET) == vtp.Ok()
+    sharing = settings_for(url, share_users=True, password="shared secret 123")
+    async with serve_in_memory(tmp_path / "owner", sharing):
+        pass
+    async with serve_in_memory(tmp_path / "own", replace(narrow, password="own secret 123")) as own:
+        assert await (await own.login()).ask(GET) == vtp.Value(b"1")
+        assert "ON vaylix_shared TO narrow" in own.output.getvalue()
+    with pytest.raises(StartupError, match="has the default password") as refused:
+        async with serve_in_memory(tmp_path / "narrow", narrow):
+            pass
+    postgres.execute(refused.value.remedy.split("`")[1], url=url)
+    async with serve_in_memory(tmp_path / "narrow", narrow) as server:
+        client = await server.login(password="shared secret 123")
+        assert await client.ask(GET) == vtp.Value(b"1")
+
+
+async def test_the_next_connection_takes_the_password_of_the_url_file(pair, tmp_path):
+    database, file = pair.primary, tmp_path / "engine.url"
+    database.execute("CREATE ROLE app SUPERUSER LOGIN PASSWORD 'first'", "CREATE DATABASE other")
+    (database.home / "data/pg_hba.conf").write_text(
+        "local all app scram-sha-256\nlocal all all trust"
+    )
+    database.configure("log_connections", "on")
+    url = database.url("postgres").replace("user=vaylix", "user=app&password=")
+
+    async def reconnects(text):
+        file.write_text(text)
+        end = "SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE usename = 'app'"
+        database.execute(end)
+        return await client.ask(GET) == vtp.Value(b"1")
+
+    async with serve_in_memory(
+        tmp_path, settings_for(url + "first", data_engine_url_file=file)
+    ) as server:
+        client = await server.login()
+        assert await client.ask(SET) == vtp.Ok()
+        assert await reconnects(url + "second"), "the file is ahead of the database"
+        database.execute("ALTER ROLE app PASSWORD 'second'")
+        for text in (url + "second", "", "no URL", url.replace("/postgres?", "/other?") + "second"):
+            assert await reconnects(text), text
+        # A pipe, which has no writer any more.
+        file.unlink()
+        os.mkfifo(file)
+        pair.restart_primary("fast")
+        assert await client.ask(GET) == vtp.Value(b"1")
+
+
+async def test_a_read_only_database_answers_the_reads_beside_a_refused_write(postgres, tmp_path):
+    url = postgres.new_database()
+    async with serve_in_memory(tmp_path, settings_for(url)) as server:
+        assert await (await server.login()).ask(SET) == vtp.Ok()
+    read_only = settings_for(url + "&options=-cdefault_transaction_read_only%3Don")
+    async with serve_in_memory(tmp_path, read_only) as server:
+        client = await server.login()
+        refusal, *reads = await client.ask_all([vtp.Del((b"k",)), GET, vtp.Count()])
+        assert "read-only transaction" in refusal.message
+        assert reads == [vtp.Value(b"1"), vtp.CountReply(1)]
+        assert b'"key":"k"' in (await client.ask(vtp.Backup())).data
