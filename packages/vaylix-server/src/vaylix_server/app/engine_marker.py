@@ -2,10 +2,14 @@
 
 A server that was started without it by mistake would be ready and empty, and would grant locks
 that clients of the other servers hold.
+
+A copy or a restore of such a directory has only the keys from before the engine, too. It may be
+meant for a server without the engine, so it gets another file, and its first start only warns.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode
@@ -20,6 +24,31 @@ if TYPE_CHECKING:
 
 
 _FILE_NAME: Final = "data-engine"
+_ORIGIN_NAME: Final = "data-engine-origin"
+
+
+def outdated_data_warning(directory: Path) -> str | None:
+    """Return the warning for whoever reads the keys of a directory, None if it has no engine."""
+    if (engine := _engine_of(directory)) is None:
+        return None
+    return (
+        f"the keys, and any shared users, are in the database of --data-engine {engine}; "
+        f"{directory} has only those from before the engine; to copy the present keys, run "
+        "`vaylix-client backup` or `export` at a server of that database"
+    )
+
+
+def record_origin(source: Path, target: Path) -> None:
+    """Let a copy or a restore remember the engine of its source; raise OSError."""
+    if (engine := _engine_of(source)) is not None:
+        replace_file_durably(RealVfs(), target / _ORIGIN_NAME, f"{engine}\n".encode())
+
+
+def _engine_of(directory: Path) -> str | None:
+    for name in (_FILE_NAME, _ORIGIN_NAME):
+        with suppress(OSError):
+            return (directory / name).read_text(encoding="utf-8", errors="replace").strip()
+    return None
 
 
 def refuse_shared_directory(directory: Path) -> None:
@@ -37,6 +66,10 @@ def refuse_shared_directory(directory: Path) -> None:
 def adopt_engine(directory: Path, engine: str | None, *, has_keys: bool, log: EventLog) -> None:
     """Record the engine of this start; raise `StartupError` if another is expected, or OSError."""
     path, vfs = directory / _FILE_NAME, RealVfs()
+    if vfs.exists(origin := directory / _ORIGIN_NAME):
+        if engine is None and (warning := outdated_data_warning(directory)):
+            log.warning("server.startup", warning)
+        vfs.unlink(origin)
     if not vfs.exists(path):
         if engine is not None:
             replace_file_durably(vfs, path, f"{engine}\n".encode())

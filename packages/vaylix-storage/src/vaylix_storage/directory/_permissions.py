@@ -37,6 +37,7 @@ _OWN_NAMES: Final = frozenset(
         "data-copied",
         "data-diverged.json",
         "data-engine",
+        "data-engine-origin",
         "fence.json",
         "interim.json",
         "keyring.bin",

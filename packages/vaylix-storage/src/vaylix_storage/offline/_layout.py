@@ -28,6 +28,7 @@ OTHER_NAMES: Final = frozenset(
     {
         "LOCK",
         "data-engine",
+        "data-engine-origin",
         "maintenance.mode",
         "migration.json",
         "restore.json",
