@@ -31,43 +31,60 @@ WRITERS = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND b
 
 
 @asynccontextmanager
-async def lost_writer(postgres: Postgres, url: str, direction: str) -> AsyncIterator[None]:
-    """Replace a large value through a relay that stops within the request or the reply."""
-    is_cut, is_over, relays = asyncio.Event(), asyncio.Event(), []
+async def stalling_relay(
+    postgres: Postgres, url: str, direction: str
+) -> AsyncIterator[tuple[str, asyncio.Event, asyncio.Event]]:
+    """Yield a URL, the event that a large request or reply has stalled, and one that resumes it."""
+    is_cut, is_resumed, relays = asyncio.Event(), asyncio.Event(), []
 
     async def copy(reader, writer, name: str) -> None:
         left = 100_000 if name == direction else math.inf
         with closing(writer), suppress(OSError):
-            while left > 0 and (data := await reader.read(65536)):
+            while data := await reader.read(65536):
                 writer.write(data)
+                await writer.drain()
                 left -= len(data)
-            if left <= 0:
-                is_cut.set()
-                await is_over.wait()
+                if left <= 0:
+                    is_cut.set()
+                    await is_resumed.wait()
 
     async def relay(reader, writer) -> None:
         relays.append(asyncio.current_task())
         other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
         await asyncio.gather(copy(reader, other[1], "request"), copy(other[0], writer, "reply"))
 
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            try:
+                yield url.replace(str(postgres.home), home), is_cut, is_resumed
+            finally:
+                is_resumed.set()
+            await asyncio.gather(*relays)
+
+
+@asynccontextmanager
+async def lost_writer(
+    postgres: Postgres, url: str, direction: str, timeout_seconds: float = 5
+) -> AsyncIterator[None]:
+    """Replace a large value through a relay that stops within the request or the reply."""
     first = PostgresStore(url)
     await first.transact([KEY], lambda _: {KEY: LARGE})
     await first.close()
-    with tempfile.TemporaryDirectory(dir="/tmp") as home:
-        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
-            store = PostgresStore(url.replace(str(postgres.home), home))
-            call = asyncio.create_task(store.transact([KEY], lambda _: {KEY: LARGE}))
-            await is_cut.wait()
-            try:
-                yield
-            finally:
-                is_over.set()
-                await asyncio.gather(call, *relays, return_exceptions=True)
+    async with stalling_relay(postgres, url, direction) as (relayed, is_cut, _):
+        store = PostgresStore(relayed)
+        store.expect_timeout(timeout_seconds)
+        call = asyncio.create_task(store.transact([KEY], lambda _: {KEY: LARGE}))
+        await is_cut.wait()
+        try:
+            yield
+        finally:
+            call.cancel()
+            await asyncio.gather(call, return_exceptions=True)
 
 
-@pytest.mark.parametrize("direction", ["request", "reply"])
+@pytest.mark.parametrize(("direction", "seconds"), [("request", 5), ("reply", 5.5)])
 async def test_a_write_that_waits_for_a_lost_server_succeeds_and_so_do_the_others(
-    postgres: Postgres, tmp_path, monkeypatch, direction: str
+    postgres: Postgres, tmp_path, monkeypatch, direction: str, seconds: float
 ) -> None:
     monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 1)
     monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 3600)
@@ -78,10 +95,41 @@ async def test_a_write_that_waits_for_a_lost_server_succeeds_and_so_do_the_other
         disable_auth=True,
         replication_ack_timeout_ms=30_000,
     )
-    async with serve_in_memory(tmp_path, settings) as server, lost_writer(postgres, url, direction):
+    async with (
+        serve_in_memory(tmp_path, settings) as server,
+        lost_writer(postgres, url, direction, seconds),
+    ):
         clients = {key: await server.handshake() for key in (KEY, b"other")}
         writes = [client.ask(vtp.Set(key, b"new")) for key, client in clients.items()]
         assert await asyncio.gather(*writes) == [vtp.Ok(), vtp.Ok()]
+
+
+async def test_a_raised_timeout_gives_a_slow_transfer_that_much_more_time(
+    postgres: Postgres, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 0)
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 0)
+    url = postgres.new_database()
+    other = PostgresStore(url + "&options=-clock_timeout%3D1")
+    async with stalling_relay(postgres, url, "request") as (relayed, is_cut, is_resumed):
+        settings = Settings(
+            data_engine="postgres",
+            data_engine_url=relayed,
+            disable_auth=True,
+            replication_ack_timeout_ms=120_000,
+        )
+        async with serve_in_memory(tmp_path, settings) as server:
+            client = await server.handshake()
+            slow = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
+            await is_cut.wait()
+            try:
+                with pytest.raises(EngineUnavailableError, match="lock timeout"):
+                    await other.transact([KEY], lambda _: {KEY: None})
+                await other.tend()
+            finally:
+                is_resumed.set()
+            assert await slow == vtp.Ok()
+    await other.close()
 
 
 async def test_the_sweep_ends_a_lost_server_but_no_slow_one_and_no_other_program(

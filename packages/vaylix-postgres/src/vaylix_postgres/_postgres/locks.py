@@ -6,20 +6,26 @@ lock after its server is gone, and a commit needs no cancel.
 A lost server must not keep its locks. PostgreSQL ends a session that is idle, but has no timeout
 for one that is stalled in the middle of a request or a reply. The other servers end such a session.
 Its `transaction_timeout` would also end the wait for a synchronous standby.
+
+The database does not show whether a transfer is slow or has stopped. So a server with a raised
+timeout states in each statement how much longer its transfers may take.
 """
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import Final
 
-from vaylix_postgres._connection import MARK, Connection, Statement, StatementError
+from vaylix_postgres._connection import Connection, Statement, StatementError
 
 # Not Final: tests change these two. The first is for a write that waits for a lock, which then
 # succeeds before the default timeouts of the ports, as do the writes that queue behind it.
 STALLED_SECONDS_FOR_WRITE = 2.5
 # A slow transfer that delays no write gets more time.
 STALLED_SECONDS_FOR_SWEEP = 8.0
+# The timeout of a server that these two suit.
+_USUAL_TIMEOUT_SECONDS: Final = 5.0
 LIMITS: Final = (
     Statement(b"SET LOCAL lock_timeout = '500ms'"),
     # A server that vanishes in a transaction would keep its locks until TCP times out.
@@ -29,15 +35,22 @@ LIMITS: Final = (
 CONFIGURED_TIMEOUT: Final = Statement(
     b"SELECT (extract(epoch FROM current_setting('lock_timeout')::interval) * 1000)::bigint"
 )
+# The statements of other programs have no mark, so the last condition is NULL for them.
 _END_STALLED: Final = b"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE datname = current_database() AND starts_with(query, '%b') AND backend_xid IS NOT NULL
+WHERE datname = current_database() AND backend_xid IS NOT NULL
     AND state = 'active' AND wait_event IN ('ClientRead', 'ClientWrite')
-    AND state_change < now() - interval '%g seconds'"""
+    AND extract(epoch FROM now() - state_change)
+        > %g + substring(query FROM '^/[*] vaylix [+]([0-9]+)s ')::numeric"""
+
+
+def mark_for(timeout_seconds: float = _USUAL_TIMEOUT_SECONDS) -> bytes:
+    """Return the `Connection.mark` of a server that waits so long for a call."""
+    return b"/* vaylix +%ds */ " % math.ceil(max(0, timeout_seconds - _USUAL_TIMEOUT_SECONDS))
 
 
 async def end_stalled_sessions(connection: Connection, seconds: float) -> None:
     """End the write transactions that have waited so long for the rest of a transfer."""
     # The role may lack the privilege.
     with suppress(StatementError):
-        await connection.run(Statement(_END_STALLED % (MARK, seconds)))
+        await connection.run(Statement(_END_STALLED % seconds))

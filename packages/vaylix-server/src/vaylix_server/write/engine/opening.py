@@ -13,6 +13,7 @@ from vaylix_server.interfaces import (
     RosterStore,
     SealingStore,
     SharingStore,
+    TimedStore,
     WarningStore,
     WholeStore,
 )
@@ -34,6 +35,7 @@ _OPTIONAL_PARTS: Final[dict[str, type]] = {
     "lists_servers": RosterStore,
     "seals_values": SealingStore,
     "reloads_url": ReloadingStore,
+    "expects_timeout": TimedStore,
     "has_warnings": WarningStore,
 }
 
@@ -79,4 +81,6 @@ def open_plugin_store(
     if settings.data_engine_url_file is not None and declares(store, "reloads_url"):
         read_url = partial(reread_secret, settings.data_engine_url_file)
         cast("ReloadingStore", store).reload_url_with(read_url)
+    if declares(store, "expects_timeout"):
+        cast("TimedStore", store).expect_timeout(settings.replication_ack_timeout_ms / 1000)
     return store
