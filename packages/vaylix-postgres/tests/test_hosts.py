@@ -82,6 +82,33 @@ async def test_one_timeout_leaves_a_silent_host_however_many_connections_are_idl
     await asyncio.gather(*relays)
 
 
+@pytest.mark.medium
+async def test_a_paused_pooler_is_asked_again_if_no_other_host_is_suitable(
+    postgres: Postgres,
+) -> None:
+    relays = []
+
+    async def copy(reader, writer) -> None:
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                is_paused = len(relays) == 1 and b"SELECT" in data
+                if not is_paused:
+                    writer.write(data)
+
+    async def relay(reader, writer) -> None:
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        await asyncio.gather(copy(reader, other[1]), copy(other[0], writer))
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            hosts = f"{home},{home}/absent"
+            store = PostgresStore(postgres.new_database().replace(str(postgres.home), hosts))
+            assert (await store.read([b"a"])).entries == {}
+            await store.close()
+            await asyncio.gather(*relays)
+
+
 @asynccontextmanager
 async def outdated_pooler(postgres: Postgres, *, was_standby: bool) -> AsyncIterator[str]:
     """Yield a host whose logins are those of an earlier time, like PgBouncer's.

@@ -28,6 +28,9 @@ _REFUSALS: Final = {
         "session is read-only",
     ),
 }
+# A host that accepts the login and then does not answer may be a pooler that is paused or busy.
+# With the default timeout, it is asked for as long as PgBouncer lets a query wait.
+_ROUNDS_MAX: Final = 60
 
 
 async def connect(conninfo: str) -> Connection:
@@ -40,14 +43,19 @@ async def connect(conninfo: str) -> Connection:
     hosts = await conninfo_attempts_async({**given, "target_session_attrs": "any"})
     # A busy pooler may take longer, which matters only if there is another host to try.
     seconds = timeout_from_conninfo(given) if len(hosts) > 1 else None
-    failures = []
-    for host in hosts:
-        try:
-            return await _open_unless(make_conninfo("", **host), *refusal, seconds)
-        except (psycopg.Error, TimeoutError) as error:
-            why = text_of(error) if isinstance(error, psycopg.Error) else "no answer in time"
+    for _ in range(_ROUNDS_MAX):
+        failures, has_timed_out = [], False
+        for host in hosts:
+            try:
+                return await _open_unless(make_conninfo("", **host), *refusal, seconds)
+            except psycopg.Error as error:
+                why = text_of(error)
+            except TimeoutError:
+                why, has_timed_out = "no answer in time", True
             name = ":".join(filter(None, (setting_of(host, "host"), setting_of(host, "port"))))
             failures.append(f"{name}: {why}" if len(hosts) > 1 else why)
+        if not has_timed_out:
+            break
     raise psycopg.OperationalError("; ".join(failures))
 
 
