@@ -94,6 +94,23 @@ async def test_the_sweep_waits_for_no_locked_key(postgres: Postgres) -> None:
     await store.close()
 
 
+async def test_the_first_write_of_a_connection_is_not_aborted_by_a_sweep(
+    postgres: Postgres,
+) -> None:
+    """Sweeps follow each other while many keys expire, so a retry would meet the next one."""
+    url, log = postgres.new_database(), postgres.home / "log"
+    store, logged = PostgresStore(url), log.stat().st_size
+    await store.tend()
+    await store.close()
+    with psycopg.connect(url) as sweep:
+        sweep.execute("UPDATE vaylix_care SET tended_at_ms = 1 WHERE id = 1")
+        call = asyncio.create_task(write(store, {b"a": ENTRY}))
+        await until_waiting(url, 1)
+    await call
+    await store.close()
+    assert b"could not serialize" not in log.read_bytes()[logged:]
+
+
 async def test_a_write_that_times_out_at_a_lock_has_changed_nothing_and_stops_waiting(
     postgres: Postgres, tmp_path: Path
 ) -> None:
