@@ -238,8 +238,7 @@ async def test_no_snapshot_stands_in_the_middle_of_a_restore(tmp_path: Path) -> 
         client, other = await server.login(), await server.login()
         await client.ask(vtp.Set(b"old", b"1"))
         services = server.server.services
-        backups = services.backups
-        async with backups._iteration_lock.exclusive():
+        async with services.snapshotter._iteration_lock.exclusive():
             client.send(vtp.Save())
             while not is_busy(server):
                 await asyncio.sleep(0)
