@@ -5,6 +5,7 @@ The work of an `open` is counted in verified signatures: each record here has a 
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 from pathlib import Path
 
@@ -160,6 +161,19 @@ def test_a_digest_by_another_key_hides_no_change(system: MemoryFileSystem) -> No
         open_log(system)
     write_digest(digest, size, PATH, HmacSigner(KEY), system)
     assert work_of_open(system) <= QUICK
+
+
+def test_a_forged_checkpoint_that_keeps_a_checksum_is_found(system: MemoryFileSystem) -> None:
+    """With a mere checksum, the digest of one log could vouch for the checkpoints of another."""
+    genuine = system.content(CHECKPOINTS)
+    at = len(genuine) // 2
+    # Adding its generator polynomial does not change a CRC-32.
+    window = int.from_bytes(genuine[at : at + 5], "little") ^ 0x1_DB71_0641
+    forged = genuine[:at] + window.to_bytes(5, "little") + genuine[at + 5 :]
+    assert zlib.crc32(forged) == zlib.crc32(genuine)
+    system.overwrite(CHECKPOINTS, forged)
+    with pytest.raises(CheckpointError):
+        open_log(system)
 
 
 def test_a_change_while_the_log_is_open_enters_no_digest(system: MemoryFileSystem) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-import zlib
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
@@ -32,28 +31,18 @@ _FORMAT: Final = b'{"digest_version":1,"checkpoints_bytes":%b,"signature":"%b"}\
 _LINE: Final = re.compile(re.escape(_FORMAT) % (b"([0-9]{1,18})", b"((?:[0-9a-f]{2})*)"))
 
 
-@dataclass(slots=True)
-class _Checksum:
-    """A running CRC-32. It suffices for old checkpoints: the newest one makes them redundant."""
-
-    value: int = 0
-
-    def update(self, data: bytes) -> None:
-        self.value = zlib.crc32(data, self.value)
-
-
 @dataclass(frozen=True, slots=True)
 class Digest:
     """Running hashes of both files, which begin with the checkpoints that `covered` describes."""
 
     covered: CheckpointScan = NO_CHECKPOINTS
-    # SHA-256 takes half as long again on a processor without instructions for it.
-    log: hashlib._Hash = field(default_factory=hashlib.sha512)
-    checkpoints: _Checksum = field(default_factory=_Checksum)
+    # SHA-256 takes twice as long on a processor without instructions for it.
+    log: hashlib.blake2b = field(default_factory=hashlib.blake2b)
+    checkpoints: hashlib.blake2b = field(default_factory=hashlib.blake2b)
 
     def message(self) -> bytes:
         """Return the bytes to sign."""
-        return _PREFIX + self.log.digest() + self.checkpoints.value.to_bytes(4, "big")
+        return _PREFIX + self.log.digest() + self.checkpoints.digest()
 
 
 def write_digest(

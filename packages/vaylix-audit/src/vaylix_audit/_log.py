@@ -466,7 +466,7 @@ class _CheckpointWriter:
         self._newest = checkpoint
         self.digest.checkpoints.update(line)
 
-    def write_digest_if_due(self, head: ChainHead, log_hash: hashlib._Hash) -> None:
+    def write_digest_if_due(self, head: ChainHead, log_hash: hashlib.blake2b) -> None:
         """Write a digest if `head` has the newest checkpoint, and the log has grown enough."""
         if head.size_bytes - self._digested_bytes < DIGEST_EVERY_BYTES or head != self.last.head:
             return
