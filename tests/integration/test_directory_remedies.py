@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import vaylix_protocol as vtp
+from support.local_cluster import until
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -99,6 +100,36 @@ def command_in(message: str) -> str:
 
 
 # Log and snapshots
+
+
+@pytest.mark.parametrize("found_by", ["poll", "save"])
+def test_the_data_of_a_removed_directory_are_saved_before_the_restart(tmp_path, run, found_by):
+    site = Site(tmp_path, run)
+
+    async def save() -> tuple[str, bytes]:
+        async with serve_in_memory(site.home, site.settings) as server:
+            client = await server.handshake()
+            await client.ask(vtp.Set(b"20", b"v"))
+            shutil.rmtree(site.data)
+            if found_by == "save":
+                await client.ask(vtp.Save())
+
+            async def reason() -> str:
+                return dict((await client.ask(vtp.Health())).pairs)[b"reason"].decode()
+
+            async def has_failed() -> bool:
+                return "log_failed" in await reason()
+
+            await until(has_failed)
+            return await reason(), (await client.ask(vtp.Backup())).data
+
+    said, dump = asyncio.run(save())
+    assert "save them with BACKUP before a restart" in said
+    assert "restart the server" not in said
+    assert "restart this node" not in said
+    shutil.rmtree(site.data, ignore_errors=True)
+    site.ask([vtp.Restore(dump.decode())])
+    assert site.key_count() == 21
 
 
 @pytest.mark.parametrize("damage", [flip, Path.unlink], ids=["damaged", "lost"])

@@ -17,6 +17,13 @@ def test_a_restart_is_advised_only_for_a_failed_log(name):
     assert ("restart" in lines[-1]) == (name == "log_failed")
 
 
+def test_a_reason_that_warns_of_a_restart_is_not_contradicted():
+    reason = "log_failed: the directory was removed; save the data before a restart"
+    failed = node("node-3", said={"ready": "false", "reason": reason})
+    lines = advice(cluster(node("node-1"), node("node-2"), failed), failed)
+    assert lines[-1] == "save the data before a restart"
+
+
 @pytest.mark.parametrize(("votes", "remedy"), [("true", "Remove it"), ("false", "by itself")])
 def test_only_an_emptied_voter_is_to_be_removed(votes, remedy):
     leader = node("node-1")

@@ -458,10 +458,10 @@ class Log:
         if not is_in_place:
             self._failure = LogPoisonedError(
                 f"{path} was removed or replaced while it was in use",
-                remedy="save the data that are still in memory with a backup to another directory, "
-                "then stop this node and bring its directory back",
+                remedy="before a restart, save the data that are still in memory with a backup to "
+                "another directory, then stop this node and bring its directory back",
             )
-            raise self._failure
+            raise self._failure from FileNotFoundError(errno.ENOENT, "not in its place", str(path))
 
     def close(self) -> None:
         """Stop cleanly: write the closing frame, sync, and seal the name.
@@ -522,9 +522,11 @@ class Log:
     def _check_usable(self) -> None:
         if self._failure is not None:
             what = str(self._failure) or type(self._failure).__name__
+            remedy = "restart this node; recovery reads back what is on the disk"
             raise LogPoisonedError(
                 f"the log stopped at an earlier failure: {what}",
-                remedy="restart this node; recovery reads back what is on the disk",
+                # The text of `check_place` has its own remedy, and a restart would lose the data.
+                remedy=None if isinstance(self._failure, LogPoisonedError) else remedy,
             ) from self._failure
         if self._is_closed:
             raise LogClosedError("the log has been closed")

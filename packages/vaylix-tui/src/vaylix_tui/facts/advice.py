@@ -67,7 +67,7 @@ def _of_node(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     if node.problem is not None:
         lines = [each.strip() for each in node.problem.split(";")]
         # The other reasons name their remedy, or end without a restart.
-        if node.problem.startswith("log_failed"):
+        if node.problem.startswith("log_failed") and "restart" not in node.problem:
             lines.append("Fix the cause, then restart the server.")
         return lines
     return [f"State of {node.name}: {words}."]
