@@ -23,6 +23,15 @@ with AuditLog.open(Path(sys.argv[1]), signer=HmacSigner(bytes(32))) as log:
         log.rotate()
     log.append([AuditEvent(event_type="x" * 120_000, timestamp_ms=1)] * 10)
 """
+# A wrapper that runs the server with an interim snapshot after 64 batches.
+FEW_BATCHES = """
+import runpy, sys
+from vaylix_server.snapshots import snapshotter
+
+snapshotter._REPLAY_BYTES = 65536
+del sys.argv[:3]
+runpy.run_module("vaylix_server", run_name="__main__")
+"""
 
 
 @pytest.mark.long
@@ -43,13 +52,14 @@ def test_an_audit_log_continues_after_rollbacks(release: Path, tmp_path: Path) -
 def test_an_interim_snapshot_opens_after_a_rollback(release: Path, tmp_path: Path) -> None:  # noqa: F811
     data, old, count = tmp_path / "data", wrapper_of(release), 0
     flags = "--snapshot-wal-bytes=65536", "--state-machine-version-max=9"
-    for wrapper in (old, (), old, ()):
+    for wrapper in (old, (sys.executable, "-c", FEW_BATCHES)) * 2:
         server = ServerProcess(data, *flags, wrapper=wrapper)
         with server, server.admin() as client:
             for _ in range(70):
                 count += 1
                 assert client.ask(vtp.Incr(b"n")) == vtp.Integer(count)
-            wait_until(lambda wrapper=wrapper: wrapper or (data / "snapshot.bin").exists())
+            if wrapper != old:
+                wait_until((data / "snapshot.bin").exists)
             server.kill()
     assert (data / "interim.json").exists()
     assert run_tool(release, "storage", "verify", "--data-dir", data)["state"] != "corrupt"

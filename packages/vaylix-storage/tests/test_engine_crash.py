@@ -189,6 +189,28 @@ def test_failure_at_every_call_of_a_snapshot_that_is_tried_again() -> None:
     assert attempt.call > 8
 
 
+@pytest.mark.parametrize("arm", [MemoryVfs.crash_at, MemoryVfs.fail_at])
+def test_interim_snapshots_replace_no_regular_one_wherever_they_stop(arm: Arm) -> None:
+    for attempt in stops(arm):
+        vfs, history = MemoryVfs(), History()
+        engine = open_engine(vfs)
+        history.append(engine)
+        history.snapshot(engine, 1)
+        with attempt.during(vfs):
+            for count in (2, 3):
+                engine.mark_snapshot(2 * count, is_interim=True)
+                history.snapshot(engine, count)
+        for data, names in SURVIVALS:
+            twin, found = copy.deepcopy((vfs, history))
+            twin.power_cut(data, names)
+            engine = open_engine(twin)
+            found.check(engine)
+            assert [entry.meta.index for entry in engine.regular_snapshots] == [2]
+            assert len(engine.manifest.snapshots) <= 2
+            engine.mark_snapshot(100, is_interim=True)
+    assert attempt.call > 16
+
+
 # Planted bugs: each is harmless while the page cache lives, so it is the power cut that finds it.
 
 

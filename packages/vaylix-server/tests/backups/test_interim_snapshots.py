@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import resource
 import shutil
 import sys
+from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -17,7 +19,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from vaylix_server.cli.tools import pitr, storage
 from vaylix_server.settings import Settings
-from vaylix_server.snapshots import disk_watch
+from vaylix_server.snapshots import disk_watch, snapshotter
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import DiskSpace, RealVfs
 
@@ -29,6 +31,11 @@ pytestmark = pytest.mark.medium
 # An interim snapshot is due after so many batches, a regular one after about six times as many.
 BATCHES = 32
 SETTINGS = Settings(disable_auth=True, snapshot_wal_bytes=BATCHES * 1024)
+
+
+@pytest.fixture(autouse=True)
+def few_batches(monkeypatch):
+    monkeypatch.setattr(snapshotter, "_REPLAY_BYTES", BATCHES * 1024)
 
 
 class Running:
@@ -99,6 +106,17 @@ async def test_batches_count_that_a_start_has_replayed(tmp_path):
         await until(has_nothing_to_replay)
 
 
+@pytest.mark.parametrize(("times", "batches"), [(0.5, BATCHES), (8, BATCHES), (16, 2 * BATCHES)])
+async def test_only_a_large_log_bound_changes_the_number_of_batches(tmp_path, times, batches):
+    async with running(tmp_path, snapshot_wal_bytes=int(times * BATCHES * 1024)) as server:
+        await server.write(1)
+        assert await server.ask(vtp.Save()) == vtp.Ok()
+        await server.write(batches - 1)
+        assert await server.to_replay() == batches - 1
+        await server.write(1)
+        assert await server.to_replay() == 0
+
+
 async def test_large_data_wait_for_a_replay_that_costs_as_much_as_loading_them(tmp_path):
     async with running(tmp_path) as server:
         await server.write(1)
@@ -149,6 +167,20 @@ async def test_short_segments_count_by_their_size(tmp_path):
         assert size < await server.info("persistence.wal_size_bytes") < 2.2 * size
 
 
+async def test_short_segments_between_full_ones_count_by_their_size(tmp_path):
+    async def kept_bytes(name: str, **settings) -> int:
+        # Interim snapshots are a little more than a segment apart.
+        settings |= {"wal_segment_size_bytes": 5000, "wal_retain_segments": 6}
+        async with running(tmp_path / name, **settings) as server:
+            await server.write(8 * BATCHES)
+            assert await server.ask(vtp.Save()) == vtp.Ok()
+            assert await server.info("persistence.oldest_retained_sequence") > 1
+            return await server.info("persistence.wal_size_bytes")
+
+    with_interim = await kept_bytes("with", snapshot_wal_bytes=8 * BATCHES * 1024)
+    assert await kept_bytes("without", snapshot_wal_bytes=0) <= with_interim < 7 * 5000
+
+
 async def test_kills_neither_postpone_a_regular_snapshot_nor_make_an_interim_one_count(tmp_path):
     path, regular = tmp_path, set()
     for number in range(10):
@@ -175,6 +207,31 @@ async def test_without_the_list_an_interim_snapshot_counts_as_a_regular_one(tmp_
         assert indexes(server.data)[:-1] == before != []
 
 
+@pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "damaged"])
+async def test_a_repair_drops_a_bad_interim_snapshot_and_loses_nothing(tmp_path, is_lost):
+    async with running(tmp_path, wal_retain_segments=0) as server:
+        assert await server.ask(vtp.Incr(b"n")) == vtp.Integer(1)
+        assert await server.ask(vtp.Save()) == vtp.Ok()
+        assert await server.ask(vtp.Incr(b"n")) == vtp.Integer(2)
+        await server.write(2 * BATCHES + 5)
+        data = server.kill(tmp_path / "killed") / "data"
+    interim = data / "snapshots" / f"{indexes(data)[1]}.snapshot"
+    if is_lost:
+        interim.unlink()
+    else:
+        interim.write_bytes(interim.read_bytes()[:-9] + bytes(9))
+    result = CliRunner().invoke(storage, ["repair", f"--data-dir={data}", "--yes"])
+    assert (result.exit_code, "no data are lost" in result.output) == (0, True), result.output
+    async with running(data.parent) as server:
+        assert await server.ask(vtp.Incr(b"n")) == vtp.Integer(3)
+
+
+async def test_a_backend_that_does_not_offer_them_gets_no_interim_snapshots(tmp_path):
+    async with running(tmp_path, storage_backend="memory") as server:
+        await server.write(2 * BATCHES)
+        assert server.services.metrics.snapshots == 0
+
+
 async def test_a_copy_knows_its_interim_snapshot(tmp_path):
     async with running(tmp_path) as server:
         await server.write(BATCHES + 5)
@@ -186,14 +243,30 @@ async def test_a_copy_knows_its_interim_snapshot(tmp_path):
         assert len(indexes(server.data)) == 1
 
 
-async def test_a_tool_opens_more_segments_than_its_soft_limit_allows(tmp_path):
-    async with running(tmp_path, snapshot_wal_bytes=1024) as server:
+async def test_a_tool_opens_more_segments_than_its_soft_limit_allows(tmp_path, monkeypatch):
+    monkeypatch.setattr(snapshotter, "_REPLAY_BYTES", 1024)
+    async with running(tmp_path, snapshot_wal_bytes=8 * 1024) as server:
         await server.write(70)
         assert await server.info("persistence.wal_segment_count") > 64
         limited = ["sh", "-c", 'ulimit -Sn 64 && exec "$@"', "sh", sys.executable, "-m"]
         words = ["vaylix_server", "storage", "verify", "--live", f"--data-dir={server.data}"]
         tool = await asyncio.create_subprocess_exec(*limited, *words)
         assert await tool.wait() == 0
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="its hard limit cannot be reached")
+async def test_a_tool_may_open_as_many_files_as_the_hard_limit_allows(tmp_path):
+    async with running(tmp_path) as server:
+        hard = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 20_000)
+        program = (
+            "import atexit, resource, runpy\n"
+            f"resource.setrlimit(resource.RLIMIT_NOFILE, (64, {hard}))\n"
+            "atexit.register(lambda: print(resource.getrlimit(resource.RLIMIT_NOFILE)[0]))\n"
+            "runpy.run_module('vaylix_server', run_name='__main__')"
+        )
+        words = ["-c", program, "storage", "verify", "--live", f"--data-dir={server.data}"]
+        tool = await asyncio.create_subprocess_exec(sys.executable, *words, stdout=PIPE)
+        assert int((await tool.communicate())[0].split()[-1]) == hard
 
 
 async def test_a_recovery_reaches_back_beyond_interim_snapshots(tmp_path):

@@ -212,8 +212,8 @@ class Snapshotter:
     def _is_interim_due(self) -> bool:
         """Return whether the replay would take long, and longer than loading a new snapshot."""
         bound, state_bytes = self._settings.snapshot_wal_bytes, self._state_bytes
-        # The limit follows the setting, and is an eighth of its default.
-        limit = max(min(bound, _REPLAY_BYTES), bound // 8, state_bytes)
+        # A setting above its default asks for fewer snapshots, so it raises the limit.
+        limit = max(_REPLAY_BYTES, bound // 8, state_bytes)
         return (
             self._interim is not None
             and bound > 0

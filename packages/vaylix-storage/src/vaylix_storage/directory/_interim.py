@@ -52,7 +52,8 @@ class InterimList:
         indexes, room = sorted(self.indexes), 0
         for part in reversed(sealed):
             if bisect_left(indexes, part.first_index) == bisect_left(indexes, part.last_index + 1):
-                room = segment_bytes
+                # A full segment must not take away the room that a later short one has left.
+                room = max(room + part.size_bytes, segment_bytes)
             elif part.size_bytes > room:
                 room = max(room, 0) + segment_bytes
             else:
