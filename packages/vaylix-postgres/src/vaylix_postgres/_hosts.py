@@ -43,6 +43,7 @@ async def connect(conninfo: str) -> Connection:
     hosts = await conninfo_attempts_async({**given, "target_session_attrs": "any"})
     # A busy pooler may take longer, which matters only if there is another host to try.
     seconds = timeout_from_conninfo(given) if len(hosts) > 1 else None
+    failures: list[str] = []
     for _ in range(_ROUNDS_MAX):
         failures, has_timed_out = [], False
         for host in hosts:
