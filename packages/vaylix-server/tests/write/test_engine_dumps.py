@@ -9,7 +9,8 @@ import pytest
 import vaylix_protocol as vtp
 from support.whole_engine import PAGE_KEYS, WholeEngine, WholeStore, login_with_kinds
 from vaylix_protocol import ErrorCode, hashes
-from vaylix_server.backups.dumps import transfers
+from vaylix_server.backups.dumps import of_engine, transfers
+from vaylix_server.commands.handlers import engine as handlers
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest, serve_in_memory
@@ -153,6 +154,31 @@ async def test_revisions_that_are_ahead_of_the_clock_stay_so_through_both_kinds_
         assert json.loads((await client.ask(vtp.Backup())).data)["source_revision"] >= revision
 
 
+async def test_an_entry_of_version_0_is_restored_with_version_1_as_on_any_server(serve, engine):
+    dump = dump_of("k").replace('"version": 1', '"version": 0')
+    async with serve() as server:
+        assert await (await server.login()).ask(vtp.Restore(dump)) == vtp.CountReply(1)
+    assert engine.entries[b"k"].version == 1
+
+
+async def test_expired_entries_of_a_dump_do_not_leave_its_transaction_idle(serve, monkeypatch):
+    monkeypatch.setattr(of_engine, "_PAGE_KEYS", 2)
+    replace_all, sizes = WholeStore.replace_all, []
+
+    async def counted(pages):
+        async for page in pages:
+            sizes.append(len(page))
+            yield page
+
+    monkeypatch.setattr(
+        WholeStore, "replace_all", lambda self, pages, at: replace_all(self, counted(pages), at)
+    )
+    dump = dump_of(*"abcde").replace('"expires_at_ms": null', '"expires_at_ms": 5', 4)
+    async with serve() as server:
+        assert await (await server.login()).ask(vtp.Restore(dump)) == vtp.CountReply(1)
+    assert sizes == [0, 0, 1]
+
+
 async def test_a_dump_has_one_moment_and_delays_no_write(serve, engine):
     fill(engine, 3 * PAGE_KEYS)
     engine.step = "page"
@@ -246,6 +272,18 @@ async def test_servers_stay_ready_and_serve_reads_during_a_long_restore(serve, e
         assert await client.ask_all([vtp.Set(b"k", b"1"), vtp.Count()]) == [OK, vtp.CountReply(2)]
 
 
+async def test_a_server_that_loses_its_database_no_longer_reports_a_restore(serve, engine):
+    engine.is_replacing = True
+    async with serve() as server:
+        client = await server.login()
+        assert "data_engine_restore" in (await health(client))["reason"]
+        # As at the end of `vaylix engine encrypt`.
+        engine.wrapped, engine.is_replacing = [b"key"], False
+        while (found := await health(client))["ready"] == "true":
+            await asyncio.sleep(0.01)
+        assert "data_engine_restore" not in found["reason"]
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("change", "code"),
@@ -300,8 +338,12 @@ async def test_a_database_without_large_transactions_only_makes_dumps(serve, eng
     async with serve() as server:
         client = await server.login()
         dump = (await client.ask(vtp.Backup())).data.decode()
-        replies = await client.ask_all([vtp.RestoreCheck(dump), vtp.Restore(dump), vtp.Clear()])
-        assert {reply.code for reply in replies} == {ErrorCode.UNSUPPORTED_COMMAND.code}
+        # The last three show that the refusal comes before the dump is sent or read.
+        refused = [vtp.RestoreCheck(dump), vtp.Restore(dump), vtp.Clear()]
+        refused += [vtp.DumpUpload(0, b"", True), vtp.RestoreFrom("no"), vtp.RestoreCheckFrom("no")]
+        codes = {getattr(reply, "code", None) for reply in await client.ask_all(refused)}
+        assert codes == {ErrorCode.UNSUPPORTED_COMMAND.code}
+        assert isinstance(await client.ask(vtp.DumpUpload(0, b"", False)), vtp.CountReply)
         assert "LIST, SAVE, CLEAR and RESTORE are refused" in server.output.getvalue()
 
 
@@ -311,3 +353,19 @@ async def test_a_slow_count_fails_alone(serve, engine):
         client = await server.login()
         assert (await client.ask(vtp.Count())).code == "SRV-003"
         assert (await health(client))["status"] == "ready"
+
+
+async def test_a_count_ends_before_the_timeout_of_clients_and_names_another_way(
+    serve, engine, monkeypatch
+):
+    assert handlers.COUNT_SECONDS_MAX < 30, "the default timeout of the released shell"
+    monkeypatch.setattr(handlers, "COUNT_SECONDS_MAX", 0.01)
+    engine.step = "count"
+    (record,) = engine.vaylix_data_engines()
+    async with serve(replication_ack_timeout_ms=5000) as server:
+        client = await server.login()
+        reply = await client.ask(vtp.DbSize())
+        assert (reply.code, record.how_to_count in reply.message) == ("SRV-003", True)
+        engine.go.set()
+        monkeypatch.setattr(handlers, "COUNT_SECONDS_MAX", 60)
+        assert await client.ask(vtp.DbSize()) == vtp.CountReply(0)

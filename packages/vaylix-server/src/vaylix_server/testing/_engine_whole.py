@@ -49,6 +49,7 @@ async def replacements_are_atomic(replacer: WholeStore, other: EngineStore) -> N
     await write_entries(other, old)
 
     async def pages(*, fails: bool) -> AsyncIterator[Mapping[bytes, Entry]]:
+        yield {}
         for key in keys[1:]:
             yield {key: make_entry(key, 7, 2**62, 1)}
             assert await read_entries(other, keys) == old, "a reader sees a part of a replacement"

@@ -81,6 +81,9 @@ class RestoreTarget(Protocol):
     async def now_ms(self) -> int:
         """Return the time that decides which entries of a dump have expired."""
 
+    def unsupported(self) -> ErrorReply | None:
+        """Return why no dump at all can be restored here, None if some can."""
+
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
         """Return why the dump cannot be restored here, None if it can."""
 

@@ -102,6 +102,9 @@ class Restorer:
         """Return the time of reads."""
         return self._write_path.read_time_ms()
 
+    def unsupported(self) -> None:
+        """Refuse nothing: each keyspace can be replaced."""
+
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
         """Return why the active version or the memory of this node forbids a restore, or None.
 

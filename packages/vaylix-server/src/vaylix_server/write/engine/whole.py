@@ -84,7 +84,7 @@ class EngineKeyspace:
 
         async def checked_pages() -> AsyncGenerator[Mapping[bytes, Entry], None]:
             await self._check(authorize_write)
-            while page := await asyncio.to_thread(next, pages, None):
+            while (page := await asyncio.to_thread(next, pages, None)) is not None:
                 yield page
             # Rights and maintenance can change during a long restore.
             await self._check(authorize_write)
