@@ -39,7 +39,7 @@ async def test_a_new_database_is_encrypted_and_makes_dumps(
     url, key = cockroach.url(database := cockroach.new_database()), tmp_path / "engine.key"
     with monkeypatch.context() as patch:
         patch.setattr(_cockroach, "_SEAL", (*_cockroach._SEAL[:-1], b"SELECT interrupted"))
-        assert (await tool(url, key, "encrypt")).exit_code == 1
+        assert "keep the key file, and run this again" in (await tool(url, key, "encrypt")).output
     assert (await tool(url, key, "encrypt")).exit_code == 0
     settings = settings_for(url, data_engine_key_file=key, share_users=True)
     async with serve_in_memory(tmp_path, settings) as server:

@@ -73,6 +73,18 @@ async def test_a_restore_gives_up_behind_a_long_transaction_and_changes_nothing(
         assert (await store.read([b"old", b"new"])).entries == old
 
 
+async def test_empty_pages_keep_the_transaction_of_a_restore_from_being_idle(postgres):
+    since = "SELECT state_change FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE objid > 0"
+
+    async def pages():
+        before = postgres.query(since)
+        yield {}
+        assert postgres.query(since) > before
+
+    async with opened(PostgresStore(postgres.new_database())) as store:
+        await store.replace_all(pages(), 0)
+
+
 async def test_repeated_clears_do_not_put_the_revisions_ahead_of_the_clock(postgres):
     async with opened(PostgresStore(postgres.new_database())) as store:
         for _ in range(8):

@@ -12,6 +12,7 @@ import vaylix_protocol as vtp
 from support.released_engine import opened, released_store  # noqa: F401  # A fixture.
 from support.whole_engine import login_with_kinds
 from vaylix_postgres import PostgresStore
+from vaylix_postgres._connection import Statement
 from vaylix_postgres._postgres import bulk
 from vaylix_protocol import hashes
 from vaylix_server import Settings
@@ -147,6 +148,16 @@ async def test_an_encryption_that_fails_at_its_end_changes_nothing(site, monkeyp
             "encrypt", code=1
         )
     assert await site.items() == items
+
+
+async def test_a_connection_that_is_lost_after_the_commit_does_not_hide_the_encryption(
+    site, monkeypatch
+):
+    disconnect = Statement(b"SELECT pg_terminate_backend(pg_backend_pid())")
+    monkeypatch.setattr(bulk, "_VACUUM_SHARED", disconnect)
+    items = await site.items(writes=WRITES)
+    assert "keep the key file, and run this again" in await site.tool("encrypt", code=1)
+    assert await site.items(site.key) == items
 
 
 async def test_old_tables_are_upgraded_and_keep_their_owner_and_grants(site, released_store):  # noqa: F811

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import psycopg
@@ -10,7 +11,7 @@ from vaylix_postgres._connection import StatementError, text_of
 from vaylix_server.interfaces import OutcomeUnknownError, TrackedChange
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from psycopg.pq.abc import PGresult
 
@@ -44,3 +45,12 @@ async def commit(
             change.mark_uncommitted()
             raise
         raise OutcomeUnknownError(f"during the commit: {text_of(error)}") from error
+
+
+@contextmanager
+def partly_applied(when: str) -> Iterator[None]:
+    """Report an error as an unknown outcome, for statements that follow a committed one."""
+    try:
+        yield
+    except psycopg.Error as error:
+        raise OutcomeUnknownError(f"{when}: {text_of(error)}") from error

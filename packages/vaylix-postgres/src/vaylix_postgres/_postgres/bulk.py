@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Final
 
-from vaylix_postgres._commit import commit
+from vaylix_postgres._commit import commit, partly_applied
 from vaylix_postgres._connection import Statement, StatementError
 from vaylix_postgres._dialect import number_of
 from vaylix_postgres._pages import read_pages
@@ -58,6 +58,8 @@ BEGIN
 END $$"""
 # With the higher revision, a server of the other form can no longer swap the row.
 _REPLACE_SHARED: Final = b"UPDATE vaylix_shared SET content = $1, revision = revision + 1"
+# Removes the earlier versions of that row. Not Final: a test replaces it.
+_VACUUM_SHARED = Statement(b"VACUUM (FULL, SKIP_LOCKED) vaylix_shared")
 
 
 async def replace_entries(
@@ -110,9 +112,9 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
     trigger = [target.statement(revisions.MIGRATE)] if key is None else []
     await _run_locking(connection, source.statement(b"DROP TABLE {table}"), *trigger)
     await commit(connection, source)
-    # It removes the earlier versions of the row. The conversion is complete without it.
-    with suppress(StatementError):
-        await connection.run(Statement(b"VACUUM (FULL, SKIP_LOCKED) vaylix_shared"))
+    # The conversion is complete without it.
+    with partly_applied("after the commit"), suppress(StatementError):
+        await connection.run(_VACUUM_SHARED)
 
 
 async def _exclude_writers(
