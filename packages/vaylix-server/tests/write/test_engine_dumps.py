@@ -272,6 +272,19 @@ async def test_servers_stay_ready_and_serve_reads_during_a_long_restore(serve, e
         assert await client.ask_all([vtp.Set(b"k", b"1"), vtp.Count()]) == [OK, vtp.CountReply(2)]
 
 
+async def test_a_clear_gives_up_behind_a_long_restore_and_does_not_undo_it_later(serve, engine):
+    engine.step = "replace"
+    async with serve(disable_auth=True, replication_ack_timeout_ms=200) as server:
+        restorer, client = await server.handshake(), await server.handshake()
+        restorer.send(vtp.Restore(dump_of("new")))
+        await engine.reached.wait()
+        refusal = await client.ask(vtp.Clear())
+        assert (refusal.code, "a RESTORE or CLEAR" in refusal.message) == ("SRV-003", True)
+        engine.go.set()
+        assert await restorer.receive() == vtp.CountReply(1)
+        assert await client.ask_all([vtp.Count(), vtp.Clear()]) == [vtp.CountReply(1), OK]
+
+
 async def test_a_server_that_loses_its_database_no_longer_reports_a_restore(serve, engine):
     engine.is_replacing = True
     async with serve() as server:

@@ -7,15 +7,23 @@ occupies a connection, so counts run one at a time, and so do replacements.
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
 from vaylix_server.limits.maintenance_errors import cluster_refusal
+from vaylix_server.write.engine.path import BEING_REPLACED
 from vaylix_server.write.reply_error import ReplyError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
+    from collections.abc import (
+        AsyncGenerator,
+        AsyncIterator,
+        Callable,
+        Coroutine,
+        Iterator,
+        Mapping,
+    )
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.interfaces import EngineView, WholeStore
@@ -40,8 +48,10 @@ class EngineKeyspace:
         store: WholeStore,
         path: EnginePath,
         refresh_users: Callable[[], Coroutine[None, None, None]],
+        timeout_seconds: float,
     ) -> None:
         self.store = store
+        self._timeout_seconds = timeout_seconds
         self._path = path
         self._refresh_users = refresh_users
         self._counting = asyncio.Lock()
@@ -91,12 +101,25 @@ class EngineKeyspace:
 
         await self._path.wait_applied()
         try:
-            async with self._replacing, aclosing(checked_pages()) as checked:
+            async with self._turn_to_replace(), aclosing(checked_pages()) as checked:
                 await self.store.replace_all(checked, floor)
         except EngineUnavailableError as error:
             raise ReplyError(self._path.unavailable(error)) from error
         except OutcomeUnknownError as error:
             raise ReplyError(self._path.outcome_unknown(error)) from error
+
+    @asynccontextmanager
+    async def _turn_to_replace(self) -> AsyncIterator[None]:
+        """Wait as long as any write. A CLEAR must not run long after its client has given up."""
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                await self._replacing.acquire()
+        except TimeoutError:
+            raise EngineUnavailableError(BEING_REPLACED) from None
+        try:
+            yield
+        finally:
+            self._replacing.release()
 
     async def _check(self, authorize: Authorize) -> None:
         await _in_time(self._path, self._refresh_users())
