@@ -4,7 +4,8 @@ The ATOMIC guards revision and expiry of all that was read, so the jobs take eff
 if nothing lay between it and the read. Without writes they take effect at the read.
 
 - After a conflict nothing has changed, and the jobs are evaluated again until their timeout.
-- After any other error they are not: its outcome may be unknown.
+- After any other error they are not: its outcome may be unknown. Only if a data engine has
+  refused the commit, the reads of a pipeline are evaluated again, without its writes.
 - A batch may shrink, and leave jobs unanswered for the next one. It is halved when its jobs are
   refused together, so that each is refused only for its own size or rights. It is also halved after
   a conflict that a slow script may have caused.
@@ -328,6 +329,9 @@ class _Attempts:
             pass
         elif code in _TOO_LARGE and self._may_drop_guards():
             self._is_unguarded = True
+        elif code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
+            for pending in jobs:
+                yield from pending.fail_writes(error_of(refusal))
         else:
             # The server applies the time limit of the client that submits.
             for pending in jobs[:1] if code == ErrorCode.DEADLINE_EXCEEDED.code else jobs:

@@ -103,6 +103,16 @@ class Pending:
             yield
         self._answer([error], refusal)
 
+    def fail_writes(self, error: Error) -> Iterator[None]:
+        """Like `fail`, but leave the reads among the writes of a pipeline for another attempt."""
+        job = self.job
+        if not job.is_exec and job.may_write:
+            self.job = Job([Fixed(s.name, error) if _may_write(s) else s for s in job.steps])
+            if self.job.keys:
+                return
+            self.job = job
+        yield from self.fail(error)
+
     def succeed(self, values: list[Value] | None) -> Iterator[None]:
         """Answer with the replies of the first steps; None if a watched key has changed."""
         self.is_answered = True
@@ -142,8 +152,14 @@ def _cause(step: Step, changed: set[bytes]) -> tuple[object, ...]:
 
 def _may_conflict(step: Step) -> bool:
     """Return whether a step alone is an evaluated write."""
+    if not _may_write(step):
+        return False
+    return not isinstance(step, Call) or direct(step.arguments, has_port_commands=True) is None
+
+
+def _may_write(step: Step) -> bool:
     if isinstance(step, Call):
-        return step.command.is_write and direct(step.arguments, has_port_commands=True) is None
+        return step.command.is_write
     if isinstance(step, Job):
         return step.may_write
     return isinstance(step, Script) and not step.is_read_only
