@@ -28,6 +28,10 @@ class _Session(msgspec.Struct):
     deletes_keys: bool
 
 
+_DECODE_LOCK: Final = msgspec.json.Decoder(Lock).decode
+_DECODE_SESSION: Final = msgspec.json.Decoder(_Session).decode
+
+
 def entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[bytes, Entry]]:
     """Yield the live keys with a prefix."""
     # The client takes over a free HTTP lock only if `K␛meta` was not written before `K`.
@@ -51,7 +55,7 @@ def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int
     if lock := keyspace.table.value(key.removesuffix(META) + LOCK, time_ms):
         # Other ports can write any value into these keys.
         with suppress(ValueError, msgspec.DecodeError, RecursionError):
-            name = SESSIONS + msgspec.json.decode(lock, type=Lock).session.encode()
+            name = SESSIONS + _DECODE_LOCK(lock).session.encode()
             record = keyspace.table.value(name, time_ms) or b""
-            return msgspec.json.decode(record, type=_Session).deletes_keys
+            return _DECODE_SESSION(record).deletes_keys
     return False
