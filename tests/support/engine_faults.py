@@ -1,11 +1,11 @@
-"""Workloads for the servers of a data engine, and a seeded test that replaces those servers."""
+"""Servers of a data engine, their workloads, and a seeded test that replaces those servers."""
 
 import itertools
 import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 
 import vaylix_protocol as vtp
 from support.balancer import Balancer
@@ -95,61 +95,108 @@ def is_rising(numbers):
     return all(earlier < later for earlier, later in itertools.pairwise(numbers))
 
 
+class Servers:
+    """Three servers with shared users behind a balancer, which is at `url`; a context manager."""
+
+    def __init__(self, urls, directory, *flags):
+        self._urls, self._directory, self._flags = urls, directory, flags
+        self._stack, self._numbers = ExitStack(), itertools.count()
+        self._running, self._ports = {}, {}
+
+    def __enter__(self):
+        with self._stack:
+            self._start(0, f"--password={PASSWORD}")
+            with _session(self._running[0], "vaylix") as admin:
+                for name in ("app", "guest"):
+                    _change(admin, vtp.CreateUser(name, PASSWORD))
+                _change(admin, vtp.GrantRole("admin", "app"))
+            for slot in (1, 2):
+                self._start(slot)
+            balancer = self._stack.enter_context(closing(Balancer(self._ports)))
+            self.url = "vaylix://app:{}@{}:{}".format(PASSWORD, *balancer.address)
+            self._stack = self._stack.pop_all()
+        return self
+
+    def __exit__(self, *error):
+        self._stack.__exit__(*error)
+
+    def replace(self, slot):
+        """Kill a server, and start one with an empty directory."""
+        self._running[slot].kill()
+        self._start(slot)
+
+    def check_revocation(self, rng):
+        """Require that no server accepts a request that is sent after the OK of a revocation."""
+        servers = list(self._running.values())
+        with ExitStack() as stack:
+            admin = stack.enter_context(_session(rng.choice(servers), "vaylix"))
+            _change(admin, vtp.GrantRole("admin", "guest"))
+            guests = [stack.enter_context(_session(server, "guest")) for server in servers]
+            for guest in guests:
+                _change(guest, vtp.Set(b"allowed", b"1"))
+            _change(admin, vtp.RevokeRole("admin", "guest"))
+            for guest in guests:
+                reply = guest.ask(rng.choice([vtp.Set(b"forbidden", b"1"), vtp.Get(b"allowed")]))
+                # The latter while a node of the database is lost.
+                refusals = (vtp.ErrorCode.PERMISSION_DENIED, vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
+                assert reply.code in {each.code for each in refusals}
+
+    def _start(self, slot, *flags):
+        server = ServerProcess(
+            self._directory / str(next(self._numbers)),
+            *("--data-engine=postgres", f"--data-engine-url={self._urls[slot]}", "--share-users"),
+            *self._flags,
+            *flags,
+        )
+        self._running[slot] = self._stack.enter_context(server)
+        self._ports[str(slot)] = server.address[1]
+
+
+@contextmanager
+def checked_load(url, lock_seconds, *further_steps):
+    """Yield a running workload with a prefix watch. At the end, check all replies."""
+    work, pairs = Workload(lock_seconds), []
+    steps = 2 * [work.count, work.add_once, work.hold_lock, _raise_pair] + [*further_steps]
+    work.steps = dict.fromkeys(itertools.product(steps, [url]), 0)
+    with ThreadPoolExecutor(len(steps) + 1) as threads:
+        watcher = threads.submit(_watch_pairs, url, pairs)
+        loops = [threads.submit(work.repeat, step, url) for step in steps]
+        try:
+            work.wait_for_progress()
+            yield work
+        finally:
+            work.stopping.set()
+            for loop in loops:
+                loop.exception()
+            with connect(url) as client:
+                try:
+                    keys = ("count", "sum", "fenced", "pair/a")
+                    *totals, last = (int(client.get(key)) for key in keys)
+                    assert client.get("forbidden") is None
+                    until(lambda: watcher.done() or pairs[-1] == (last, last))
+                finally:
+                    client.set("pair/end", "0")
+    for thread in (*loops, watcher):
+        thread.result()
+    work.check(*totals)
+    assert all(first == second for first, second in pairs)
+    assert pairs == sorted(pairs), "a watch has shown writes that were lost"
+
+
 def replace_servers(urls, directory, *, seed, database_faults=(), lock_seconds=2):
     """Kill each of three servers behind a balancer, and replace it by one that has only a URL.
 
     One of `database_faults` precedes each kill. The seed chooses order, moments and revocations.
     """
-    rng, work = random.Random(seed), Workload(lock_seconds)
-    servers, ports, numbers, pairs = {}, {}, itertools.count(), []
-
-    def start(slot, *flags):
-        engine = ("--data-engine=postgres", f"--data-engine-url={urls[slot]}", *flags)
-        servers[slot] = stack.enter_context(ServerProcess(directory / str(next(numbers)), *engine))
-        ports[str(slot)] = servers[slot].address[1]
-
-    with ExitStack() as stack:
-        start(0, "--share-users", f"--password={PASSWORD}")
-        with _session(servers[0], "vaylix") as admin:
-            for name in ("app", "guest"):
-                _change(admin, vtp.CreateUser(name, PASSWORD))
-            _change(admin, vtp.GrantRole("admin", "app"))
-        for slot in (1, 2):
-            start(slot, "--share-users")
-        balancer = stack.enter_context(closing(Balancer(ports)))
-        url = "vaylix://app:{}@{}:{}".format(PASSWORD, *balancer.address)
-        with ThreadPoolExecutor(9) as threads:
-            watcher = threads.submit(_watch_pairs, url, pairs)
-            steps = (work.count, work.add_once, work.hold_lock, _raise_pair)
-            work.steps = dict.fromkeys(itertools.product(steps, [url]), 0)
-            loops = [threads.submit(work.repeat, *each) for each in 2 * list(work.steps)]
-            try:
-                work.wait_for_progress()
-                for slot, fault in itertools.zip_longest(rng.sample(range(3), 3), database_faults):
-                    if fault is not None:
-                        fault()
-                    time.sleep(rng.uniform(0, 0.1))
-                    servers[slot].kill()
-                    start(slot, "--share-users")
-                    work.wait_for_progress()
-                    _check_revocation(list(servers.values()), rng)
-            finally:
-                work.stopping.set()
-                for loop in loops:
-                    loop.exception()
-                with connect(url) as client:
-                    try:
-                        keys = ("count", "sum", "fenced", "pair/a")
-                        *totals, last = (int(client.get(key)) for key in keys)
-                        assert client.get("forbidden") is None
-                        until(lambda: watcher.done() or pairs[-1] == (last, last))
-                    finally:
-                        client.set("pair/end", "0")
-        for thread in (*loops, watcher):
-            thread.result()
-    work.check(*totals)
-    assert all(first == second for first, second in pairs)
-    assert pairs == sorted(pairs)
+    rng = random.Random(seed)
+    with Servers(urls, directory) as servers, checked_load(servers.url, lock_seconds) as work:
+        for slot, fault in itertools.zip_longest(rng.sample(range(3), 3), database_faults):
+            if fault is not None:
+                fault()
+            time.sleep(rng.uniform(0, 0.1))
+            servers.replace(slot)
+            work.wait_for_progress()
+            servers.check_revocation(rng)
 
 
 def _raise_pair(client):
@@ -164,22 +211,6 @@ def _watch_pairs(url, pairs):
             if len(items) > 2:
                 return
             pairs.append(tuple(int(item.value) for item in items) or (0, 0))
-
-
-def _check_revocation(servers, rng):
-    """Require that no server accepts a request that is sent after the OK of a revocation."""
-    with ExitStack() as stack:
-        admin = stack.enter_context(_session(rng.choice(servers), "vaylix"))
-        _change(admin, vtp.GrantRole("admin", "guest"))
-        guests = [stack.enter_context(_session(server, "guest")) for server in servers]
-        for guest in guests:
-            _change(guest, vtp.Set(b"allowed", b"1"))
-        _change(admin, vtp.RevokeRole("admin", "guest"))
-        for guest in guests:
-            reply = guest.ask(rng.choice([vtp.Set(b"forbidden", b"1"), vtp.Get(b"allowed")]))
-            # The latter while a node of the database is lost.
-            refusals = (vtp.ErrorCode.PERMISSION_DENIED, vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
-            assert reply.code in {each.code for each in refusals}
 
 
 def _session(server, user):
