@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from contextlib import contextmanager, suppress
@@ -48,6 +49,18 @@ def execute(port: int, sql: str) -> None:
             time.sleep(0.1)
 
 
+def new_database(port: int, name: str, key_file: Path | None = None) -> list[str]:
+    """Create a database, encrypted if there is a key file; return a server's flags but the URL."""
+    execute(port, f"CREATE DATABASE {name}")
+    flags = ["--data-engine=postgres"]
+    if key_file is not None:
+        flags.append(f"--data-engine-key-file={key_file}")
+        tool = (*flags, f"--data-engine-url={url_of(port, name)}", "engine", "encrypt")
+        command = [sys.executable, "-m", "vaylix_server", *tool]
+        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    return flags
+
+
 @contextmanager
 def postgres() -> Iterator[int]:
     """Yield the port."""
@@ -60,6 +73,8 @@ def postgres() -> Iterator[int]:
         create = [f"{programs}/initdb", "--auth=trust", "--username=root", "--no-sync", "data"]
         subprocess.run(create, cwd=home, user=user, check=True, capture_output=True)
         options = ["-D", "data", "-F", "-h", "127.0.0.1", "-p", str(port), "-k", home]
+        # For twelve servers.
+        options += ["-c", "max_connections=200"]
         with _running([f"{programs}/postgres", *options], home, signal.SIGQUIT, user):
             yield port
 

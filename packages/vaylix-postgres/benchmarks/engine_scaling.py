@@ -5,13 +5,15 @@ users, and has 128 connections to its Redis port, each with one SET in flight. T
 no two connections write the same one, except in the row with a hot key. Setups take turns, and each
 figure is the median of the rounds. The delay of a watch counts from the OK of the write.
 
-`--baseline` adds one server of another installation, with its own tables and users.
+The same runs on an encrypted database, and with `--baseline` on the servers and tables of another
+installation, from version 0.15 on. A ratio is followed by its range over the rounds.
 """
 
 from __future__ import annotations
 
 import argparse
 import random
+import resource
 import selectors
 import shutil
 import socket
@@ -24,7 +26,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from statistics import median
 
-from _databases import cockroach, delayed, execute, is_isolated, postgres, url_of
+from _databases import cockroach, delayed, is_isolated, new_database, postgres, url_of
 
 from vaylix_client import blocking
 from vaylix_server.testing import ServerProcess
@@ -33,6 +35,7 @@ DATABASES = {"postgres": postgres, "cockroach": cockroach}
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
 PASSWORD = "Benchmark-Secret-1"
 SERVERS = 4
+SIZES = {"one server": 1, "four servers": SERVERS}
 CONNECTIONS = 128
 KEYS_PER_CONNECTION = 40
 VALUE = b"v" * 64
@@ -108,16 +111,22 @@ def watch_seconds(writer: socket.socket, other: ServerProcess) -> float:
 def measure(name: str, options: argparse.Namespace, stack: ExitStack) -> None:
     port = stack.enter_context(DATABASES[name]())
     relay = stack.enter_context(delayed(port, options.latency_ms / 1000))
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
 
-    def start(database: str, python: str, *flags: str) -> ServerProcess:
-        server = ServerProcess(
-            Path(stack.enter_context(tempfile.TemporaryDirectory())),
-            *("--data-engine=postgres", f"--data-engine-url={url_of(relay, database)}"),
+    def start(database: str, python: str, key_file: Path | None = None) -> list[ServerProcess]:
+        flags = (
+            *new_database(port, database, key_file),
+            *(f"--data-engine-url={url_of(relay, database)}", "--share-users"),
             *("--listen=resp=127.0.0.1:0", f"--password={PASSWORD}"),
-            *("--replication-ack-timeout-ms=60000", *flags),
-            wrapper=("sh", "-c", 'shift && exec "$0" "$@"', python),
+            "--replication-ack-timeout-ms=60000",
         )
-        return stack.enter_context(server)
+        wrapper = ("sh", "-c", 'shift && exec "$0" "$@"', python)
+        return [
+            stack.enter_context(
+                ServerProcess(directory / f"{database}{n}", *flags, wrapper=wrapper)
+            )
+            for n in range(SERVERS)
+        ]
 
     def connect(servers: list[ServerProcess]) -> list[socket.socket]:
         links = []
@@ -132,31 +141,35 @@ def measure(name: str, options: argparse.Namespace, stack: ExitStack) -> None:
         fill(links[0], [key_of(each, n) for each in range(SERVERS * CONNECTIONS) for n in numbers])
         return links
 
-    execute(port, "CREATE DATABASE measured")
-    servers = [start("measured", sys.executable, "--share-users") for _ in range(SERVERS)]
+    servers = start("measured", sys.executable)
     links = connect(servers)
-    setups = {
-        "one server": (links[:CONNECTIONS], 0.0),
-        "four servers": (links, 0.0),
-        "four servers, hot key": (links, HOT_SHARE),
-    }
+    groups = {"": links}
+    groups[", encrypted"] = connect(start("encrypted", sys.executable, directory / "engine.key"))
+    ratios = [("four servers", "one server")]
+    ratios += [(f"{size}, encrypted", size) for size in SIZES]
     if options.baseline:
-        execute(port, "CREATE DATABASE baseline")
-        setups["baseline"] = connect([start("baseline", f"{options.baseline}/python")]), 0.0
-    rounds = [
-        {row: writes_per_second(used, options.seconds, hot) for row, (used, hot) in setups.items()}
-        for _ in range(options.rounds)
-    ]
+        groups[", baseline"] = connect(start("baseline", f"{options.baseline}/python"))
+        ratios += [(size, f"{size}, baseline") for size in SIZES]
+    setups = {
+        size + suffix: (group[: count * CONNECTIONS], 0.0)
+        for size, count in SIZES.items()
+        for suffix, group in groups.items()
+    }
+    setups["four servers, hot key"] = links, HOT_SHARE
+    rounds = []
+    for _ in range(options.rounds):
+        # No setup always follows the same one, whose vacuum may still run.
+        turns = random.sample(list(setups.items()), len(setups))
+        rounds.append(
+            {row: writes_per_second(used, options.seconds, hot) for row, (used, hot) in turns}
+        )
     rates = {row: median(each[row] for each in rounds) for row in setups}
     for row, rate in rates.items():
         print(f"{name}: {row}: {rate:.0f} writes a second")
-    print(
-        f"{name}: four servers relative to one: {rates['four servers'] / rates['one server']:.2f}"
-    )
-    if options.baseline:
-        print(
-            f"{name}: one relative to the baseline: {rates['one server'] / rates['baseline']:.2f}"
-        )
+    for row, other in ratios:
+        each = [found[row] / found[other] for found in rounds]
+        spread = f"{min(each):.2f} to {max(each):.2f}"
+        print(f"{name}: {row}, relative to {other}: {rates[row] / rates[other]:.2f} ({spread})")
     delay = watch_seconds(links[0], servers[1])
     print(
         f"{name}: a change among {PREFIX_KEYS} keys reaches a watcher in {delay:.3f} s", flush=True
@@ -168,9 +181,11 @@ def main() -> None:
     parser.add_argument("--database", choices=DATABASES, help="by default both")
     parser.add_argument("--baseline", metavar="BIN", help="the bin directory of an installation")
     parser.add_argument("--latency-ms", type=float, default=10)
-    parser.add_argument("--seconds", type=float, default=3)
+    parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
+    # The connections of three setups exceed the usual limit of 1024 descriptors.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     for name in [options.database] if options.database else DATABASES:
         if name == "postgres" or is_isolated():
             with ExitStack() as stack:
