@@ -25,24 +25,26 @@ async def test_only_a_server_with_its_own_password_serves_beside_unreadable_user
     postgres, tmp_path
 ):
     url = postgres.new_database()
-    narrow = settings_for(url.replace("user=vaylix", "user=narrow"))
+    unshared = settings_for(url.replace("user=vaylix", "user=unshared"))
     async with serve_in_memory(tmp_path / "owner", settings_for(url)):
-        grant = "GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO narrow"
-        postgres.execute("CREATE ROLE narrow LOGIN", grant, url=url)
+        grant = "GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO unshared"
+        postgres.execute("CREATE ROLE unshared LOGIN", grant, url=url)
     # Nothing is shared yet.
-    async with serve_in_memory(tmp_path / "narrow", narrow) as server:
+    async with serve_in_memory(tmp_path / "unshared", unshared) as server:
         assert await (await server.login()).ask(SET) == vtp.Ok()
     sharing = settings_for(url, share_users=True, password="shared secret 123")
     async with serve_in_memory(tmp_path / "owner", sharing):
         pass
-    async with serve_in_memory(tmp_path / "own", replace(narrow, password="own secret 123")) as own:
+    async with serve_in_memory(
+        tmp_path / "own", replace(unshared, password="own secret 123")
+    ) as own:
         assert await (await own.login()).ask(GET) == vtp.Value(b"1")
-        assert "ON vaylix_shared TO narrow" in own.output.getvalue()
+        assert "ON vaylix_shared TO unshared" in own.output.getvalue()
     with pytest.raises(StartupError, match="has the default password") as refused:
-        async with serve_in_memory(tmp_path / "narrow", narrow):
+        async with serve_in_memory(tmp_path / "unshared", unshared):
             pass
     postgres.execute(refused.value.remedy.split("`")[1], url=url)
-    async with serve_in_memory(tmp_path / "narrow", narrow) as server:
+    async with serve_in_memory(tmp_path / "unshared", unshared) as server:
         client = await server.login(password="shared secret 123")
         assert await client.ask(GET) == vtp.Value(b"1")
 
