@@ -137,8 +137,8 @@ async def check_shared_tables(archive: Path, root: Path, settings: Settings) -> 
     contents, new_password = Contents(archive), "changed-after-the-upgrade-4"
     # A server with an empty directory and the default password knows only the database.
     async with serve_in_memory(root / "new", settings) as server:
-        stranger = await server.handshake()
-        assert isinstance(await stranger.ask(vtp.Auth("vaylix", "vaylix")), vtp.ErrorReply)
+        anonymous = await server.handshake()
+        assert isinstance(await anonymous.ask(vtp.Auth("vaylix", "vaylix")), vtp.ErrorReply)
         client = await admin_of(server, contents.admin_password)
         await contents.check_keys(client)
         await contents.check_exact_expiry(client)

@@ -21,7 +21,7 @@ from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW, PASS_CLOCK
 
 _HAS_STANDBYS: Final = b"current_setting('synchronous_standby_names') <> ''"
 # The crash of a backend restarts all but the postmaster, and resets the statistics. The number is
-# negative, so that nobody takes it for a time of maintenance.
+# negative, so that it cannot be mistaken for a time of maintenance.
 _START: Final = (
     b"""
 -(extract(epoch FROM greatest(pg_postmaster_start_time(),

@@ -28,7 +28,7 @@ _ORIGIN_NAME: Final = "data-engine-origin"
 
 
 def outdated_data_warning(directory: Path) -> str | None:
-    """Return the warning for whoever reads the keys of a directory, None if it has no engine."""
+    """Return the warning for a tool that reads the keys of a directory; None without an engine."""
     if (engine := _engine_of(directory)) is None:
         return None
     return (

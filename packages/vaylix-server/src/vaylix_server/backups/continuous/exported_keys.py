@@ -1,7 +1,7 @@
 """Which keys of a restored state `vaylix backup export` prints.
 
 An earlier state is imported into a running server, where a holder of that time may have released
-its lock since. Nobody would release it again, so the holders are left out.
+its lock since. No client would release it again, so the holders are left out.
 """
 
 from __future__ import annotations

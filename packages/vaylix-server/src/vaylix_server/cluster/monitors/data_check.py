@@ -9,7 +9,7 @@
 5. Nodes that differ without a confirmed digest only report that.
 6. A node that has received a snapshot holds a *copy*, with any fault of the sender. It is judged
    like the others, but is no witness until a round in which all voters agree with it. Read replicas
-   that are witnesses must agree, too: beside an only voter, nobody else could object.
+   that are witnesses must agree, too: beside an only voter, no other node could object.
 """
 
 from __future__ import annotations
