@@ -450,7 +450,7 @@ async def test_lost_history_is_reported_and_moves_the_oldest_time(site, pattern)
     async with site.server() as client:
         time_ms = await site.write(client, b"1")
         await site.write(client, b"2")
-        oldest_seconds = site.running.server.services.diagnostics.backup_oldest_seconds
+        oldest_seconds = site.running.server.services.diagnostics.backup.oldest_seconds
         (base,) = site.store.rglob("*.base")
         assert 0 <= 1000 * oldest_seconds() - int(base.name.split("-")[2]) < 1000
         for path in list(base.parent.glob(pattern)):
