@@ -15,6 +15,7 @@ import pluggy
 if TYPE_CHECKING:
     from vaylix_server.interfaces import (
         AckMode,
+        AuthenticatorScheme,
         BackupScheme,
         DataEngine,
         KeySource,
@@ -111,4 +112,16 @@ def vaylix_backup_stores() -> list[BackupScheme]:  # type: ignore[empty-body]
         @hookimpl
         def vaylix_backup_stores():
             return [BackupScheme(name="sftp", open=SftpStore)]
+    """
+
+
+@hookspec
+def vaylix_authenticators() -> list[AuthenticatorScheme]:  # type: ignore[empty-body]
+    """Return verifiers of login tokens; the scheme of `--authenticator` chooses one.
+
+    Since 0.16. Example:
+
+        @hookimpl
+        def vaylix_authenticators():
+            return [AuthenticatorScheme(name="paseto", open=PasetoVerifier)]
     """
