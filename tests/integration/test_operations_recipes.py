@@ -300,6 +300,18 @@ def run(recipe: Recipe) -> None:
     assert "status=ready" in health
 
 
+def maintain(recipe: Recipe) -> None:
+    data = written(recipe)
+    with recipe.run(ServerProcess(data)):
+        assert "enabled=true" in recipe.ask()[1]
+    with recipe.run(ServerProcess(data)) as server, admin(server) as client:
+        assert "moving to another rack" in client.ask(vtp.Set(b"k1", b"new")).message
+        assert get(client, b"k1") == b"v" * 100
+        assert recipe.commands("BACKUP TO moving.json") == ["OK"]
+        assert recipe.ask() == ["OK"]
+        write(server, 1)
+
+
 def back_up(recipe: Recipe) -> None:
     nightly = recipe.path("/var/backups/vaylix/nightly")
     with recipe.serve() as server:
@@ -671,6 +683,7 @@ BACKUP_SCENARIOS: dict[str, Callable[[Recipe], None]] = {
 SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Install and run": run,
     "A configuration file": configure,
+    "Maintenance mode": maintain,
     "The first start": go_into_production,
     "Settings": show_settings,
     "Permissions": grant,
@@ -699,7 +712,7 @@ def test_a_recipe_does_what_the_page_says(
 
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
-    # That recipe changes the whole machine, so tests/image runs it in a container.
-    # "The first start" runs all of it but the installation of the program.
-    elsewhere = "Run as a systemd service"
-    assert steps_by_section().keys() == {*SCENARIOS, elsewhere}
+    # These recipes change the whole machine, so tests/image covers them in containers.
+    # "The first start" runs all of the first but the installation of the program.
+    elsewhere = ("Run as a systemd service", "Run in a container")
+    assert steps_by_section().keys() == {*SCENARIOS, *elsewhere}
