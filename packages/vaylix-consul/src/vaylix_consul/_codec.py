@@ -1,7 +1,8 @@
 """One HTTP connection. It has one request in progress at a time.
 
 1. The head is parsed. If its token is not that of the connection's login, an AUTH follows: a proxy
-   may send the requests of many users over one connection.
+   may send the requests of many users over one connection. Without a token, the user is that of
+   the client certificate.
 2. The body is collected, so only after the login.
 3. The request is answered during a `Pause`. A plain GET is first tried as a `RequestRun`.
 
@@ -167,6 +168,13 @@ class HttpCodec:
         """Return the events of the login that a request needs, if any."""
         if not (token := token_of(head)):
             if head.path in OPEN_PATHS:
+                return []
+            if self._token:
+                # The request must not inherit this login. Only that of a certificate remains.
+                self._token = b""
+                self._gets.forget_headers()
+                self._client.log_out()
+            if self._client.is_authenticated:
                 return []
             raise HttpError.of(_NO_TOKEN)
         if compare_digest(token, self._token) and self._client.is_authenticated:

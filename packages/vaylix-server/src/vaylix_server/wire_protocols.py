@@ -293,7 +293,7 @@ class Client(Protocol):
         """Return whether this node knows a user."""
 
     def log_out(self) -> None:
-        """Forget the login. Call it during a `Pause`."""
+        """Forget any login but that of a certificate. No request may be in progress."""
 
     def refusal(self, command: Command) -> ErrorReply | None:
         """Return why a data command would be refused: login, quota, maintenance, memory, rights.

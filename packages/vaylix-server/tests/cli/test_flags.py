@@ -49,6 +49,8 @@ GIVEN: dict[str, tuple[str, object]] = {
     "tls_key": ("key.pem", Path("key.pem")),
     "tls_client_ca": ("ca.pem", Path("ca.pem")),
     "tls_peer_ca": ("peers.pem", Path("peers.pem")),
+    "tls_client_user": ("cn", "cn"),
+    "authenticator": ("jwt+file:///keys", "jwt+file:///keys"),
     "tls_min_version": ("1.3", "1.3"),
     "data_dir": ("some where", Path("some where")),
     "storage_backend": ("other", "other"),
@@ -141,6 +143,7 @@ COMPANIONS = {
     "tls_key": ["--ssl"],
     "tls_client_ca": ["--ssl"],
     "tls_peer_ca": ["--ssl"],
+    "tls_client_user": ["--ssl", "--tls-client-ca=ca.pem"],
     "cluster_peers": ["--node-id=n1", "--replication-password=p"],
     "replication_role": [
         "--node-id=n1",

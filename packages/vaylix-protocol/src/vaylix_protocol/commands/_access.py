@@ -10,11 +10,14 @@ from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
 # A server refuses other passwords without saying why.
-_PASSWORD_POLICY: Final = "The password needs 12 bytes, a letter and a digit"  # noqa: S105
+_PASSWORD_POLICY: Final = (
+    "The password needs 12 bytes, a letter and a digit.\n"  # noqa: S105
+    "  For a login without one, write `with certificate` or `with token` after the name"
+)
 
 
 class CreateUser(CommandBase, frozen=True, gc=False):
-    """Create a user without roles."""
+    """Create a user without roles. The `password` "certificate" or "token" names such a login."""
 
     opcode: ClassVar[Opcode] = Opcode.CREATE_USER
     spec: ClassVar[Spec] = Spec(
@@ -36,7 +39,7 @@ class CreateUser(CommandBase, frozen=True, gc=False):
 
 
 class AlterUserPassword(CommandBase, frozen=True, gc=False):
-    """Change the password of a user."""
+    """Change the password of a user, or its kind of login as in `CreateUser`."""
 
     opcode: ClassVar[Opcode] = Opcode.ALTER_USER_PASSWORD
     spec: ClassVar[Spec] = Spec(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
-from vaylix_protocol.grammar._table import COMMANDS, USAGE
+from vaylix_protocol.grammar._table import COMMANDS, LOGIN_METHODS, USAGE
 
 
 def completions(line: str) -> tuple[str, ...]:
@@ -23,6 +23,11 @@ def completions(line: str) -> tuple[str, ...]:
         and list(spec.keywords[:position]) == words
         and spec.keywords[position].startswith(prefix)
     }
+    match words:
+        case ["create" | "alter", "user", _] if prefix:
+            found = {word for word in ("password", "with") if word.startswith(prefix)}
+        case ["create" | "alter", "user", _, "with"]:
+            found = {word for word in LOGIN_METHODS if word.startswith(prefix)}
     if not found and not words:
         found = {name for name in REDIS_FORMS if name.startswith(prefix)}
     return tuple(sorted(found))

@@ -27,7 +27,7 @@ from vaylix_protocol.grammar._options import (
     parse_show_audit,
 )
 from vaylix_protocol.grammar._redis_forms import translated
-from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, USAGE
+from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, LOGIN_METHODS, USAGE
 
 if TYPE_CHECKING:
     from vaylix_protocol.grammar._table import CommandSpec
@@ -210,14 +210,27 @@ def _cluster_maintenance(tokens: Tokens) -> ParsedCommand:
     raise wrong_arity(f"{USAGE['cluster maintenance on']} | {USAGE['cluster maintenance off']}")
 
 
+def _user_and_password(name: str, tokens: Tokens) -> tuple[str, str]:
+    match [fold(token) for token in tokens[1:]]:
+        case ["user", _, "password", _]:
+            return tokens[2], tokens[4]
+        case ["user", _, "with", method] if method in LOGIN_METHODS:
+            return tokens[2], method
+        case ["user", _, "with", *_]:
+            raise wrong_arity(f"{USAGE[name]} | {name} <username> with <certificate|token>")
+    raise wrong_arity(USAGE[name])
+
+
+def _alter(tokens: Tokens) -> ParsedCommand:
+    return c.AlterUserPassword(*_user_and_password("alter user", tokens))
+
+
 def _create(tokens: Tokens) -> ParsedCommand:
     if len(tokens) < 3:
         raise wrong_arity(FAMILY_USAGE["create"])
     keyword = fold(tokens[1])
     if keyword == "user":
-        if len(tokens) != 5 or fold(tokens[3]) != "password":
-            raise wrong_arity(USAGE["create user"])
-        return c.CreateUser(tokens[2], tokens[4])
+        return c.CreateUser(*_user_and_password("create user", tokens))
     if keyword == "role":
         if len(tokens) != 3:
             raise wrong_arity(USAGE["create role"])
@@ -291,6 +304,7 @@ _SHOWN: Final[Mapping[str, Callable[..., c.Command]]] = MappingProxyType(
 _CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
     {
         "add": parse_add,
+        "alter": _alter,
         "backup": _backup,
         "cluster": _cluster,
         "create": _create,

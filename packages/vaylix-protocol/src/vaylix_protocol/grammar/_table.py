@@ -74,6 +74,9 @@ SYNTAX: Final[Mapping[str, Syntax]] = MappingProxyType(
     {syntax.name: syntax for syntax, _, _ in _phrases()}
 )
 
+# The words behind `create user <username> with`, which are sent in place of a password.
+LOGIN_METHODS: Final = ("certificate", "token")
+
 # Usage of one command by its name.
 USAGE: Final[Mapping[str, str]] = MappingProxyType({spec.name: spec.usage for spec in COMMANDS})
 

@@ -11,19 +11,24 @@ gone or may still read, which only an answer would show: its check comes last.
 A password that was verified before is accepted without a thread. The absence of that quick answer
 reveals that a guess is wrong. So a password is looked up only when its turn has come and a thread
 is free: a wrong one is then always verified and counted, and guesses are no quicker than Argon2.
+
+A valid certificate or token ignores lockouts, so that others cannot lock an application out.
 """
 
 from __future__ import annotations
 
 import enum
+import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.access import proofs
 from vaylix_server.access.passwords import DUMMY_HASH, verify_password
 from vaylix_server.access.verified_passwords import VerifiedPasswords
+from vaylix_server.interfaces import Identity
 
 if TYPE_CHECKING:
     import asyncio
@@ -32,6 +37,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import AccessState
     from vaylix_server.access.lockout import LockoutTable
+    from vaylix_server.access.tokens import TokenChecks, Verdict
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
 
@@ -80,8 +86,10 @@ class Authenticator:
         metrics: Metrics,
         log: EventLog,
         now_ms: Callable[[], int],
+        tokens: TokenChecks | None = None,
     ) -> None:
         self._loop = loop
+        self._tokens = tokens
         self._access = access
         self._lockouts = lockouts
         self._metrics = metrics
@@ -132,6 +140,51 @@ class Authenticator:
         self._waiting.append(_Check(username, password, client, done, counts_repeats))
         self._start_checks()
 
+    def method_for(self, username: str) -> str | None:
+        """Return the kind of proof that a login with this name needs; None for a password."""
+        is_bare = username == proofs.NO_USER and self._access.user(username) is None
+        if is_bare and self._tokens is not None:
+            return proofs.TOKEN
+        return proofs.method_of(self._access, username)
+
+    def prove(
+        self,
+        username: str,
+        credential: str,
+        certificate: Identity | None,
+        done: Callable[[Verdict], None],
+    ) -> None:
+        """Check the proof that `method_for` asks for, and call `done` later, on the loop."""
+        method = self.method_for(username)
+        assert method is not None
+
+        def finish(proof: Verdict) -> None:
+            if not isinstance(proof, Identity):
+                done(proof)
+            elif username in (proof.name, proofs.NO_USER):
+                done(self.admit(proof, method))
+            else:
+                done(f"the {method} names another user: {proof.name!r:.200}")
+
+        if method == proofs.CERTIFICATE:
+            missing = "no client certificate has exactly one name for --tls-client-user"
+            self._loop.call_soon(finish, certificate or missing)
+        elif method == proofs.TOKEN and self._tokens is not None:
+            self._tokens.check(credential, finish)
+        else:
+            self._loop.call_soon(done, "this server has no --authenticator")
+
+    def admit(self, identity: Identity, method: str) -> Verdict:
+        """Return and count a verified identity if it may log in now; else return the refusal."""
+        if (refusal := self.find_refusal()) is not None:
+            return refusal
+        if proofs.method_of(self._access, identity.name) != method:
+            return f"no user {identity.name!r:.200} was created with {method}"
+        if identity.expires_at > time.time():
+            self._metrics.auth_successes += 1
+            return identity
+        return f"the {method} has expired"
+
     def locked_count(self) -> int:
         """Return how many records are locked now."""
         return self._lockouts.active_count(self._now_ms())
@@ -148,6 +201,8 @@ class Authenticator:
         """Wait for the checks under way, drop those in the queue, and stop the threads."""
         self._waiting.clear()
         self._waiting_last.clear()
+        if self._tokens is not None:
+            self._tokens.close()
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _start_checks(self) -> None:
@@ -188,9 +243,11 @@ class Authenticator:
             self._loop.call_soon(self._finish_remembered, check, phc)
             return
         self._running += 1
+        # The refusal of a user without a password takes as long as any other.
+        checked = phc if proofs.method_in(phc) is None else DUMMY_HASH
         # The future is an argument, not captured: that would be a reference cycle, which keeps the
         # session alive until a full garbage collection, and those are rare.
-        self._threads.submit(verify_password, check.password, phc).add_done_callback(
+        self._threads.submit(verify_password, check.password, checked).add_done_callback(
             lambda future: self._loop.call_soon_threadsafe(self._finish_thread, check, phc, future)
         )
 

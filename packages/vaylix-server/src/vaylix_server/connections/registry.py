@@ -28,9 +28,6 @@ class RegisteredSession(OpenConnection, Protocol):
 
     number: int
 
-    def stop(self) -> None:
-        """Read no further request; close when all that were read are answered."""
-
     def is_in_first_login(self) -> bool:
         """Return whether an unauthenticated client waits for its first password check."""
 

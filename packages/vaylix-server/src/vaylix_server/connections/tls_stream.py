@@ -240,6 +240,7 @@ class TlsStream:
             self._fail(error)
             return False
         self._is_established = True
+        self._session.on_tls(self._tls)
         self.send_records()
         return True
 

@@ -41,6 +41,13 @@ class Security:
         default=None,
         metadata=setting(PathText(), "File whose first line is the administrator's password."),
     )
+    authenticator: str | None = field(
+        default=None,
+        repr=False,
+        metadata=setting(
+            Text(1), "URL that chooses and configures the plugin that checks login tokens."
+        ),
+    )
     disable_auth: bool = field(
         default=False,
         metadata=setting(Switch(), "Disable authentication and permission checks."),

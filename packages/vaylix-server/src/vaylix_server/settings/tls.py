@@ -38,6 +38,13 @@ class Tls:
             "one of them (mutual TLS).",
         ),
     )
+    tls_client_user: str | None = field(
+        default=None,
+        metadata=setting(
+            Choice(("cn", "uri")),
+            "Field of a client certificate that names the user to log in; needs --tls-client-ca.",
+        ),
+    )
     tls_peer_ca: Path | None = field(
         default=None,
         metadata=setting(
@@ -57,3 +64,5 @@ class Tls:
             if self.ssl is None and getattr(self, name) is not None:
                 flag = "--" + name.replace("_", "-")
                 raise SettingsError(f"{flag} requires --ssl")
+        if self.tls_client_user is not None and not (self.ssl and self.tls_client_ca):
+            raise SettingsError("--tls-client-user requires --ssl and --tls-client-ca")

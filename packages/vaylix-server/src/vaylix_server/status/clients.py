@@ -66,6 +66,9 @@ class OpenConnection(Protocol):
     def end(self, reason: str) -> None:
         """Close it after the replies to all earlier requests; the reason is logged."""
 
+    def stop(self) -> None:
+        """Read no further request; close when all that were read are answered."""
+
     def resume(self) -> None:
         """Process the input that waits in its codec, unless it is held."""
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_server import access
-from vaylix_server.access import Permission
+from vaylix_server.access import Permission, proofs
 from vaylix_server.access.passwords import (
     CREDENTIALS_BYTES_MAX,
     POLICY,
@@ -44,6 +44,12 @@ def _change(
         assert not isinstance(command, vtp.InvalidPayload)
         if services.settings.disable_auth:
             return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+        if (
+            isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
+            and command.password in proofs.METHODS
+            and command.username in (services.access.managed_admin, services.settings.user)
+        ):
+            return _policy_violation("the administrator needs a password; create another user")
 
         async def submit() -> Reply:
             # Hashing a password takes 30 ms by design.
@@ -71,15 +77,21 @@ def _change(
     )
 
 
+def _policy_violation(why: str) -> ErrorReply:
+    code = ErrorCode.PASSWORD_POLICY_VIOLATED
+    return code.reply(f"{code.message()}: {why}")
+
+
 def _with_password(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
     assert isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
-    refusal = error_reply(ErrorCode.PASSWORD_POLICY_VIOLATED)
+    change = access.CreateUser if isinstance(command, vtp.CreateUser) else access.SetPassword
+    if command.password in proofs.METHODS:
+        return change(principal, command.username, proofs.marker(command.password))
     if not is_acceptable(command.password):
-        return ErrorReply(refusal.code, refusal.name, f"{refusal.message}: {POLICY}")
+        return _policy_violation(POLICY)
     if len((command.username + command.password).encode()) > CREDENTIALS_BYTES_MAX:
         why = f"user name and password have more than {CREDENTIALS_BYTES_MAX} bytes"
-        return ErrorReply(refusal.code, refusal.name, f"{refusal.message}: {why}")
-    change = access.CreateUser if isinstance(command, vtp.CreateUser) else access.SetPassword
+        return _policy_violation(why)
     return change(principal, command.username, hash_password(command.password))
 
 
@@ -130,7 +142,11 @@ def _show(
 
 def _users(state: AccessState, _command: vtp.Command) -> Reply:
     return _entries(
-        (name, f"roles={','.join(sorted(user.roles))} disabled={str(user.disabled).lower()}")
+        (
+            name,
+            f"roles={','.join(sorted(user.roles))} disabled={str(user.disabled).lower()}"
+            + (f" login={method}" if (method := proofs.method_in(user.password_hash)) else ""),
+        )
         for name, user in sorted(state.users.items())
     )
 

@@ -1,0 +1,142 @@
+"""Calls the verifier of `--authenticator`, with a deadline and a bounded queue.
+
+It has threads of its own, so that a slow plugin delays no login with a password. They are daemon
+threads, so that a call that hangs does not keep the process alive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from threading import Thread
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.interfaces import CredentialRefusedError, Identity
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.interfaces import Verifier
+    from vaylix_server.telemetry.problems import Problems
+
+
+THREADS_MAX: Final = 4
+# Not Final: tests lower these. The deadline includes the time in the queue.
+QUEUED_MAX = 1024
+DEADLINE_SECONDS = 5.0
+# How long HEALTH reports a failure, unless a token is accepted earlier.
+_REPORT_SECONDS: Final = 60.0
+_PROBLEM: Final = "authenticator_failed"
+_UNAVAILABLE: Final = ErrorCode.CONNECTION_SLOTS_CLOSED.reply(
+    "tokens cannot be checked now; try again, and see the server's log for the cause"
+)
+_REASON_CHARACTERS_MAX: Final = 256
+_SECRET_CHARACTERS_MIN: Final = 8
+
+# The user of a proof, the reason for its refusal, or a reply that is no failed login.
+Verdict: TypeAlias = Identity | str | ErrorReply
+
+
+class _Failure(NamedTuple):
+    cause: str
+
+
+class TokenChecks:
+    """The tokens that wait for the verifier. Used on the loop's thread only."""
+
+    def __init__(self, verifier: Verifier, problems: Problems) -> None:
+        self._verifier = verifier
+        self._problems = problems
+        self._loop = asyncio.get_running_loop()
+        self._last_number = self._running = 0
+        # By number, oldest first: the tokens that wait for a thread, and all unanswered checks.
+        self._queued: dict[int, str] = {}
+        self._unanswered: dict[int, tuple[Callable[[Verdict], None], asyncio.TimerHandle]] = {}
+        self._report_timer: asyncio.TimerHandle | None = None
+
+    def check(self, token: str, done: Callable[[Verdict], None]) -> None:
+        """Call `done` in a later turn of the loop, and within the deadline."""
+        if len(self._queued) >= QUEUED_MAX:
+            self._loop.call_soon(done, self._report(f"{QUEUED_MAX} tokens are waiting"))
+            return
+        self._last_number = number = self._last_number + 1
+        late = _Failure(f"no answer within {DEADLINE_SECONDS:g} s")
+        timer = self._loop.call_later(DEADLINE_SECONDS, self._answer, number, late)
+        self._queued[number], self._unanswered[number] = token, (done, timer)
+        self._start_next()
+
+    def close(self) -> None:
+        """Drop all checks."""
+        self._queued.clear()
+        self._unanswered.clear()
+        if self._report_timer is not None:
+            self._report_timer.cancel()
+
+    def _start_next(self) -> None:
+        if self._queued and self._running < THREADS_MAX:
+            number = next(iter(self._queued))
+            arguments = (number, self._queued.pop(number))
+            # If the system has no thread left, the deadline answers.
+            with suppress(RuntimeError):
+                Thread(target=self._run, args=arguments, name="vaylix-token", daemon=True).start()
+                self._running += 1
+
+    def _run(self, number: int, token: str) -> None:
+        outcome: Identity | str | _Failure
+        try:
+            outcome = checked_identity(self._verifier.verify(token))
+        except CredentialRefusedError as error:
+            outcome = _without(token, str(error)) or "the token is invalid"
+        except BaseException as error:  # noqa: BLE001 - a plugin may fail in any way.
+            outcome = _Failure(_without(token, f"{type(error).__name__}: {error}"))
+        # The loop may be closed by now.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._finish_thread, number, outcome)
+
+    def _finish_thread(self, number: int, outcome: Identity | str | _Failure) -> None:
+        self._running -= 1
+        self._start_next()
+        self._answer(number, outcome)
+
+    def _answer(self, number: int, outcome: Identity | str | _Failure) -> None:
+        if number not in self._unanswered:
+            return
+        self._queued.pop(number, None)
+        done, timer = self._unanswered.pop(number)
+        timer.cancel()
+        if isinstance(outcome, Identity):
+            self._problems.resolve(_PROBLEM)
+        done(self._report(outcome.cause) if isinstance(outcome, _Failure) else outcome)
+
+    def _report(self, cause: str) -> ErrorReply:
+        self._problems.report(
+            _PROBLEM, f"logins by token fail: {cause}; check the source that --authenticator names"
+        )
+        if self._report_timer is not None:
+            self._report_timer.cancel()
+        self._report_timer = self._loop.call_later(
+            _REPORT_SECONDS, self._problems.resolve, _PROBLEM
+        )
+        return _UNAVAILABLE
+
+
+def checked_identity(result: object) -> Identity:
+    """Return the result of `Verifier.verify` with exact types; raises TypeError."""
+    match result:
+        case Identity(str(name), int(expires_at) | float(expires_at)):
+            return Identity(name, float(expires_at))
+    raise TypeError("verify must return an Identity with a str and a Unix time in seconds")
+
+
+def _without(token: str, message: str) -> str:
+    """Return the message of a plugin as one short line, without the token or long parts of it."""
+    if len(token) >= _SECRET_CHARACTERS_MIN:
+        message = message.replace(token, "<token>")
+    message = re.sub(
+        r"[\w-]{16,}", lambda word: "<token>" if word[0] in token else word[0], message
+    )
+    line = " ".join(message.split())[:_REASON_CHARACTERS_MAX]
+    # A claim that the message quotes may have a lone surrogate, which no log can encode.
+    return line.encode(errors="replace").decode()
