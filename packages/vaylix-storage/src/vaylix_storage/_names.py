@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+CLOCK_OFFSET_NAME: Final = "clock-offset"
 IDENTITY_NAME: Final = "node.json"
 INTERIM_NAME: Final = "interim.json"
 KEYRING_NAME: Final = "keyring.bin"

@@ -5,6 +5,15 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import time
+
+# The monotonic clock of macOS counts a suspend, too.
+_STEADY_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+
+def steady_ms() -> int:
+    """Return the ms of a clock that is never set, and that runs on during a suspend."""
+    return time.clock_gettime_ns(_STEADY_CLOCK) // 1_000_000
 
 
 def sync_to_disk(descriptor: int, *, is_directory: bool = False) -> None:

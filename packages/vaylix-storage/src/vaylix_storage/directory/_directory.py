@@ -141,9 +141,14 @@ class DataDirectory:
         try:
             if not is_being_built:
                 refuse_unfinished(path, vfs)
-            _refuse_older_format(path, vfs)
-            if not is_being_built:
-                _refuse_foreign(path, vfs, known)
+            try:
+                _refuse_older_format(path, vfs)
+                if not is_being_built:
+                    _refuse_foreign(path, vfs, known)
+            except (CorruptionError, ForeignFormatError, MigrationRequiredError):
+                # The lock is not held yet: another process may just have created the directory.
+                if not vfs.exists(path / IDENTITY_NAME):
+                    raise
             vfs.make_directory(path)
             lock = lock_directory(path / "LOCK", vfs)
         except OSError as error:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 OTHER_NAMES: Final = frozenset(
     {
         "LOCK",
+        "clock-offset",
         "data-engine",
         "data-engine-origin",
         "maintenance.mode",

@@ -89,7 +89,7 @@ class Copies:
             core.append_marker(core.write_time())
         # A snapshot holds all that is in memory.
         core.free_expired()
-        meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
+        meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.clock.wall())
         writer = core.engine.create_snapshot(meta)
         # An open iterator has no owner: this thread has the iteration lock.
         core.keyspace.abandon_iteration()
@@ -109,7 +109,7 @@ class Copies:
 
         def commit() -> None:
             self._core.engine.commit_snapshot(info)
-            self._core.engine.apply_retention(None, self._core.read_clock())
+            self._core.engine.apply_retention(None, self._core.clock.wall())
 
         self._lock.run(lambda: self._core.change_files(commit))
 

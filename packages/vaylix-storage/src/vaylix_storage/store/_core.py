@@ -14,11 +14,13 @@ directory is still in place.
 from __future__ import annotations
 
 import sys
+from itertools import chain
 from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
 
 from vaylix_storage.errors import EntryTooLargeError, LogClosedError, LogPoisonedError, StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
-from vaylix_storage.store._arguments import check_time
+from vaylix_storage.store._scan import InitialKeys
 from vaylix_storage.store._state import (
     MARKER,
     MARKER_KIND,
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from vaylix_storage.directory._engine import Engine
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.keyspace._results import Result
+    from vaylix_storage.store._clock import StoreClock
 
 
 # What Ctrl-C raises, and a signal handler that calls `sys.exit`.
@@ -48,23 +51,25 @@ class Core:
     """An open directory with the state that was rebuilt from it."""
 
     __slots__ = (
-        "_clock",
         "_failure",
         "_is_closed",
         "_now_ms",
         "_place_checked_ms",
         "_resume_after",
+        "_scans",
+        "clock",
         "engine",
         "entry_ms",
         "keyspace",
     )
 
     def __init__(
-        self, engine: Engine, keyspace: Keyspace, now_ms: Callable[[], int], entry_ms: int
+        self, engine: Engine, keyspace: Keyspace, clock: StoreClock, entry_ms: int
     ) -> None:
         self.engine = engine
         self.keyspace = keyspace
-        self._clock = now_ms
+        self.clock = clock
+        self._scans: WeakSet[InitialKeys] = WeakSet()
         # The time of the last entry. No answer and no entry may have an earlier one.
         self._now_ms = self.entry_ms = entry_ms
         self._is_closed = False
@@ -117,16 +122,16 @@ class Core:
                 remedy="open it again; recovery reads back what is on the disk",
             ) from self._failure
 
-    def read_clock(self) -> int:
-        """Return what the clock of the user says, checked."""
-        now_ms = self._clock()
-        check_time(now_ms)
-        return now_ms
+    def begin_scan(self) -> InitialKeys:
+        """Return the present keys; writes preserve them while the caller holds the result."""
+        self.begin_call()
+        self._scans.add(initial := InitialKeys())
+        return initial
 
     def read_time(self) -> int:
         """Return the time of a read."""
         self.begin_call()
-        now_ms = self.read_clock()
+        now_ms = self.clock.now()
         if now_ms > self._now_ms:
             self._now_ms = now_ms
             if self._failure is None:
@@ -154,6 +159,9 @@ class Core:
         """Make each part a batch of the log; when all are on the disk, apply them."""
         if not self.keyspace.table.has_revisions:
             self.append_marker(now_ms)
+        if self._scans:
+            for initial in self._scans:
+                initial.before_write(chain(*parts), self.keyspace, now_ms)
         log = self.engine.log
         last_index, revision = log.last_index, self.keyspace.table.revision
         payload_bytes = 0

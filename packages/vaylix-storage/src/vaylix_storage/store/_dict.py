@@ -31,7 +31,8 @@ class StoreDict(MutableMapping[str | bytes, Any]):
 
     A key is text or bytes; a text and its UTF-8 are the same key. Keys have no order. A value is a
     copy: assign it again after a change. Errors and thread rules are those of `store`, the `Store`
-    below. `pop` and `setdefault` are atomic.
+    below. `pop` and `setdefault` are atomic. An iteration leaves out the keys that are added
+    during it.
     """
 
     def __init__(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+import warnings
+import weakref
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
@@ -23,6 +25,7 @@ from vaylix_storage.commands import (
     SetCondition,
 )
 from vaylix_storage.directory._engine import Engine
+from vaylix_storage.errors import DirectoryLockedError
 from vaylix_storage.keys._key_providers import FileKeyProvider
 from vaylix_storage.keyspace._results import (
     Answer,
@@ -43,6 +46,7 @@ from vaylix_storage.store._arguments import (
     set_command,
 )
 from vaylix_storage.store._batch import StoreBatch, failure_of
+from vaylix_storage.store._clock import StoreClock, system_clock_ms
 from vaylix_storage.store._compaction import Compaction
 from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
@@ -65,10 +69,7 @@ if TYPE_CHECKING:
 
 
 _SCAN_COUNT_DEFAULT: Final = 100
-
-
-def _wall_clock_ms() -> int:
-    return time.time_ns() // 1_000_000
+_LOCK_POLL_SECONDS: Final = 0.01
 
 
 class Store:
@@ -84,7 +85,8 @@ class Store:
         self, engine: Engine, keyspace: Keyspace, vfs: Vfs, now_ms: Callable[[], int], entry_ms: int
     ) -> None:
         """Use `Store.open`; `entry_ms` is the time of the last entry of the log."""
-        self._core = Core(engine, keyspace, now_ms, entry_ms)
+        clock = StoreClock(now_ms, entry_ms, engine.directory.path, vfs)
+        self._core = Core(engine, keyspace, clock, entry_ms)
         self._recovery = engine.log.recovery
         self._lock = CallLock()
         self._copies = Copies(self._core, self._lock, vfs)
@@ -102,7 +104,8 @@ class Store:
         retention: RetentionPolicy | None = None,
         archive_directory: Path | str | None = None,
         vfs: Vfs | None = None,
-        now_ms: Callable[[], int] = _wall_clock_ms,
+        now_ms: Callable[[], int] = system_clock_ms,
+        lock_timeout_ms: int = 0,
     ) -> Store:
         """Open a directory, or make it, and bring back all that it holds.
 
@@ -113,17 +116,21 @@ class Store:
 
         Without a key provider the wrapping key is kept in the file `storage.key` inside; it should
         be kept elsewhere if the directory is copied to where others can read it. `now_ms` returns
-        Unix time in ms, an int. Raises subclasses of StorageError: DirectoryLockedError for one in
-        use, ForeignFormatError for one that belongs to a server, CorruptionError, KeyringError and
-        others.
+        Unix time in ms, an int.
+
+        Raises subclasses of StorageError: DirectoryLockedError for a directory that is still in use
+        after `lock_timeout_ms`, ForeignFormatError for one that belongs to a server,
+        CorruptionError, KeyringError and others.
         """
         options = engine_options(
             sync_policy, segment_bytes_max, retention, archive_directory, auto_compact=auto_compact
         )
+        check_number("lock_timeout_ms", lock_timeout_ms)
         opened_ms = now_ms()
         check_time(opened_ms)
         vfs = RealVfs() if vfs is None else vfs
-        engine = Engine.open(
+        open_engine = partial(
+            Engine.open,
             # The process may go to another directory meanwhile.
             Path(path).absolute(),
             vfs=vfs,
@@ -131,6 +138,7 @@ class Store:
             options=options,
             now_ms=opened_ms,
         )
+        engine = _when_unlocked(open_engine, lock_timeout_ms)
         try:
             keyspace, entry_ms = load(engine)
             store = cls(engine, keyspace, vfs, now_ms, entry_ms)
@@ -141,6 +149,10 @@ class Store:
         except BaseException:
             engine.abandon()
             raise
+        # On a simulated disk, a dropped store stands for a process that has crashed.
+        if isinstance(vfs, RealVfs):
+            # Other exit handlers and threads may still use the store.
+            weakref.finalize(store, _release_unclosed, engine, store._lock).atexit = False
         return store
 
     # Reading
@@ -205,7 +217,8 @@ class Store:
         """Yield all keys, or those that match a pattern (`*` any run, `?` one character).
 
         Not in order. `count` is how many are looked for at a time, and others may write between:
-        a key that exists all the while is yielded exactly once.
+        a key that exists all the while is yielded exactly once, and a key that is added after the
+        first one was yielded is left out.
         """
         if pattern is not None:
             check_bytes(pattern)
@@ -370,7 +383,7 @@ class Store:
                 check_number(name, number)
         archive = None if archive_directory is None else Path(archive_directory)
         vfs, source = RealVfs(), Path(source)
-        now_ms = _wall_clock_ms()
+        now_ms = system_clock_ms()
         epilogue = partial(recovery_epilogue, now_ms=now_ms)
         result = pitr.restore(
             source,
@@ -426,10 +439,11 @@ class Store:
         self.close()
 
     def _scan(self, pattern: bytes | None, count: int) -> Iterator[bytes]:
-        cursor = 0
+        cursor, initial = 0, self._lock.run(self._core.begin_scan)
 
         def next_page() -> ScanPage:
-            return self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
+            page = self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
+            return ScanPage(page.cursor, initial.among(page.keys))
 
         while True:
             page = self._lock.run(next_page)
@@ -472,6 +486,27 @@ class Store:
             return ()
         result = cast("ExecResult", self._write(Exec(commands), guards))
         return tuple(map(_answer, result.results))
+
+
+def _when_unlocked(open_engine: Callable[[], Engine], timeout_ms: int) -> Engine:
+    """Poll, since `flock` has no timeout."""
+    deadline = time.monotonic() + timeout_ms / 1000
+    while True:
+        try:
+            return open_engine()
+        except DirectoryLockedError as error:
+            if time.monotonic() >= deadline:
+                error.remedy = f"{error.remedy}; to wait, set lock_timeout_ms above {timeout_ms}"
+                raise
+        time.sleep(_LOCK_POLL_SECONDS)
+
+
+def _release_unclosed(engine: Engine, lock: CallLock) -> None:
+    """Close the files of a dropped store, as the end of its process would; no write is lost."""
+    was_open = not engine.log._is_closed  # noqa: SLF001
+    engine.abandon()
+    if was_open and not lock.is_inherited:
+        warnings.warn(f"unclosed store {engine.directory.path}", ResourceWarning, stacklevel=3)
 
 
 def _answer(result: SimpleResult) -> SimpleResult | StoreSum:

@@ -1,0 +1,92 @@
+"""The time of a store, which decides expiry: the wall clock, except that it never goes back.
+
+While the wall clock is behind, the time runs on ahead of it, so that keys still expire. The file
+`clock-offset` carries that lead to the next run; otherwise a short-lived program would begin at the
+time of the last entry again and again. The lead ends after a pause that is longer than the lead.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from vaylix_storage._names import CLOCK_OFFSET_NAME
+from vaylix_storage._platform import steady_ms
+from vaylix_storage._vfs import replace_file_durably
+from vaylix_storage.store._arguments import check_time
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from vaylix_storage._vfs import Vfs
+
+
+# A smaller change of the lead is not worth a sync.
+_UNSAVED_MS_MAX: Final = 1000
+
+
+def system_clock_ms() -> int:
+    """Return the Unix time in ms."""
+    return time.time_ns() // 1_000_000
+
+
+class StoreClock:
+    """Continues from `entry_ms`, the time of the last entry of the log. Not thread safe."""
+
+    def __init__(self, wall: Callable[[], int], entry_ms: int, directory: Path, vfs: Vfs) -> None:
+        self._wall = wall
+        self._path, self._vfs = directory / CLOCK_OFFSET_NAME, vfs
+        # The time, the wall clock and the steady clock; one value, since a call may be interrupted.
+        self._last: tuple[int, int, int | None] = (entry_ms, entry_ms, None)
+        # None while the file is that of an earlier run.
+        self._saved_lead_ms: int | None = 0
+        with suppress(OSError, ValueError), closing(vfs.open(self._path)) as file:
+            self._saved_lead_ms = None
+            content = file.read_at(0, file.size())
+            time_ms, lead_ms, _ = map(int, content.split())
+            if content == _encode(time_ms, lead_ms):
+                time_ms = max(time_ms, entry_ms)
+                self._last = (time_ms, time_ms - lead_ms, None)
+
+    def wall(self) -> int:
+        """Return the wall clock; raises TypeError or ValueError if that is no Unix time in ms."""
+        wall_ms = self._wall()
+        check_time(wall_ms)
+        return wall_ms
+
+    def now(self) -> int:
+        """Return the time in ms, at least as large as every earlier answer."""
+        wall_ms = self.wall()
+        time_ms, last_wall_ms, last_steady = self._last
+        if wall_ms == last_wall_ms:
+            return time_ms
+        # A clock of the caller is the only source of time, which keeps tests deterministic.
+        steady = steady_ms() if self._wall is system_clock_ms else None
+        if wall_ms >= time_ms:
+            time_ms = wall_ms
+        elif steady is not None and last_steady is not None:
+            time_ms += steady - last_steady
+        else:
+            # A step that makes up most of the lead may be the correction of a clock that was late.
+            time_ms += max(0, min(wall_ms - last_wall_ms, time_ms - wall_ms))
+        self._last = (time_ms, wall_ms, steady)
+        self._save(time_ms, time_ms - wall_ms)
+        return time_ms
+
+    def _save(self, time_ms: int, lead_ms: int) -> None:
+        if self._saved_lead_ms is None or abs(lead_ms - self._saved_lead_ms) > _UNSAVED_MS_MAX:
+            # A full disk must not fail a read.
+            with suppress(OSError):
+                if lead_ms:
+                    replace_file_durably(self._vfs, self._path, _encode(time_ms, lead_ms))
+                else:
+                    self._vfs.unlink(self._path)
+            self._saved_lead_ms = lead_ms
+
+
+def _encode(time_ms: int, lead_ms: int) -> bytes:
+    numbers = b"%d %d" % (time_ms, lead_ms)
+    return b"%b %d\n" % (numbers, crc32(numbers))

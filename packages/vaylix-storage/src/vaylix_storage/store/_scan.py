@@ -1,0 +1,40 @@
+"""An iteration that leaves out the keys that are added after its beginning.
+
+A copy of all keys would make `popitem` and `next(iter(data))` as slow as a whole iteration. So the
+keys of a shard are copied only before the first write to it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_storage.keyspace._operations import keys_of
+from vaylix_storage.keyspace._table import SHARD_COUNT, shard_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from vaylix_storage.commands import Command
+    from vaylix_storage.keyspace._keyspace import Keyspace
+
+
+class InitialKeys:
+    """The keys that an iteration may yield; it holds at most those of its beginning."""
+
+    def __init__(self) -> None:
+        self._by_shard: dict[int, set[bytes]] = {}
+
+    def before_write(self, commands: Iterable[Command], keyspace: Keyspace, now_ms: int) -> None:
+        """Copy the live keys of the shards that the commands are the first to change."""
+        named = {shard_of(key) for command in commands for key in keys_of(command)}
+        # A restore names no keys.
+        for shard in named or range(SHARD_COUNT):
+            if shard not in self._by_shard:
+                keys = keyspace.table.keys_in(shard)
+                self._by_shard[shard] = {key for key in keys if keyspace.exists(key, now_ms)}
+
+    def among(self, keys: list[bytes]) -> list[bytes]:
+        """Return those of the present `keys` that existed at the beginning."""
+        if not self._by_shard:
+            return keys
+        return [key for key in keys if key in self._by_shard.get(shard_of(key), (key,))]

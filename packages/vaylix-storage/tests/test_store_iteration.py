@@ -1,0 +1,53 @@
+"""An iteration yields the keys of its beginning, each once."""
+
+from itertools import chain
+
+import pytest
+
+from vaylix_storage import StoreDict, SyncPolicy
+
+KEYS = sorted(b"%d" % number for number in range(300))
+WAYS = {
+    "dict": iter,
+    "keys": lambda data: iter(data.keys()),
+    "items": lambda data: (key for key, _ in data.items()),
+    "values": lambda data: iter(data.values()),
+    "scan": lambda data: data.store.scan(),
+    "pattern": lambda data: data.store.scan(b"?*", count=7),
+}
+
+
+def begun(keys):
+    return chain([next(keys)], keys)
+
+
+@pytest.fixture
+def data(tmp_path):
+    with StoreDict.open(tmp_path / "data", keys=bytes, sync_policy=SyncPolicy.FLUSH) as data:
+        data.update(zip(KEYS, KEYS, strict=True))
+        yield data
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_loop_renames_each_key_once(data, way):
+    for key in WAYS[way](data):
+        assert data.store.rename(key, b"new/" + key)
+    assert sorted(data) == [b"new/" + key for key in KEYS]
+
+
+def test_overwritten_keys_are_yielded_and_added_ones_are_not(data):
+    added = [b"new/" + key for key in KEYS]
+    first = begun(iter(data))
+    data.update(dict.fromkeys(KEYS + added, b""))
+    second = begun(iter(data))
+    data.store.incr(b"third")
+    assert sorted(first) == KEYS
+    assert sorted(second) == KEYS + added
+
+
+def test_restored_keys_are_left_out(data, tmp_path):
+    data.store.backup(tmp_path / "dump.json")
+    data.store.delete(*KEYS[200:])
+    keys = begun(iter(data))
+    data.store.restore_backup(tmp_path / "dump.json")
+    assert sorted(keys) == KEYS[:200]
