@@ -22,6 +22,7 @@ PermissionName: TypeAlias = Literal[
     "user_admin",
     "role_admin",
     "admin",
+    "monitor",
 ]
 
 

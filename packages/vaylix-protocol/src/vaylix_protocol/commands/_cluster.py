@@ -21,7 +21,7 @@ class ShowCluster(CommandBase, frozen=True, gc=False):
         syntax=Syntax("show cluster", "List the members of the cluster"),
         layout=(),
         reply=ReplyKind.ENTRIES,
-        permission="admin",
+        permission="monitor",
         queueable=False,
         change=None,
     )
@@ -68,7 +68,7 @@ class ShowReplication(CommandBase, frozen=True, gc=False):
         syntax=Syntax("show replication", "Show the state of replication"),
         layout=(),
         reply=ReplyKind.ENTRIES,
-        permission="admin",
+        permission="monitor",
         queueable=False,
         change=None,
     )

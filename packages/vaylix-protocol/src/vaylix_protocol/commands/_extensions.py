@@ -72,6 +72,7 @@ class ShowLocks(CommandBase, frozen=True, gc=False):
         syntax=Syntax("show locks", "List the users that are locked out"),
         layout=(),
         reply=ReplyKind.ENTRIES,
+        # Not `monitor`: the name of a failed login may be a misplaced password.
         permission="admin",
         queueable=False,
         change=None,
@@ -102,7 +103,7 @@ class ShowClients(CommandBase, frozen=True, gc=False):
         syntax=Syntax("show clients", "List the connections"),
         layout=(),
         reply=ReplyKind.ENTRIES,
-        permission="admin",
+        permission="monitor",
         queueable=False,
         change=None,
     )
@@ -117,7 +118,7 @@ class ShowSlow(CommandBase, frozen=True, gc=False):
         syntax=None,
         layout=(),
         reply=ReplyKind.ENTRIES,
-        permission="admin",
+        permission="monitor",
         queueable=False,
         change=None,
     )

@@ -14,8 +14,9 @@ SCAN finds are checked, too.
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access._key_cover import EVERY_KEY, KeyCover
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Permission(enum.StrEnum):
-    """The ten permissions in canonical order."""
+    """The ten stored permissions in canonical order. Earlier releases cannot decode another."""
 
     READ = "read"
     WRITE = "write"
@@ -43,9 +44,27 @@ class Grant(NamedTuple):
     permission: Permission
     pattern: str
 
+    @classmethod
+    def named(cls, name: str, pattern: str) -> Grant | ErrorReply:
+        """Return the grant that a GRANT or REVOKE names, or why there is none."""
+        refusal = error_reply(ErrorCode.UNKNOWN_PERMISSION, name=name)
+        if name.lower() == _MONITOR:
+            why = f"{refusal.message} on a pattern; it covers no keys, so omit the pattern or use *"
+            return _STORED_MONITOR if pattern == "*" else ErrorCode.UNKNOWN_PERMISSION.reply(why)
+        try:
+            return cls(Permission(name.lower()), pattern)
+        except ValueError:
+            return refusal
+
     def __str__(self) -> str:
         """Return the grant as SHOW GRANTS prints it."""
-        return f"{self.permission} on {self.pattern}"
+        name, pattern = (_MONITOR, "*") if self == _STORED_MONITOR else self
+        return f"{name} on {pattern}"
+
+
+_MONITOR: Final = "monitor"
+# A stored format. Earlier releases replicate this grant, and it allows nothing there.
+_STORED_MONITOR: Final = Grant(Permission.METRICS, "<monitor>")
 
 
 class Rights:
@@ -54,11 +73,14 @@ class Rights:
     __slots__ = ("__weakref__", "_covers", "_patterns", "global_permissions", "is_admin")
 
     def __init__(self, grants: Iterable[Grant]) -> None:
-        by_permission: dict[Permission, list[str]] = {}
+        by_permission: dict[str, list[str]] = {}
         for grant in sorted(set(grants)):
             by_permission.setdefault(grant.permission, []).append(grant.pattern)
+            if grant == _STORED_MONITOR:
+                by_permission[_MONITOR] = ["*"]
+                by_permission[Permission.METRICS].append("*")
         self.global_permissions = tuple(
-            permission for permission in Permission if "*" in by_permission.get(permission, ())
+            name for name in (*Permission, _MONITOR) if "*" in by_permission.get(name, ())
         )
         self.is_admin = Permission.ADMIN in self.global_permissions
         self._patterns = by_permission
@@ -69,7 +91,7 @@ class Rights:
         """Return the rights of an administrator, also used where authentication is disabled."""
         return cls(Grant(permission, "*") for permission in Permission)
 
-    def permits_globally(self, permission: Permission) -> bool:
+    def permits_globally(self, permission: str) -> bool:
         """Return whether the permission is held on exactly `*`."""
         return self.is_admin or permission in self.global_permissions
 
@@ -80,7 +102,7 @@ class Rights:
         cover, asked = self._covers.get(permission), tuple(keys)
         return cover is not None and bool(asked) and cover.has_all(asked)
 
-    def cover(self, permission: Permission) -> KeyCover | None:
+    def cover(self, permission: str) -> KeyCover | None:
         """Return the keys on which the permission is held, None when on none."""
         return EVERY_KEY if self.permits_globally(permission) else self._covers.get(permission)
 

@@ -106,5 +106,7 @@ class LiveStatus(ServerStatus):
             return True
         username = client.username
         rights = None if username is None else self._services.access.rights(username)
-        cover = None if rights is None else rights.cover(Permission(permission))
+        if rights is None:
+            return False
+        cover = rights.cover(permission if permission == "monitor" else Permission(permission))
         return cover is not None and cover.has_prefix(prefix)

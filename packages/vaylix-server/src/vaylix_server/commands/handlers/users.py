@@ -115,13 +115,12 @@ def _on_member(principal: Principal, command: vtp.Command) -> UserCommand:
 
 def _on_grant(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
     assert isinstance(command, vtp.GrantPermission | vtp.RevokePermission)
-    try:
-        permission = Permission(command.permission.lower())
-    except ValueError:
-        return error_reply(ErrorCode.UNKNOWN_PERMISSION, name=command.permission)
+    grant = access.Grant.named(command.permission, command.pattern)
+    if isinstance(grant, ErrorReply):
+        return grant
     gives = isinstance(command, vtp.GrantPermission)
     change = access.GrantPermission if gives else access.RevokePermission
-    return change(principal, permission, command.pattern, command.role)
+    return change(principal, grant.permission, grant.pattern, command.role)
 
 
 def _show(
