@@ -5,11 +5,11 @@ A field that an older server lacks is None.
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
+from vaylix_protocol import reasons
 from vaylix_protocol.clients import client_fields
 
 if TYPE_CHECKING:
@@ -29,10 +29,7 @@ __all__ = [
 ]
 
 _Row = TypeVar("_Row")
-# In the `reason` of HEALTH, up to the next problem.
-_BACKUP_PROBLEM: Final = re.compile(
-    r"\bbackup_(?:failed|history_lost): .*?(?=; \w+_\w+(?::|;|$)|$)"
-)
+_BACKUP_PROBLEMS: Final = (reasons.BACKUP_FAILED, reasons.BACKUP_HISTORY_LOST)
 
 
 class NodeReply(NamedTuple):
@@ -208,8 +205,9 @@ def _program(row: ClientRow) -> str:
 def _backup_remark(health: Mapping[str, str]) -> str:
     if "backup_lag_seconds" not in health:
         return "no continuous backup"
-    if problems := _BACKUP_PROBLEM.findall(health.get("reason", "")):
-        return "; ".join(problems)
+    problems = reasons.split(health.get("reason", ""))
+    if remark := reasons.join(text for name, text in problems.items() if name in _BACKUP_PROBLEMS):
+        return remark
     return "too old to report the times; run `vaylix backup list`" if _is_older(health) else ""
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_protocol import reasons
 from vaylix_replication import MemberKind, Role
 
 if TYPE_CHECKING:
@@ -68,7 +69,7 @@ class ClusterReport:
         """Why the node is degraded, None if it is not. Why it is not `ready` comes first."""
         if not self._is_serving:
             return self._problem
-        return "; ".join(filter(None, (self.unavailable_reason, self._problem))) or None
+        return reasons.join((self.unavailable_reason, self._problem)) or None
 
     @property
     def unavailable_reason(self) -> str | None:

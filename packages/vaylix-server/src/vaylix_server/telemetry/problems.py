@@ -15,6 +15,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from vaylix_protocol import reasons
+
 if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
@@ -55,7 +57,7 @@ class Problems:
         if name not in self._by_name:
             write = self._log.error if stops_service else self._log.warning
             write("server.health", f"{name}: {text}")
-        reason = name if name_only else f"{name}: {text}"
+        reason = name if name_only else reasons.describe(name, text)
         self._by_name[name] = _Problem(reason, stops_service, needs_restart)
         self._metrics.problems_reported += 1
 
@@ -85,4 +87,4 @@ class Problems:
         if not self._by_name:
             return None
         first = sorted(self._by_name.items(), key=lambda item: not item[1].stops_service)
-        return "; ".join(problem.reason for _, problem in first)
+        return reasons.join(problem.reason for _, problem in first)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol import reasons
 from vaylix_server.backups.continuous.catalog import Span, time_text
 from vaylix_server.backups.continuous.retention import Survey
 
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
 
 
-_PROBLEM: Final = "backup_history_lost"
+_PROBLEM: Final = reasons.BACKUP_HISTORY_LOST
 
 
 class StoredHistory:

@@ -1,0 +1,35 @@
+"""The field `reason` of HEALTH: its builders stand beside its reader.
+
+Released clients read this text, and released servers send it. So its form may not change.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+__all__ = ["BACKUP_FAILED", "BACKUP_HISTORY_LOST", "describe", "join", "split"]
+
+BACKUP_FAILED: Final = "backup_failed"
+BACKUP_HISTORY_LOST: Final = "backup_history_lost"
+# An explanation may contain semicolons, so only one before the next name ends a problem.
+_BOUNDARY: Final = re.compile(r"; (?=\w+_\w+(?::|;|$))")
+
+
+def describe(name: str, explanation: str) -> str:
+    """Return the text of one problem. Its name needs an underscore, by which `split` finds it."""
+    return f"{name}: {explanation}"
+
+
+def join(problems: Iterable[str | None]) -> str:
+    """Return the texts or bare names of problems as one reason; empty if there are none."""
+    return "; ".join(filter(None, problems))
+
+
+def split(reason: str) -> dict[str, str]:
+    """Return the whole text of each problem by its name, in the order of the reason."""
+    problems = [] if reason in {"", "none"} else _BOUNDARY.split(reason)
+    return {problem.partition(":")[0]: problem for problem in problems}
