@@ -10,9 +10,12 @@ import io
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+import msgspec
+
 from vaylix_node.internal.member import Member
 from vaylix_protocol import Auth, Entries, Health, Ok
 from vaylix_server.app.server import compose
+from vaylix_server.cluster.messages import ForwardReply
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient, free_ports
@@ -56,6 +59,22 @@ def lose_messages(monkeypatch, node, is_lost) -> list:
     # Not in the driver: the methods of a compiled class cannot be replaced.
     monkeypatch.setattr(Member, "receive", filtered)
     return lost
+
+
+def forwarded_results(monkeypatch, node, *, are_lost: bool) -> list:
+    """Return a list that collects the results that leaders send to a follower."""
+    cluster, results = node.server.services.cluster, []
+    handle = cluster.on_message
+
+    def collect(sender, message) -> None:
+        if isinstance(message, ForwardReply):
+            results.extend(message.results)
+            if are_lost:
+                message = msgspec.structs.replace(message, results=[])
+        handle(sender, message)
+
+    monkeypatch.setattr(cluster, "on_message", collect)
+    return results
 
 
 class LocalNode:

@@ -250,7 +250,9 @@ def assert_describes(span, commands, offset):
     )
     assert span.each_count == sum(isinstance(each, c.ExecEach) for each in inner)
     assert span.each_part_count == sum(map(len, parts))
-    assert span.commands() == commands
+    assert (span.commands(), span.encoded()) == (commands, pack(*commands))
+    reads = [each for each in commands if not is_write(each)]
+    assert span.read_tags() == bytes(each.__struct_config__.tag for each in reads)
     assert (span.count, span.end) == (len(commands), offset + len(pack(*commands)))
     assert (span.write_count, span.logged()) == (len(writes), pack(*writes))
     assert (span.payload_bytes, span.weight) == (len(pack(*writes)), weight_of(commands))

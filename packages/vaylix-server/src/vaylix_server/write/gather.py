@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.access import encode_access_commands
-from vaylix_server.state.keyspace_payload import encode_items, join_payload
+from vaylix_server.state.keyspace_payload import join_payload
 from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
 from vaylix_server.write.origins import ORIGIN_CLOSED
@@ -214,7 +214,7 @@ class Gatherer:
                 short = (count, logged_count, run.stream, run.stream_number)
                 sources.append(short if is_whole else source_of(run, count))
             count += logged_count
-            parts.append(encode_items(run.logged) if run.span is None else run.span.logged())
+            parts.append(run.encode_logged())
             if run.principal != principal and own_count:
                 principals.append((principal, own_count))
                 own_count = 0

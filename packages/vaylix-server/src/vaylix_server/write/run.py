@@ -7,6 +7,7 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
+from vaylix_server.state.keyspace_payload import encode_items
 from vaylix_storage.commands import Bounded, ExecEach
 from vaylix_storage.operations import OPERATIONS, is_write
 
@@ -60,7 +61,7 @@ class Run:
 
     __slots__ = (
         "_span_count",
-        "_span_write_count",
+        "_span_logged_count",
         "access_revision",
         "change",
         "commands",
@@ -101,7 +102,7 @@ class Run:
         self.commands = self.logged = _NO_COMMANDS
         self.span: Span | None = None
         # Copies: they are needed often, and to ask the native module is a lookup by name.
-        self._span_count = self._span_write_count = 0
+        self._span_count = self._span_logged_count = 0
         # What the span has returned, unless a command has failed.
         self.encoded_results = b""
         # Instead of `request_ids`: who encodes the replies, and the index of the first there.
@@ -141,16 +142,28 @@ class Run:
 
     @property
     def logged_count(self) -> int:
-        """How many of them change something."""
-        return len(self.logged) if self.span is None else self._span_write_count
+        """How many of them are logged."""
+        return len(self.logged) if self.span is None else self._span_logged_count
 
     def hold(
         self, span: Span, count: int, write_count: int, cursor: RunCursor | None, first: int
     ) -> None:
         """Hold commands of the native path, and nothing else."""
-        self.span, self._span_count, self._span_write_count = span, count, write_count
+        self.span, self._span_count, self._span_logged_count = span, count, write_count
         self.cursor, self.first = cursor, first
         self.payload_bytes = span.payload_bytes
+
+    def log_whole_span(self, size_bytes: int) -> None:
+        """Log the reads of the span, too. `size_bytes` is the size of all its commands."""
+        self._span_logged_count = self._span_count
+        self.payload_bytes = max(self.payload_bytes, size_bytes)
+
+    def encode_logged(self) -> bytes:
+        """Return the logged commands, as items of the array that the log holds."""
+        span = self.span
+        if span is None:
+            return encode_items(self.logged)
+        return span.encoded() if self._span_logged_count == self._span_count else span.logged()
 
     def spell_out(self) -> None:
         """Hold the commands of the native path as objects, like any other."""
@@ -159,7 +172,7 @@ class Run:
             return
         self.encoded_results = b""
         self.commands = self.logged = span.commands()
-        if self._span_write_count < self._span_count:
+        if self._span_logged_count < self._span_count:
             self.logged = [command for command in self.commands if is_write(command)]
 
     def execute(self, keyspace: Keyspace, now_ms: int) -> Sequence[Outcome]:

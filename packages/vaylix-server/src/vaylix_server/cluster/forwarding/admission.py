@@ -86,7 +86,7 @@ class LeaderAdmission:
 
     def take(self, run: ForwardedRun) -> encoded.Span | None:
         """Return a run for the native path, if all of it can go there; needs `admits_all`."""
-        if self._native is None or run.has_reads or run.reservation_id:
+        if self._native is None or run.reservation_id:
             return None
         commands = bytes(run.commands)
         offset = _ITEMS_AT[commands[0]]

@@ -30,9 +30,17 @@ class Span:
     last_tag: int
     # Set by `execute`: how many ATOMICs had a guard that failed.
     conflict_count: int
+    # The limit of its admission.
+    reply_bytes_max: int
 
     def tags(self) -> bytes:
         """Return the tag of each command; before that of an `ExecEach`, those of its parts."""
+
+    def read_tags(self) -> bytes:
+        """Return the tag of each command that is no write."""
+
+    def encoded(self) -> bytes:
+        """Return all commands, as items of an array."""
 
     def logged(self) -> bytes:
         """Return the writes, as items of the array that the log holds."""

@@ -161,6 +161,10 @@ cdef class Span:
     def last_tag(self):
         return self.totals.last_tag
 
+    @property
+    def reply_bytes_max(self):
+        return self.rules().reply_bytes_max
+
     def tags(self):
         cdef ex.Reader reader = self.reader()
         cdef ex.Command command, part
@@ -175,14 +179,30 @@ cdef class Span:
             to += 1
         return tags
 
+    def read_tags(self):
+        cdef ex.Reader reader = self.reader()
+        cdef ex.Command command
+        cdef uint64_t count = self.totals.count - self.totals.write_count
+        cdef bytes tags = PyBytes_FromStringAndSize(NULL, count)
+        cdef char *to = PyBytes_AS_STRING(tags)
+        while ex.parse_command(&reader, &command):
+            if not command.traits & ex.TRAIT_WRITES:
+                to[0] = command.tag
+                to += 1
+        return tags
+
+    cpdef bytes encoded(self):
+        cdef ex.Reader reader = self.reader()
+        if self.totals.bytes == <uint64_t>len(self.data):
+            return self.data
+        return PyBytes_FromStringAndSize(<const char *>reader.at, self.totals.bytes)
+
     def logged(self):
         cdef ex.Reader reader = self.reader()
         cdef ex.Command command
         cdef const uint8_t *start = reader.at
-        if self.totals.payload_bytes == <uint64_t>len(self.data):
-            return self.data
         if self.totals.write_count == self.totals.count:
-            return PyBytes_FromStringAndSize(<const char *>start, self.totals.bytes)
+            return self.encoded()
         cdef bytes writes = PyBytes_FromStringAndSize(NULL, self.totals.payload_bytes)
         cdef char *to = PyBytes_AS_STRING(writes)
         while ex.parse_command(&reader, &command):
@@ -193,9 +213,7 @@ cdef class Span:
         return writes
 
     def commands(self):
-        cdef ex.Reader reader = self.reader()
-        items = PyBytes_FromStringAndSize(<const char *>reader.at, self.totals.bytes)
-        return decode_concatenated(items, 0, self.totals.count)
+        return decode_concatenated(self.encoded(), 0, self.totals.count)
 
     def execute(self, keyspace, uint64_t now_ms, uint64_t bytes_max=0):
         return self._execute(keyspace, now_ms, bytes_max)
