@@ -127,7 +127,9 @@ def test_a_cr_within_a_line_keeps_its_meaning(server, script):
         ("help pttl", '"read <key>"'),
         ("help exprie", '"expire"'),
         ("show user", '"show users"'),
-        ("hset a b c", "byte strings"),
+        ("hset a b c", "Redis port"),
+        ("HGETALL a", '"read <key>"'),
+        ("lpush a b", "byte strings or hashes"),
     ],
 )
 def test_an_unknown_word_gets_a_suggestion_beside_the_standard_output(server, line, advice):

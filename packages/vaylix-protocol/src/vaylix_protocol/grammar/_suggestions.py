@@ -25,13 +25,20 @@ _HABITS: Final = {
     "role": "show replication",
     "slowlog": "report slow",
 }
+_ON_HASHES: Final = (
+    "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hscan hset hsetnx "
+    "hstrlen hvals type"
+)
 _OTHER_TYPES: Final = (
-    "hdel hget hgetall hmget hmset hset llen lpop lpush lrange rpop rpush sadd smembers srem type "
-    "xadd xread zadd zrange zrem"
+    "llen lpop lpush lrange rpop rpush sadd smembers srem xadd xread zadd zrange zrem"
 )
 # Their nearest spelling would mislead.
 _REMARKS: Final = {
-    **dict.fromkeys(_OTHER_TYPES.split(), 'all values are byte strings; see "help set"'),
+    **dict.fromkeys(
+        _ON_HASHES.split(),
+        '"read <key>" shows hashes and byte strings; this command needs the Redis port',
+    ),
+    **dict.fromkeys(_OTHER_TYPES.split(), 'values are byte strings or hashes; see "help set"'),
     "atomic": "ATOMIC is for programs: see transaction() and check() of the Python client",
     "cls": "Ctrl-L clears the screen",
     "completion": 'outside of the prompt, run "vaylix-client completion bash"',
