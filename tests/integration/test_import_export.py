@@ -20,6 +20,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import msgspec
 import pytest
 import redis
 import trustme
@@ -33,6 +34,7 @@ from support.tool_runs import Ended
 from vaylix_client._transfer.server import Server
 from vaylix_client.blocking import connect
 from vaylix_client.shell import main
+from vaylix_protocol.hashes import KIND
 from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
 from vaylix_server.testing import ClusterProcesses, MemoryEngine, ServerProcess, free_ports
@@ -501,6 +503,33 @@ def test_hashes_survive_an_export_and_the_import_of_a_backup(shell, client):
     client.clear()
     assert shell("import", "dump.json").code == 0
     assert exported(shell("export")) == HASHES + many
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("login", ["vaylix:vaylix", "ann:LongPassword123"])
+def test_the_export_of_full_hashes_is_imported(shell, tmp_path, login):
+    flags = "--listen=resp=127.0.0.1:0", "--max-value-bytes=16KiB", "--wal-sync=buffered"
+    with ServerProcess(tmp_path / "data", *flags) as small, connect(url_of(small)) as admin:
+        # This user may not see the limits.
+        admin.create_user("ann", "LongPassword123")
+        admin.create_role("app")
+        admin.grant_role("app", "ann")
+        for permission in ("read", "write"):
+            admin.grant_permission(permission, "app")
+        with redis_at(small.address_of("resp")[1], password="vaylix") as port:
+            filling = port.pipeline(transaction=False)
+            for number in range(2000):
+                filling.hset("grown", str(number), "123")
+            assert "16384" in str(filling.execute(raise_on_error=False)[-1])
+        one_page = msgspec.msgpack.encode({b"%04d" % number: b"1" for number in range(1820)})
+        admin.set_typed("one page", one_page, KIND)
+        url = url_of(small, login)
+        records = exported(shell("export", url=url))
+        admin.clear()
+        assert shell("import", written(records), url=url).code == 0
+        assert exported(shell("export", url=url)) == records
+        records[1]["hash"]["one more"] = ""
+        assert "--max-value-bytes" in shell("import", written(records), url=url).err
 
 
 def test_another_kind_is_a_conflict_and_another_order_of_fields_is_none(shell):

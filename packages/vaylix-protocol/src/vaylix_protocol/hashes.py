@@ -112,6 +112,14 @@ class Hash:
         """Yield all fields, page by page."""
         return map(_DECODE_PAGE, self._pages)
 
+    def compactions(self) -> Iterator[bytes]:
+        """Yield shorter values with the same fields, each with half the pages, down to one page."""
+        starts, pages = self._starts, list(self.pages())
+        while len(pages) > 1:
+            pairs = zip(pages[::2], [*pages[1::2], {}], strict=False)
+            starts, pages = starts[::2], [first | second for first, second in pairs]
+            yield _ENCODE((starts, list(map(_ENCODE, pages))) if len(pages) > 1 else pages[0])
+
     def updated(self, changes: Mapping[bytes, bytes | None]) -> tuple[Hash, int]:
         """Return the hash after changes, where None deletes, and how many fields it has gained."""
         # The usual write, which sets fields of a small hash, needs no paging.

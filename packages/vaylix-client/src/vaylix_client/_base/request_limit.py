@@ -13,16 +13,18 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import (
     COMMAND_TYPES,
     EXTENSION_OPCODE_MIN,
+    Atomic,
     Command,
     Entries,
     ErrorCode,
     ErrorReply,
     Multi,
     Opcode,
+    SetTyped,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Container, Iterable, Mapping
 
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
@@ -34,6 +36,10 @@ COORDINATION: Final = frozenset(
 )
 # A cluster begins to list these when its upgrade is complete.
 VERSIONED: Final = COORDINATION | {Opcode.SET_TYPED}
+NO_HASHES: Final = (
+    "the server stores no hashes; they need state machine version 9, "
+    "and on a data engine `vaylix engine upgrade`"
+)
 # These are small, and the origin of a connection shows which of them its server knows.
 RECOVERIES: Final = frozenset({Opcode.RECOVER, Opcode.RECOVER_AFTER})
 
@@ -71,6 +77,15 @@ def depends_on_server(commands: Iterable[Command]) -> bool:
         elif bytes_of(command) > _LARGE_BYTES:
             return True
     return False
+
+
+def has_unlisted_part(command: Command, listed: Container[int]) -> bool:
+    """Whether an ATOMIC has a part that the server lacks. The codec checks only the request."""
+    return (
+        type(command) is Atomic
+        and Opcode.SET_TYPED not in listed
+        and SetTyped in map(type, command.commands)
+    )
 
 
 def request_limit(info: Reply | ClientError) -> int | None:

@@ -6,7 +6,6 @@ None of them can be queued in a transaction.
 from __future__ import annotations
 
 from vaylix_client import _call as reply
-from vaylix_client._base.arguments import Key, in_range, to_bytes
 from vaylix_client._call import Call, call_of
 from vaylix_client._commands.command import command
 from vaylix_protocol import (
@@ -44,7 +43,6 @@ from vaylix_protocol import (
     RevokePermission,
     RevokeRole,
     Save,
-    SetTyped,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -139,13 +137,6 @@ class AdminCommands:
     def restore(dump: str) -> Call[int]:
         """Replace all keys by those of `dump`. Return their number."""
         return call_of(Restore(dump), reply.count)
-
-    @command
-    @staticmethod
-    def set_typed(key: Key, value: bytes, kind: int) -> Call[None]:
-        """Restore one hash from `value` and `kind` of its `Item`. It does not expire."""
-        request = SetTyped(to_bytes(key), to_bytes(value), in_range("kind", kind, 0xFFFF))
-        return call_of(request, reply.nothing)
 
     @command
     @staticmethod

@@ -91,7 +91,9 @@ def part_of(call: Call[object]) -> AtomicPart:
         return call.part
     if not isinstance(call.command, _PARTS):
         name = call.command.opcode.name
-        raise invalid_atomic(f"with a check or a once key, commands must name keys, unlike {name}")
+        raise invalid_atomic(
+            f"with set_typed, a check or a once key, commands must name keys, unlike {name}"
+        )
     part: AtomicPart = call.command
     return part
 

@@ -30,6 +30,7 @@ from vaylix_protocol import (
     ErrorReply,
     ExecResults,
     RevisionGuard,
+    SetTyped,
     ValueGuard,
 )
 
@@ -137,7 +138,7 @@ class PipelineCommands(Batch, DataCommands, ReadCommands, AdminCommands):
 class TransactionCommands(Batch, DataCommands):
     """A batch that runs as one: data commands only, others cannot be queued (SRV-016).
 
-    With a check or a once key it is sent as one ATOMIC, otherwise between MULTI and EXEC.
+    With a check, a once key or `set_typed` it is sent as one ATOMIC, else between MULTI and EXEC.
     """
 
     # Without slots: the classes that combine this one with a block have those of the block.
@@ -177,7 +178,7 @@ class TransactionCommands(Batch, DataCommands):
 
     @property
     def revision(self) -> int | None:
-        """The revision of its writes, or 0; `None` unless it has run with a check or a once key."""
+        """The revision of its writes, or 0; `None` unless it has run as an ATOMIC."""
         return None if self._result is None else self._result.revision
 
     @property
@@ -188,7 +189,10 @@ class TransactionCommands(Batch, DataCommands):
     @property
     def is_atomic(self) -> bool:
         """Whether it runs by `atomic_steps`, and not by `plan`."""
-        return bool(self._guards) or self._once is not None
+        if self._guards or self._once is not None:
+            return True
+        # MULTI cannot queue it.
+        return any(type(pending.call.command) is SetTyped for pending in self._calls)
 
     def atomic_steps(self) -> Steps[None]:
         """End the block, and run its checks and calls as one request."""

@@ -50,6 +50,7 @@ from vaylix_protocol import (
     Set,
     SetCondition,
     SetNx,
+    SetTyped,
     TimeUnit,
     Ttl,
 )
@@ -224,6 +225,17 @@ class DataCommands:
     def mget(*keys: Key) -> Call[list[bytes | None]]:
         """Return one value, or `None`, for each key in order."""
         return call_of(MGet(tuple(map(to_bytes, keys))), reply.values)
+
+    @command
+    @staticmethod
+    def set_typed(key: Key, value: bytes, kind: int, *, keep_ttl: bool = False) -> Call[None]:
+        """Store a hash, given as `value` and `kind` of an `Item`.
+
+        It does not expire, unless `keep_ttl` keeps the expiry of the key.
+        """
+        kind = in_range("kind", kind, 0xFFFF)
+        request = SetTyped(to_bytes(key), to_bytes(value), kind, None if keep_ttl else 0)
+        return call_of(request, reply.nothing)
 
     @command
     @staticmethod

@@ -7,10 +7,15 @@ and its keys are compared again.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import filterfalse
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
+from vaylix_client._base.request_limit import NO_HASHES
 from vaylix_client._transfer.consul_flags import store_flags
 from vaylix_client._transfer.entries import KINDS, SIZES, largest_of, shown_key
 from vaylix_client.errors import (
@@ -20,7 +25,7 @@ from vaylix_client.errors import (
     ServerError,
 )
 from vaylix_protocol import ErrorCode, Item
-from vaylix_protocol.hashes import decode_hash
+from vaylix_protocol.hashes import Hash, decode_hash
 from vaylix_protocol.refusals import is_memory_limit
 
 if TYPE_CHECKING:
@@ -39,10 +44,6 @@ _EXPIRY_TOLERANCE_MS: Final = 2000
 _ENTRY_BYTES: Final = 100
 # Unless all hashes fit, the rest of the memory limit stays free for the writes of applications.
 _MEMORY_SHARE: Final = 0.95
-_NO_HASHES: Final = (
-    "the server stores no hashes; they need state machine version 9, "
-    "and on a data engine `vaylix engine upgrade`"
-)
 _HASH_TOO_LARGE: Final = "left out, of type hash and too large"
 _HASH_DENIED: Final = "left out, of type hash, since the user may not read or write their keys"
 _HASH_NO_MEMORY: Final = "left out, of type hash, since the server lacks the memory"
@@ -106,9 +107,11 @@ class Importer:
         first = self._source.first_hash
         if first is not None and first.kind in self._kinds and not self._server.has_kinds:
             raise ServerError.of(
-                ErrorCode.UNSUPPORTED_COMMAND, f"{self._place(first)}: {_NO_HASHES}"
+                ErrorCode.UNSUPPORTED_COMMAND, f"{self._place(first)}: {NO_HASHES}"
             )
-        largest = [entry for entry in self._source.largest if entry.kind in self._kinds]
+        largest = self._compacted(
+            [each for each in self._source.largest if each.kind in self._kinds]
+        )
         all_fit = bool(largest) and not self._oversized(largest) and largest == self._source.largest
         for window in _windows(self._source.entries):
             entries = self._chosen(window)
@@ -154,8 +157,8 @@ class Importer:
         supported = [entry for entry in entries if self._server.has_kinds or not entry.kind]
         if len(supported) < len(entries):
             self._source.remarks["left out, of type hash"] += len(entries) - len(supported)
-            if _NO_HASHES not in self._source.warnings:
-                self._source.warnings.append(_NO_HASHES)
+            if NO_HASHES not in self._source.warnings:
+                self._source.warnings.append(NO_HASHES)
         return supported
 
     def _is_required(self, entry: Entry) -> bool:
@@ -184,8 +187,24 @@ class Importer:
         self._reserved_bytes += size
         return True
 
+    def _compacted(self, entries: list[Entry]) -> list[Entry]:
+        """Return the entries, with fewer pages in each hash that fits only then.
+
+        A source has only the fields, and the server may have held them in fuller pages.
+        """
+        fitted: dict[Entry, Entry] = {}
+        hashes = [entry for entry in entries if entry.kind]
+        for entry in sorted(hashes, key=lambda each: each.value_bytes, reverse=True):
+            with suppress(PermissionDeniedError):
+                if self._server.refusal_of(entry) is None:
+                    break
+                smaller = (replace(entry, value=value) for value in Hash(entry.value).compactions())
+                fitted[entry] = next(filterfalse(self._server.refusal_of, smaller), entry)
+        return [fitted.get(entry, entry) for entry in entries] if fitted else entries
+
     def _fitting(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries within the limits, and report the others."""
+        entries = self._compacted(entries)
         if not (oversized := self._oversized(entries)):
             return entries
         for entry, why in oversized.items():
