@@ -19,6 +19,7 @@ from vaylix_audit._checkpoints import (
     HmacSigner,
     Signer,
 )
+from vaylix_audit._copies import CopiedChain, verify_copy
 from vaylix_audit._event import (
     GENESIS_HASH,
     LINE_BYTES_MAX,
@@ -33,7 +34,7 @@ from vaylix_audit._event import (
 from vaylix_audit._files import File, FileSystem, RealFileSystem
 from vaylix_audit._inspection import LogCheck, check_log, checkpoints_path, verify_file
 from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
-from vaylix_audit._reading import read_records
+from vaylix_audit._reading import read_lines, read_records
 from vaylix_audit._rotation import finished_logs
 from vaylix_audit._template import EventTemplate, Occurrence, chain_occurrences
 
@@ -53,6 +54,7 @@ __all__ = [
     "ChainProblem",
     "ChainReport",
     "Checkpoint",
+    "CopiedChain",
     "EventTemplate",
     "File",
     "FileSystem",
@@ -70,7 +72,9 @@ __all__ = [
     "finished_logs",
     "hash_record",
     "problem_error",
+    "read_lines",
     "read_records",
     "verify_chain",
+    "verify_copy",
     "verify_file",
 ]

@@ -6,17 +6,19 @@ verified here.
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit._chain import split_lines
 from vaylix_audit._event import decode_record
 from vaylix_audit._files import RealFileSystem, read_chunks
 from vaylix_audit._rotation import finished_logs, last_sequence
-from vaylix_audit.errors import FileSystemError
+from vaylix_audit.errors import FileSystemError, InvalidLineError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
     from pathlib import Path
 
     from vaylix_audit._event import AuditRecord
@@ -25,6 +27,8 @@ if TYPE_CHECKING:
 
 # A range this small is read from its beginning.
 _NEAR_BYTES: Final = 64 * 1024
+_BATCH_BYTES: Final = 256 * 1024
+_SEQUENCE: Final = re.compile(rb'\{"audit_version":1,"sequence":(\d{1,20}),')
 
 
 def read_records(path: Path, *, after: int | None = None, count: int) -> list[AuditRecord]:
@@ -50,16 +54,63 @@ def read_records(path: Path, *, after: int | None = None, count: int) -> list[Au
     return records
 
 
-def _read_from(file: File, first: int, count: int) -> list[AuditRecord]:
-    """Return up to `count` records of one file, from number `first` on."""
+def read_lines(path: Path, *, after: int, last: int) -> tuple[int, list[bytes]]:
+    """Return the number of the next record after `after`, and consecutive lines from it on.
+
+    They are as written, without newlines, and end with record `last` or after about 256 KiB.
+    Removed files and lines without a record number are skipped. Raises OSError.
+    """
+    first, size_bytes = after + 1, 0
+    lines: list[bytes] = []
+    if after < last:
+        with closing(_lines_after(path, after)) as numbered:
+            for sequence, line in numbered:
+                first = first if lines else sequence
+                if sequence > last or sequence != first + len(lines) or size_bytes >= _BATCH_BYTES:
+                    break
+                lines.append(line)
+                size_bytes += len(line)
+    return first, lines
+
+
+def _lines_after(path: Path, after: int) -> Generator[tuple[int, bytes]]:
+    # Opened before the others are listed, so that a rotation in between hides no file.
+    with closing(RealFileSystem().open_to_read(path)) as current:
+        for name in finished_logs(path):
+            if last_sequence(path, name) > after:
+                with closing(RealFileSystem().open_to_read(name)) as older:
+                    yield from _numbered(older, _offset_before(older, after + 1), after)
+        yield from _numbered(current, _offset_before(current, after + 1), after)
+
+
+def _numbered(file: File, start: int, after: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yield number and line of each record after `after`. `start` may be inside of a line."""
+    for line in islice(split_lines(read_chunks(file, start)), 1 if start else 0, None):
+        usual = _SEQUENCE.match(line.content)
+        try:
+            sequence = int(usual[1]) if usual else decode_record(line.content).sequence
+        except InvalidLineError:
+            continue
+        if line.is_ended and sequence > after:
+            yield sequence, line.content
+
+
+def _offset_before(file: File, first: int) -> int:
+    """Return an offset shortly before record number `first`."""
     low, high = 0, file.size()
     while high - low > _NEAR_BYTES:
         middle = (low + high) // 2
-        record = next(_records(file, middle, is_inside=True), None)
-        if record is None or record.sequence >= first:
+        found = next(_numbered(file, middle), None)
+        if found is None or found[0] >= first:
             high = middle
         else:
             low = middle
+    return low
+
+
+def _read_from(file: File, first: int, count: int) -> list[AuditRecord]:
+    """Return up to `count` records of one file, from number `first` on."""
+    low = _offset_before(file, first)
     found: list[AuditRecord] = []
     for record in _records(file, low, is_inside=low > 0):
         if record.sequence >= first:

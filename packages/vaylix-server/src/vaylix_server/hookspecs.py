@@ -15,6 +15,7 @@ import pluggy
 if TYPE_CHECKING:
     from vaylix_server.interfaces import (
         AckMode,
+        AuditScheme,
         AuthenticatorScheme,
         BackupScheme,
         DataEngine,
@@ -124,4 +125,16 @@ def vaylix_authenticators() -> list[AuthenticatorScheme]:  # type: ignore[empty-
         @hookimpl
         def vaylix_authenticators():
             return [AuthenticatorScheme(name="paseto", open=PasetoVerifier)]
+    """
+
+
+@hookspec
+def vaylix_audit_sinks() -> list[AuditScheme]:  # type: ignore[empty-body]
+    """Return destinations for audit records; the scheme of `--audit-sink` chooses one.
+
+    Since 0.16. Example:
+
+        @hookimpl
+        def vaylix_audit_sinks():
+            return [AuditScheme(name="kafka", open=KafkaSink)]
     """

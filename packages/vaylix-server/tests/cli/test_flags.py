@@ -92,6 +92,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "audit_fail_policy": ("block", "block"),
     "audit_rotate_bytes": ("4096", 4096),
     "audit_retain_files": ("1", 1),
+    "audit_sink": ("stdout", "stdout"),
     "replication_password_file": ("password.txt", Path("password.txt")),
     "write_ack_mode": ("other", "other"),
     "replication_ack_timeout_ms": ("1", 1),

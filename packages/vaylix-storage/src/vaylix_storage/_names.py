@@ -22,7 +22,9 @@ SNAPSHOT_SUFFIX: Final = ".snapshot"
 # Suffix of a file that is being written and is not committed yet.
 STAGING_SUFFIX: Final = ".tmp"
 
-_AUDIT_NAME: Final = re.compile(r"audit(-\d{12,})?\.log|audit\.(checkpoints|key|log\.digest)")
+_AUDIT_NAME: Final = re.compile(
+    r"audit(-\d{12,})?\.log|audit\.(checkpoints|key|log\.(digest|cursor))"
+)
 
 
 def is_audit_name(name: str) -> bool:

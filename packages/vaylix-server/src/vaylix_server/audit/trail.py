@@ -19,6 +19,7 @@ from vaylix_audit.errors import AuditError, Loss, LostRecordsError
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.audit.encoding import chain
 from vaylix_server.audit.outside_rotation import rotation_remedy
+from vaylix_server.audit.sampling import Sampler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 GATHER_SECONDS = 0.05
 SYNC_SECONDS = 1.0
 REOPEN_SECONDS = 5.0
+SAMPLING_SECONDS = 60.0
 # 12 MB of commands, or some 60 MB of other events.
 WAITING_EVENTS_MAX = 65_536
 # A burst becomes several writes, between which the event loop runs.
@@ -70,6 +72,8 @@ class AuditTrail:
         self._writer = Thread(target=self._write, name="vaylix-audit", daemon=True)
         self._waiting: list[Occurrence] = []
         self._lost_count = 0
+        self._sampler = Sampler()
+        self._period: asyncio.TimerHandle | None = None
         self._has_failed = False
         self._is_dirty = False
         # Whether the thread waits for `_has_work`; a bool is much cheaper to check for each event.
@@ -84,6 +88,11 @@ class AuditTrail:
     def path(self) -> Path:
         """Where the log is."""
         return self._log.path
+
+    @property
+    def durable_sequence(self) -> int:
+        """The number of the last synced record. Any thread may read it."""
+        return self._log.durable_head.sequence
 
     @property
     def refuses(self) -> bool:
@@ -110,12 +119,39 @@ class AuditTrail:
             self._is_idle = False
             self._has_work.set()
 
+    def sample(self, user: str | None, opcode: str, code: str | None) -> bool:
+        """Count an event of a bounded rate, and return whether to `add` it; see `sampling`."""
+        if self._period is None:
+            self._period = self._loop.call_later(SAMPLING_SECONDS, self._end_period)
+        return self._sampler.admit(
+            (user or "", opcode, code or ""), has_capacity=self._takes_samples()
+        )
+
+    def _takes_samples(self) -> bool:
+        # A full queue would drop logins, or refuse them with the policy `block`.
+        return len(self._waiting) < WAITING_EVENTS_MAX // 8
+
+    def _end_period(self) -> None:
+        if self._takes_samples():
+            self._note_suppressed()
+        else:
+            self._period = self._loop.call_later(SAMPLING_SECONDS, self._end_period)
+
+    def _note_suppressed(self) -> None:
+        if self._period is not None:
+            self._period.cancel()
+        for (user, opcode, code), count in self._sampler.suppressed.items():
+            details = {"username": user, "opcode": opcode, "error_code": code, "count": str(count)}
+            self.runtime("audit_events_suppressed", details)
+        self._sampler, self._period = Sampler(), None
+
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
         """Record an action of the server itself, or a mode that a command has changed."""
         self.add(_runtime_event(event_type, details))
 
     async def close(self) -> None:
         """Write all queued events, and close the log."""
+        self._note_suppressed()
         self._note_losses()
         self._is_closing.set()
         self._has_work.set()

@@ -2,6 +2,7 @@
 
 from vaylix_server.builtin import (
     ack_modes,
+    audit_sinks,
     backup_directory,
     storage_memory,
     storage_wal,
@@ -13,6 +14,7 @@ __all__ = ["BUILTIN_PLUGINS"]
 
 BUILTIN_PLUGINS = (
     ("builtin.ack_modes", ack_modes),
+    ("builtin.audit_sinks", audit_sinks),
     ("builtin.backup_directory", backup_directory),
     ("builtin.storage_memory", storage_memory),
     ("builtin.storage_wal", storage_wal),

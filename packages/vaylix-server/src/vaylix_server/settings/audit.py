@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from vaylix_server.settings.kinds import U32, U64, Choice, Number, PathText, Switch, setting
+from vaylix_server.settings.kinds import U32, U64, Choice, Number, PathText, Switch, Text, setting
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,4 +42,12 @@ class Audit:
     audit_retain_files: int | None = field(
         default=None,
         metadata=setting(Number(1, U32), "Number of rotated audit logs to keep; unset means all."),
+    )
+    audit_sink: str | None = field(
+        default=None,
+        metadata=setting(
+            Text(1),
+            "Where audit records are copied: `stdout`, syslog+tcp://HOST:PORT or "
+            "syslog+tls://HOST:PORT; unset means nowhere.",
+        ),
     )

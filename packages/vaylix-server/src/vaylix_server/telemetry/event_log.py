@@ -18,6 +18,7 @@ from typing import TextIO
 
 # Buffer for a slow reader; lines beyond it are dropped.
 PENDING_CHARACTERS_MAX = 1024 * 1024
+_LOCK_OF_DESCRIPTOR: dict[int, threading.Lock] = {}
 
 
 class Level(enum.StrEnum):
@@ -127,15 +128,21 @@ class BackgroundLog(EventLog):
                     self._stream.write(text)
                     self._stream.flush()
                 else:
-                    data = memoryview(text.encode(encoding, errors))
-                    while data:
-                        data = data[os.write(self._descriptor, data) :]
+                    write_lines(self._descriptor, text.encode(encoding, errors))
             except OSError:
                 # A closed pipe or a full disk: the server goes on without its log.
                 pass
             with self._changed:
                 self._pending_characters -= len(text)
                 self._changed.notify_all()
+
+
+def write_lines(descriptor: int, lines: bytes) -> None:
+    """Write all bytes, without those of another thread in between. It may block."""
+    data = memoryview(lines)
+    with _LOCK_OF_DESCRIPTOR.setdefault(descriptor, threading.Lock()):
+        while data:
+            data = data[os.write(descriptor, data) :]
 
 
 def _now() -> str:

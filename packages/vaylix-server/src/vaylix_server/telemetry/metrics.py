@@ -334,6 +334,13 @@ _OPTIONAL: Final = (
         "{request}",
         "Writes accepted from followers.",
     ),
+    MetricSpec(
+        "audit_sink_lag_seconds",
+        "vaylix.server.audit.sink.lag.seconds",
+        _GAUGE,
+        "s",
+        "How long the oldest unconfirmed record has waited for the audit sink.",
+    ),
 )
 
 
@@ -403,6 +410,7 @@ class Metrics:
         self.recoveries_unknown = 0
         self.forward_queue = 0
         self.forwards_received = 0
+        self.audit_sink_lag_seconds = 0
         # These two are fields of INFO.
         self.disk_free_bytes = 0
         self.disk_total_bytes = 0

@@ -62,14 +62,14 @@ config_flag = click.option(
 )
 
 
-def configured(command: Callable[..., None]) -> Callable[..., None]:
-    """Add `--config` to a tool that works on a data directory."""
+def configured(command: Callable[..., None], unless: str = "") -> Callable[..., None]:
+    """Add `--config` to a tool that needs a data directory, or else the parameter `unless`."""
 
     @wraps(command)
     def run(**given: object) -> None:
         ctx = click.get_current_context()
         given |= _from_file(ctx)
-        if "data_dir" in given and given["data_dir"] is None:
+        if "data_dir" in given and given["data_dir"] is None and not given.get(unless):
             raise click.UsageError("Missing option '--data-dir', or a --config file with data-dir.")
         command(**given)
 

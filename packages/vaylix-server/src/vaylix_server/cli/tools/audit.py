@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import fileinput
 import sys
+import zlib
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
 from vaylix_audit import (
     GENESIS,
@@ -17,6 +21,7 @@ from vaylix_audit import (
     finished_logs,
     problem_error,
     read_records,
+    verify_copy,
     verify_file,
 )
 from vaylix_audit.errors import (
@@ -55,13 +60,20 @@ def audit() -> None:
 
 
 @audit.command("verify")
-@data_dir_option
+@partial(data_dir_option, unless="copies")
 @log_path_option
-def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
+@click.argument("copies", nargs=-1, type=click.Path(dir_okay=False, allow_dash=True))
+def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[str, ...]) -> None:
     """Verify the hash chain and the signed checkpoints.
 
     Covers rotated files too. Exits with 8 if the log was modified.
+
+    With COPIES, verifies these files from the receiver of --audit-sink instead;
+    `-` is standard input.
     """
+    if copies:
+        _verify_copies(copies)
+        return
     path = audit_log_path or data_dir / "audit.log"
     files = [path]
     try:
@@ -83,6 +95,29 @@ def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
     emit(f"last_sequence={base.sequence}")
     emit(f"last_hash={base.event_hash}")
     emit(f"without_checkpoint={check.unprotected_count}")
+
+
+def _verify_copies(files: tuple[str, ...]) -> None:
+    sources = map(click.get_current_context().get_parameter_source, ("data_dir", "audit_log_path"))
+    if ParameterSource.COMMANDLINE in sources:
+        raise click.UsageError("Name either the files of a receiver or a server's log, not both.")
+    try:
+        with fileinput.FileInput(files, mode="rb", openhook=fileinput.hook_compressed) as lines:
+            chains = verify_copy(lines)
+    except (AuditError, OSError, EOFError, zlib.error) as error:
+        raise click.ClickException(f"cannot read the copy: {error}") from None
+    if not chains:
+        raise click.ClickException("no audit record found; lines must end with the JSON as sent")
+    for chain in chains:
+        log = f"log={chain.log_id or '-'}"
+        if chain.problem is not None:
+            click.echo(f"SRV-028 {log}: {chain.problem}; compare with the server's log", err=True)
+        emit(
+            f"{log} records={chain.last - chain.first + 1} first_sequence={chain.first} "
+            f"last_sequence={chain.last} last_hash={chain.last_hash}"
+        )
+    if any(chain.problem for chain in chains):
+        sys.exit(EXIT_CORRUPT)
 
 
 def _explained(error: Exception, log: Path, files: list[Path]) -> str:

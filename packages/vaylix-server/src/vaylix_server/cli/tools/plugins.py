@@ -33,6 +33,7 @@ def list_command() -> None:
     emit(f"--write-ack-mode: {', '.join(found.ack_modes)}")
     emit(f"--key-provider: {', '.join(found.key_sources)}")
     emit(f"--backup-url: {', '.join(found.backup_schemes)}")
+    emit(f"--audit-sink: {', '.join(found.audit_schemes)}")
     emit(f"--authenticator: {', '.join(found.authenticators) or 'none is installed'}")
     emit(f"--data-engine: {', '.join(found.data_engines) or 'none is installed'}")
     emit(f"--listen: {', '.join(found.wire_protocols) or 'none is installed'}")
