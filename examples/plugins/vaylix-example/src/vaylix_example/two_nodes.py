@@ -1,7 +1,7 @@
 """Ack mode `two-nodes`: a write is acknowledged when two nodes have it on disk.
 
-In a cluster of five that is sooner than with `majority`, which waits for three. If both nodes are
-lost, so are the writes that no third one has.
+A mode can only delay an acknowledgement, since a cluster always waits for a majority. A majority
+has two nodes already, so this mode only shows the interface: a higher number makes it stricter.
 """
 
 from __future__ import annotations
