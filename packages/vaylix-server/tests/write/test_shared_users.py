@@ -247,6 +247,17 @@ async def test_the_flag_needs_an_engine_that_can_keep_users(serve, tmp_path):
         await serve_in_memory(tmp_path, SHARING, extra_plugins=[Earlier()]).__aenter__()
 
 
+async def test_a_stateless_server_logs_no_false_warnings_before_the_row_was_read(serve, engine):
+    async with serve("a"):
+        engine.read_shared = unreachable
+    async with serve("b", password="vaylix", storage_backend="memory") as server:
+        log = server.output.getvalue()
+    assert "logins are refused until" in log
+    assert "default credentials" not in log
+    assert "data in the data engine" in log
+    assert "memory only" not in log
+
+
 HIDDEN = SharedRow(missing_grant="GRANT it")
 
 

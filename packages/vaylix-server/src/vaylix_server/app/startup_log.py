@@ -40,8 +40,10 @@ def announce(
     _warn_of_maintenance(services)
     _log_version_hold(services)
     _warn_of_plugins(log, settings, plugins)
-    for note in composition.storage.notes:
-        log.info("server.startup", note)
+    # The note of `memory` says that all data end with the process.
+    if services.engine is None or backend.name != "memory":
+        for note in composition.storage.notes:
+            log.info("server.startup", note)
     _warn_of_risks(
         composition, ", ".join([listeners.address, *(each.address for _, each in further)])
     )
@@ -52,9 +54,10 @@ def announce(
     if not IS_NATIVE:
         log.info("server.startup", explain_slowness())
     if services.engine is not None:
-        _log_engine(services, services.engine)
+        _log_engine(services, services.engine, backend)
     build = " (compiled)" if ALL_IS_COMPILED else ""
-    where = settings.data_dir if backend.is_durable else "memory only"
+    elsewhere = "memory only" if services.engine is None else "the data engine"
+    where = settings.data_dir if backend.is_durable else elsewhere
     log.info(
         "server.startup",
         f"vaylix {SERVER_VERSION}{build} listening on {listeners.address}, data in {where}",
@@ -150,9 +153,10 @@ def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> Non
             )
 
 
-def _log_engine(services: Services, engine: Engine) -> None:
+def _log_engine(services: Services, engine: Engine, backend: StorageBackend) -> None:
     name = engine.record.name
-    users = "there, too" if engine.shares_users else "on this server"
+    own = "on this server" if backend.is_durable else "on this server until it stops"
+    users = "there, too" if engine.shares_users else own
     services.log.info(
         "server.startup",
         f"data is stored in --data-engine {name}, users and roles {users}; {refused_names(engine)}",
@@ -194,6 +198,11 @@ def _warn_of_risks(composition: Composition, addresses: str) -> None:
     shared = engine.shared if engine is not None and engine.shares_users else None
     if settings.disable_auth:
         warn("server.security", f"authentication is disabled: {who} can do everything")
+    elif shared is not None and not shared.revision:
+        text = "logins are refused until the shared users have been read"
+        if settings.uses_default_credentials:
+            text += "; if the engine has none yet, the administrator may get the default password"
+        log.warning("server.security", text)
     elif shared is not None and not shared.accepts(settings.user, settings.password):
         (log.info if settings.uses_default_credentials else log.warning)(
             "server.security",
