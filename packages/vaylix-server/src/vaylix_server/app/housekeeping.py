@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 from vaylix_server.limits.allocator import Trimmer
@@ -32,6 +33,8 @@ class Housekeeping:
         self._next_sweep_at = services.loop.time() + (self._sweep_interval or 0)
         self._next_cluster_tick_at = self._next_sample_at = 0.0
         self._handle: asyncio.TimerHandle | None = None
+        # The last entry at the time when the ack mode let a write time out; else 0.
+        self._unacknowledged_index = 0
         self._trimmer = Trimmer()
         self._histograms = services.metrics.histograms
 
@@ -45,6 +48,8 @@ class Housekeeping:
         self._services.snapshotter.poll()
         self._services.backups.transfers.poll()
         self._tick_cluster()
+        if self._services.cluster is None:
+            self._check_ack_mode()
         self._sample_rates(self._services.loop.time())
         if self._services.memory.is_low:
             self._trimmer.trim_if_due(self._services.loop.time())
@@ -67,6 +72,23 @@ class Housekeeping:
             self._next_sample_at = now + RATE_SAMPLE_SECONDS
             for client in self._services.clients.values():
                 client.sample_rate(now)
+
+    def _check_ack_mode(self) -> None:
+        """Time out the writes that a plugin's mode holds back, as a cluster's leader does."""
+        services, path = self._services, self._services.write_path
+        if path.unanswered_count:
+            now, timeout_ms = time.monotonic(), services.settings.replication_ack_timeout_ms
+            path.enforce_deadlines(now)
+            if path.time_out_unacknowledged(now - timeout_ms / 1000):
+                self._unacknowledged_index = path.commit_index
+                services.problems.report(
+                    "ack_timeout",
+                    f"--write-ack-mode {path.ack_mode.name} has not acknowledged a stored write "
+                    f"within {timeout_ms} ms; choose a mode that a standalone server can satisfy",
+                )
+        elif self._unacknowledged_index and path.is_acknowledged(self._unacknowledged_index):
+            self._unacknowledged_index = 0
+            services.problems.resolve("ack_timeout")
 
     def _tick_cluster(self) -> None:
         """Once a second, tick the node, and have a leader log the time if keys have expired.

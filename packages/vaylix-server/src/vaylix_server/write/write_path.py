@@ -373,8 +373,21 @@ class WritePath(DirectPath):
             self._finish(len(runs))
         self._after_batch()
 
+    def time_out_unacknowledged(self, started_before: float) -> bool:
+        """Time out only runs that the ack mode holds back; return whether there were any."""
+        runs = self._applier.pop_unanswered(started_before)
+        if runs:
+            self._fail(runs, self._timeout())
+            self._applier.answer()
+            self._release_backpressure()
+        return bool(runs)
+
+    def is_acknowledged(self, index: int) -> bool:
+        """Return whether the ack mode is satisfied for this entry of the log."""
+        return self.ack_mode.acknowledged(self._persister.progress()) >= index
+
     def enforce_deadlines(self, now: float) -> None:
-        """Do the same for the runs that have an earlier deadline of their own."""
+        """Time out the runs that have an earlier deadline of their own."""
         if any(run.deadline <= now for run in self._runs_under_way()):
             fail_overdue(self.unanswered_runs(), now, self._timeout())
 
