@@ -33,7 +33,8 @@ Examples:
   vaylix-tui --data-dir /var/lib/vaylix the server of this directory, without a password
 
 \b
-Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, NO_COLOR."""
+Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, VAYLIX_TOKEN_FILE,
+NO_COLOR."""
 
 
 def _address_overrides(
@@ -66,6 +67,7 @@ def _address_overrides(
 @tls_flags
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
+@click.option("--token-file", metavar="PATH", help="Log in with the token in this file.")
 @click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
 @click.option(
     "--address",
@@ -91,6 +93,7 @@ def main(  # noqa: PLR0913 - one for each flag
     tls_client_key: str | None,
     user: str | None,
     password_file: str | None,
+    token_file: str | None,
     only: bool,
     overrides: dict[str, str],
     is_ascii: bool,
@@ -117,6 +120,7 @@ def main(  # noqa: PLR0913 - one for each flag
             tls=cast("ConnectOptions", {name: value for name, value in tls.items() if value}),
             user=user,
             password_file=password_file,
+            token_file=token_file,
             places=overrides,
             finds_members=not only,
             is_ascii=is_ascii or is_ascii_terminal(os.environ),

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._aio.link import Link
 from vaylix_client._aio.pacing import HelloTimer, wait_for_turn
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._base.logins import IS_BACKGROUND, auth_of
 from vaylix_client._base.platform import unix_family
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
@@ -32,12 +32,12 @@ from vaylix_client._connection.wire import (
     tls_context,
 )
 from vaylix_client.errors import ClientError
-from vaylix_protocol import Auth, Health
+from vaylix_protocol import Entries, Health, WhoAmI
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._base.logins import Login
+    from vaylix_client._base.logins import Credentials, Login
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Outcome
     from vaylix_protocol import Reply
@@ -213,9 +213,13 @@ def _check(failure: Cause | None, settings: Settings) -> None:
         raise hello_error(failure, settings)
 
 
-async def _log_in(link: Link, login: tuple[str, str]) -> None:
-    outcome = await link.exchange(Auth(*login), reads_only=False)
+async def _log_in(link: Link, login: Credentials) -> None:
+    if login[1] is None and isinstance(await link.exchange(WhoAmI(), reads_only=True), Entries):
+        return
+    auth = auth_of(login)
+    outcome = await link.exchange(auth, reads_only=False)
     failure = login_failure(outcome)
     if failure is not None:
         raise failure
     check_login(outcome)
+    link.keep_logged_in(login, auth)

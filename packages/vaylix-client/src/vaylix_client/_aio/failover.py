@@ -31,7 +31,7 @@ async def fail_over(
     `replace` returns the successor of a connection before a deadline. `send` sends the calls from
     a position.
     """
-    while link.recovers and failover.is_due(lost := link.lost_requests):
+    while link.fails_over and failover.is_due(lost := link.lost_requests):
         successor = None
         with suppress(TimeoutError), nullcontext() if lost is None else lost.recovering():
             async with asyncio.timeout(failover.deadline - time.monotonic()):

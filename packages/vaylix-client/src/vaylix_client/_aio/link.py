@@ -93,6 +93,7 @@ class Link(asyncio.Protocol):
         self._watchdog: Watchdog | None = None
         self.address = settings.address
         self.note_health = self._session.note_health
+        self.keep_logged_in = self._session.keep_logged_in
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         # The latest requests of the transaction that has the connection.
         self._burst: list[Ticket[_Waiter]] = []
@@ -109,6 +110,11 @@ class Link(asyncio.Protocol):
     def recovers(self) -> bool:
         """Whether the connection has an origin. In a forked process that is the parent's."""
         return self._session.origin is not None and self._pid == os.getpid()
+
+    @property
+    def fails_over(self) -> bool:
+        """Whether its failed calls may go on at a new connection."""
+        return self.recovers or (self._session.is_lost_at_renewal and self._pid == os.getpid())
 
     @property
     def origin(self) -> Origin | None:

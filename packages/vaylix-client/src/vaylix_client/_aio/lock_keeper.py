@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client._aio.dial import dial_leader
 from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
-from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._base.logins import IS_BACKGROUND, Login
 from vaylix_client._connection.session import Cause
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks.lease import CLOSED, RELEASE_SECONDS, dial_seconds, reply_seconds
@@ -43,7 +43,7 @@ class _Held(NamedTuple):
 class LockKeeper:
     """Belongs to one client or pool. `login` is what its next connection uses."""
 
-    def __init__(self, route: Route, login: tuple[str, str] | None) -> None:
+    def __init__(self, route: Route, login: Login) -> None:
         self.login = login
         self._is_closed = False
         self._route = route

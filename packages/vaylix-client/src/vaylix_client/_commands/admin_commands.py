@@ -159,13 +159,19 @@ class AdminCommands:
     @command
     @staticmethod
     def create_user(username: str, password: str) -> Call[None]:
-        """Create a user without roles. Raise `AlreadyExistsError`, `PasswordPolicyError`."""
+        """Create a user without roles. Raise `AlreadyExistsError`, `PasswordPolicyError`.
+
+        With the word `"certificate"` or `"token"` as `password`, the user logs in that way instead.
+        """
         return call_of(CreateUser(username, password), reply.nothing)
 
     @command
     @staticmethod
     def alter_user(username: str, password: str) -> Call[None]:
-        """Change a password. Raise `NotFoundError`, `PasswordPolicyError`."""
+        """Change a password, or the login method as in `create_user`.
+
+        Raise `NotFoundError`, `PasswordPolicyError`.
+        """
         return call_of(AlterUserPassword(username, password), reply.nothing)
 
     @command

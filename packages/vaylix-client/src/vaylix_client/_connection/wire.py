@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_client._base.ids import RequestIds
 from vaylix_client._base.os_errors import describe_os_error, is_from_system
+from vaylix_client._base.secret_files import TokenFile
 from vaylix_client._call import nothing
 from vaylix_client.errors import (
     ClientError,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from os import PathLike
 
+    from vaylix_client._base.logins import Login
     from vaylix_client._base.settings import Settings, TlsSettings
     from vaylix_client._call import Outcome
     from vaylix_client._connection.session import Cause
@@ -134,10 +136,19 @@ def check_login(outcome: Outcome) -> None:
     nothing(outcome)
 
 
-def add_login_hint(error: ClientError, settings: Settings, login: tuple[str, str] | None) -> None:
-    """Add a hint if the refused login used the default password."""
+def add_login_hint(error: ClientError, settings: Settings, login: Login) -> None:
+    """Add a hint if the refused login used the default password or a token."""
     is_default = settings.is_default_password and login == (settings.user, settings.password)
     error.hint = error.hint or login_hint(error.code, is_default=is_default)
+    error.hint = error.hint or token_hint(error.code, login and login[1])
+
+
+def token_hint(code: str, secret: object) -> str:
+    """Return the remedy for a refused token; empty for any other error or secret."""
+    is_refused = code in {ErrorCode.AUTH_FAILED.code, ErrorCode.LOCKED_OUT.code}
+    if is_refused and isinstance(secret, TokenFile):
+        return f"the token in {secret.path} was refused; the server's audit log has the reason"
+    return ""
 
 
 def hello_error(cause: Cause, settings: Settings) -> ConnectError:

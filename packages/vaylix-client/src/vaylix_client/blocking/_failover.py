@@ -31,12 +31,12 @@ def fail_over(
 
     `connect` replaces a lost connection before a deadline. `send` sends the calls from a position.
     """
-    while link.recovers and failover.is_due(lost := link.lost_requests):
+    while link.fails_over and failover.is_due(lost := link.lost_requests):
         link.abort(LEFT)
         with nullcontext() if lost is None else lost.recovering():
             successor = _reconnect(failover, lost, connect)
         # A greenlet goes on in a forked process, too.
-        if successor is None or not link.recovers:
+        if successor is None or not link.fails_over:
             break
         failover.resolve(lost)
         if (first := failover.tail()) is None:

@@ -31,6 +31,7 @@ from vaylix_protocol import Health, Info
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from vaylix_client._base.logins import Credentials
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call, Outcome
     from vaylix_client._commands.transaction import TransactionPlan
@@ -98,11 +99,17 @@ class SocketLink:
         self._probes: Probes | None = None
         self.address = settings.address
         self.note_health = self._session.note_health
+        self.keep_logged_in = self._session.keep_logged_in
 
     @property
     def recovers(self) -> bool:
         """Whether the connection has an origin. In a forked process that is the parent's."""
         return self._session.origin is not None and self._pid == os.getpid()
+
+    @property
+    def fails_over(self) -> bool:
+        """Whether its failed calls may go on at a new connection."""
+        return self.recovers or (self._session.is_lost_at_renewal and self._pid == os.getpid())
 
     @property
     def origin(self) -> Origin | None:
@@ -148,7 +155,7 @@ class SocketLink:
         in_kernel = unacknowledged_bytes(self._socket.fileno())
         return self._session.backlog(len(self._output) + in_kernel)
 
-    def note_login(self, login: tuple[str, str]) -> None:
+    def note_login(self, login: Credentials) -> None:
         """Record that the connection has logged in anew."""
         if self._watch is not None:
             self._watch.login = login

@@ -16,7 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
-from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._base.logins import IS_BACKGROUND, Login
 from vaylix_client._connection.session import Cause
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks.lease import CLOSED, dial_seconds, reply_seconds
@@ -73,7 +73,7 @@ class _Worker:
 class LockKeeper:
     """Belongs to one client or pool. `login` is what its next connection uses. Thread-safe."""
 
-    def __init__(self, route: Route, login: tuple[str, str] | None) -> None:
+    def __init__(self, route: Route, login: Login) -> None:
         self.login = login
         self._route = route
         self._is_closed = False

@@ -9,13 +9,15 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
+from vaylix_client._base.logins import Credentials, Login, auth_of
+from vaylix_client._base.secret_files import TokenFile
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import FAILURES, LEFT, Failover, is_redirected
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
 from vaylix_client._connection.search import Search
 from vaylix_client._connection.session import Cause
-from vaylix_client._connection.wire import is_dial_timeout
+from vaylix_client._connection.wire import is_dial_timeout, token_hint
 from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial, dial_leader, health_of, watch_node
 from vaylix_client.blocking._failover import fail_over
@@ -35,6 +37,7 @@ from vaylix_protocol import (
     CountReply,
     DbSize,
     Discard,
+    Entries,
     ErrorCode,
     ErrorReply,
     Exec,
@@ -42,6 +45,7 @@ from vaylix_protocol import (
     Multi,
     Ok,
     Queued,
+    WhoAmI,
 )
 
 if TYPE_CHECKING:
@@ -92,7 +96,7 @@ class ShellConnection:
         self._is_pinned = False
         # Whether a failover has closed the connection, and ended with an ordinary error.
         self._is_left = False
-        self._login: Auth | None = None
+        self._login: Login = None
         # The commands of the open transaction, which a failover queues again.
         self._queued: list[Command] | None = None
         self._is_default_password = not settings.has_password
@@ -117,8 +121,8 @@ class ShellConnection:
         self._screen.log("client.startup", "connection established")
         self.address = self._node.address
         self._next_check, self._queued, self._is_pinned = 0.0, None, False
-        if is_first and self._node.authenticate:
-            self._login = Auth(self._node.user, self._node.password)
+        if is_first:
+            self._login = self._node.login
 
     def _dial_any(self) -> tuple[SocketLink, Settings]:
         search = Search(
@@ -146,25 +150,43 @@ class ShellConnection:
             return None
         if self._ask is not None and self._settings.names_user:
             self._ask_for_password(self._ask)
-        reply = self.exchange(self._login)
+        reply = self._send_login(self._login)
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
             # The default password was only a guess.
             self._screen.hint(DEFAULT_LOGIN_HINT)
             self._ask_for_password(self._ask)
-            reply = self.exchange(self._login)
+            reply = self._send_login(self._login)
         if isinstance(reply, ErrorReply):
-            # The next connection must not repeat it: failures lock the user out.
-            self._login = None
+            # The next connection must not repeat a password: failures lock the user out.
+            if not isinstance(self._login[1], TokenFile):
+                self._login = None
         elif self._link is not None and self._link.recovers:
             # Now, since the node may hang before the first command.
             self._status_of_node()
         return reply
 
+    def _send_login(self, login: Credentials) -> Reply:
+        if login[1] is None and isinstance(self.exchange(WhoAmI()), Entries):
+            return Ok()
+        auth = auth_of(login)
+        reply = self._exchange(auth)
+        if isinstance(reply, Ok):
+            self._note_login(login, auth)
+        return reply
+
+    def _note_login(self, login: Credentials, accepted: Auth) -> None:
+        assert self._link is not None, "not connected"
+        self._is_default_password &= login == self._login
+        self._login, self._ask = login, None
+        self._link.note_login(login)
+        self._link.keep_logged_in(login, accepted)
+
     def hint_for(self, refusal: ErrorReply) -> str:
         """Return what to add to a refusal that `log_in` returned; empty if nothing."""
-        hint = login_hint(refusal.code, is_default=self._is_default_password)
-        return hint and f"{hint}; use --password-file or VAYLIX_PASSWORD"
+        if hint := login_hint(refusal.code, is_default=self._is_default_password):
+            return f"{hint}; use --password-file or VAYLIX_PASSWORD"
+        return token_hint(refusal.code, self._login and self._login[1])
 
     def exchange(self, command: Command) -> Reply:
         """Send a command and return the reply.
@@ -172,6 +194,12 @@ class ShellConnection:
         Raise `InvalidCallError` for one that cannot be sent, and `ConnectError` for a connection
         that was lost, from the error that tells what is known of the command.
         """
+        reply = self._exchange(command)
+        if isinstance(command, Auth) and isinstance(reply, Ok):
+            self._note_login((command.username, command.password), command)
+        return reply
+
+    def _exchange(self, command: Command) -> Reply:
         assert self._link is not None, "not connected"
         if self._is_left and not self._link.is_usable:
             self.open()
@@ -202,11 +230,6 @@ class ShellConnection:
         self._is_left = (
             isinstance(outcome, ErrorReply) and self._link.recovers and not self._link.is_usable
         )
-        if isinstance(command, Auth) and isinstance(outcome, Ok):
-            self._is_default_password &= command == self._login
-            self._login = command
-            self._ask = None
-            self._link.note_login((command.username, command.password))
         return outcome
 
     def _must_leave(self, command: Command, refusal: ErrorReply) -> bool:
@@ -217,10 +240,6 @@ class ShellConnection:
         error = server_error(refusal)
         is_cut_off = isinstance(error, NotLeaderError) and self._route.is_cut_off(error)
         return is_cut_off and self._link.recovers
-
-    @property
-    def _credentials(self) -> tuple[str, str] | None:
-        return None if self._login is None else (self._login.username, self._login.password)
 
     def _follow_transaction(self, command: Command, reply: Outcome) -> None:
         if isinstance(command, Multi) and isinstance(reply, Ok):
@@ -256,9 +275,7 @@ class ShellConnection:
         return fail_over(failover, link, self._reconnect, send)[0]
 
     def _reconnect(self, deadline: float = inf) -> SocketLink:
-        link = self._link = dial_leader(
-            self._route, self._credentials, self.address, deadline=deadline
-        )
+        link = self._link = dial_leader(self._route, self._login, self.address, deadline=deadline)
         known = (each for each in self._route.nodes if each.address == link.address)
         self._node, self.address = next(known, self._node), link.address
         self._screen.log("client.session", f"connected again, to {link.address}")
@@ -322,8 +339,8 @@ class ShellConnection:
             node,
             other_hosts=tuple((each.host, each.port) for each in others),
             authenticate=login is not None,
-            user=node.user if login is None else login.username,
-            password=node.password if login is None else login.password,
+            user=node.user if login is None else login[0],
+            password=node.password if login is None else login[1],
             call_timeout_seconds=Settings.call_timeout_seconds,
         )
 
@@ -353,9 +370,7 @@ class ShellConnection:
             limited = replace(node, connect_timeout_seconds=seconds)
             deadline = time.monotonic() + seconds
             try:
-                link = dial(
-                    limited, self._credentials, route.findings.hello_seconds(self._timeouts)
-                )
+                link = dial(limited, self._login, route.findings.hello_seconds(self._timeouts))
                 health = health_of(link, limited, deadline)
             except ClientError as error:
                 if not concerns_one_node(error):
@@ -382,7 +397,7 @@ class ShellConnection:
     def _watch(self, link: SocketLink, status: NodeStatus) -> None:
         """Let a leader that hangs be given up, where that loses no outcome."""
         if link.recovers:
-            watch_node(link, self._route, self._node, status, self._credentials)
+            watch_node(link, self._route, self._node, status, self._login)
 
     def close(self) -> None:
         """Close the connection."""
@@ -392,7 +407,7 @@ class ShellConnection:
     def _ask_for_password(self, ask: Callable[[str], str]) -> None:
         assert self._login is not None
         self._ask, self._is_default_password = None, False
-        self._login = Auth(self._login.username, ask(self._login.username))
+        self._login = (self._login[0], ask(self._login[0]))
         if self.is_lost():
             # A server closes a connection without a login after some seconds.
             self.open()

@@ -10,12 +10,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._base.secret_files import secret_in
 from vaylix_client._base.settings import ConnectOptions, Settings, merge
-from vaylix_client.errors import configuration_error, unusable_file
+from vaylix_client.errors import configuration_error
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
 from vaylix_protocol.grammar import OutputMode
-from vaylix_protocol.text_files import TextFileError, decode_secret
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -44,6 +43,7 @@ class Flags:
     user: str | None = None
     password: str | None = None
     password_file: str | None = None
+    token_file: str | None = None
     disable_auth: bool = False
     disable_compression: bool = False
     disable_recovery: bool = False
@@ -61,7 +61,7 @@ class ShellSettings:
     names_user: bool
     """Whether the user was named, and is not the default one."""
     has_password: bool
-    """Whether the password was given, and is not the default one."""
+    """Whether a password or a token was given."""
     name: str | None = None
     """The name of the context."""
     critical: bool = False
@@ -80,12 +80,9 @@ def shell_settings(
         # The system says who connects; what the environment has is for the port.
         environment = {}
     user = flags.user or (None if first.user else environment.get("VAYLIX_USER"))
-    password = _password(flags, first, context, environment)
-    options = _options(flags)
+    options = _options(flags) | _secret(flags, first, context, environment)
     if user:
         options["user"] = user
-    if password is not None:
-        options["password"] = password
     from_url = flags.url is not None
     merged = [merge(url, options, from_url=from_url) for url in urls]
     connections = [
@@ -101,7 +98,7 @@ def shell_settings(
         ),
         output=None if output is None else OutputMode(output),
         names_user=bool(user or first.user),
-        has_password=password is not None or first.password is not None,
+        has_password=not merged[0].is_default_password,
         name=None if context is None else context.name,
         critical=context is not None and context.critical,
         read_only=context is not None and context.read_only,
@@ -113,10 +110,7 @@ def _servers(
     flags: Flags, environment: Mapping[str, str], contexts: Callable[[], Contexts]
 ) -> tuple[list[ConnectionUrl], Context | None]:
     """Return the servers to try, and the context they are from."""
-    given = {"--url": flags.url, "--context": flags.context, "--data-dir": flags.data_dir}
-    names = [name for name, value in given.items() if value is not None]
-    if len(names) > 1:
-        raise configuration_error(f"{' and '.join(names)} exclude each other")
+    _check_exclusive({"--url": flags.url, "--context": flags.context, "--data-dir": flags.data_dir})
     if flags.url is not None:
         return [parse_url(flags.url)], None
     if flags.data_dir is not None:
@@ -136,35 +130,38 @@ def _servers(
     return [ConnectionUrl(host=flags.host or DEFAULT_HOST, port=port)], None
 
 
-def _password(
+def _secret(
     flags: Flags, url: ConnectionUrl, context: Context | None, environment: Mapping[str, str]
-) -> str | None:
-    """Return the password that wins over that of the URL, if there is one."""
-    if flags.password is not None and flags.password_file is not None:
-        raise configuration_error("--password and --password-file exclude each other")
+) -> ConnectOptions:
+    """Return the password or token file that wins over that of the URL, if there is one."""
+    _check_exclusive(
+        {
+            "--password": flags.password,
+            "--password-file": flags.password_file,
+            "--token-file": flags.token_file,
+        }
+    )
     if flags.password is not None:
-        return flags.password
+        return {"password": flags.password}
     if flags.password_file is not None:
-        return secret_in(Path(flags.password_file))
-    if url.password is not None:
-        return None
+        return {"password": secret_in(Path(flags.password_file))}
+    if flags.token_file is not None:
+        return {"token_file": flags.token_file}
+    if url.password is not None or url.token_file is not None:
+        return {}
     if context is not None and context.password_file is not None:
-        return secret_in(context.password_file)
+        return {"password": secret_in(context.password_file)}
     if environment.get("VAYLIX_PASSWORD"):
-        return environment["VAYLIX_PASSWORD"]
-    file = environment.get("VAYLIX_PASSWORD_FILE")
-    return secret_in(Path(file)) if file else None
+        return {"password": environment["VAYLIX_PASSWORD"]}
+    if file := environment.get("VAYLIX_PASSWORD_FILE"):
+        return {"password": secret_in(Path(file))}
+    return {"token_file": file} if (file := environment.get("VAYLIX_TOKEN_FILE")) else {}
 
 
-def secret_in(file: Path) -> str:
-    """Return the password in a file. Raise `ConfigurationError`."""
-    try:
-        return decode_secret(file.read_bytes(), f"the password file {file}")
-    except TextFileError as error:
-        raise unusable_file(str(error)) from None
-    except OSError as error:
-        why = f"the password file {file}: {describe_os_error(error)}"
-        raise unusable_file(why, "give the path of a file that can be read") from error
+def _check_exclusive(given: Mapping[str, str | None]) -> None:
+    names = [name for name, value in given.items() if value is not None]
+    if len(names) > 1:
+        raise configuration_error(f"{' and '.join(names)} exclude each other")
 
 
 def _options(flags: Flags) -> ConnectOptions:

@@ -79,7 +79,7 @@ Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 ser
 With --fenced also 76. Else 0, also when commands were refused, and 1 without a connection.
 
 \b
-Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE.
+Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, VAYLIX_TOKEN_FILE.
 Named servers: ~/.config/vaylix/config.toml."""
 # For Tab completion; the code that opens a file reports its errors.
 _PATH: Final = click.Path(readable=False)
@@ -127,6 +127,9 @@ class _Work:
 @click.option("--password", help="The password; visible to every user of the machine.")
 @click.option(
     "--password-file", type=_PATH, metavar="PATH", help="A file whose first line is the password."
+)
+@click.option(
+    "--token-file", type=_PATH, metavar="PATH", help="Log in with the token in this file."
 )
 @click.option("--disable-auth", is_flag=True, help="Send no AUTH on connect.")
 @click.option("--disable-compression", is_flag=True, help="Ask the server for no compression.")

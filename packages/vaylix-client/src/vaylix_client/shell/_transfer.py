@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._base.output_file import replacing
+from vaylix_client._base.secret_files import secret_in
 from vaylix_client._transfer.exporter import export
 from vaylix_client._transfer.files import open_file
 from vaylix_client._transfer.importer import Importer
@@ -18,7 +19,6 @@ from vaylix_client._transfer.server import Server
 from vaylix_client.errors import ServerError, configuration_error, unusable_file
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
-from vaylix_client.shell._flags import secret_in
 from vaylix_client.shell._own_commands import ExportRequest
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._screen import complain

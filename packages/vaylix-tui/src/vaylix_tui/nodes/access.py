@@ -60,7 +60,11 @@ class Login:
 
 @dataclass(frozen=True, kw_only=True)
 class Access:
-    """The connection settings of all nodes. `login` is `None` if the servers require none."""
+    """The connection settings of all nodes.
+
+    `login` is `None` if the servers require none, or if the client logs in with the token file of
+    `options`. A refused token may be retried, since no lockout stops a valid one.
+    """
 
     login: Login | None
     options: ConnectOptions = field(default_factory=ConnectOptions, repr=False)
@@ -71,18 +75,29 @@ class Access:
             "client_name": "vaylix-tui",
             **self.options,
             "kinds": True,
-            "authenticate": False,
+            "authenticate": self.login is None and "token_file" in self.options,
             "connect_timeout_seconds": _CONNECT_SECONDS,
             "call_timeout_seconds": call_timeout_seconds,
         }
         client = await connect(_url(address), **cast("ConnectOptions", options))
         if self.login is not None:
             try:
-                await self.login.use(client)
+                may_skip = self.login.is_default and "client_cert" in self.options
+                if not (may_skip and await _is_logged_in(client)):
+                    await self.login.use(client)
             except BaseException:
                 await client.close()
                 raise
         return client
+
+
+async def _is_logged_in(client: Client) -> bool:
+    """Whether the server has taken a user from the client certificate."""
+    try:
+        await client.whoami()
+    except AuthenticationError:
+        return False
+    return True
 
 
 def addresses_of(urls: Iterable[ConnectionUrl]) -> list[str]:

@@ -80,7 +80,13 @@ class Fleet:
     @property
     def user(self) -> str:
         """The name of the user; empty where servers ask for none."""
-        return "" if self.access.login is None else self.access.login.user
+        login = self.access.login
+        if "token_file" in self.access.options if login is None else login.is_default:
+            # Only the server knows the user of a token or certificate.
+            for watcher in self._watchers.values():
+                if watcher.whoami and "username" in watcher.whoami:
+                    return watcher.whoami["username"]
+        return "" if login is None else login.user
 
     @property
     def paused_at(self) -> float | None:

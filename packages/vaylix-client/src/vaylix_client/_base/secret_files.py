@@ -1,0 +1,45 @@
+"""Files that hold a password or a token."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from vaylix_client._base.os_errors import describe_os_error, is_from_system
+from vaylix_client.errors import ConfigurationError, unusable_file
+from vaylix_protocol.text_files import TextFileError, decode_secret
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def secret_in(file: Path, kind: str = "password") -> str:
+    """Return the first line of a file. Raise `ConfigurationError`."""
+    name = f"the {kind} file {file}"
+    try:
+        return decode_secret(file.read_bytes(), name)
+    except TextFileError as error:
+        raise unusable_file(str(error).replace("be the password", f"be the {kind}")) from None
+    except OSError as error:
+        if not is_from_system(error):
+            raise
+        why = f"{name}: {describe_os_error(error)}"
+        raise unusable_file(why, "give the path of a file that can be read") from error
+
+
+@dataclass(eq=False)
+class TokenFile:
+    """A file whose token another program replaces. Threads may share it."""
+
+    path: Path
+    _token: str = field(default="", repr=False)
+
+    def read(self) -> str:
+        """Return the token. Raise `ConfigurationError` if the file has never had one."""
+        try:
+            self._token = secret_in(self.path, "token")
+        except ConfigurationError:
+            # The file may be missing or empty while it is replaced.
+            if not self._token:
+                raise
+        return self._token
