@@ -30,6 +30,8 @@ PORTS = ("vaylix-consul", "vaylix-resp")
 OLD_PIP = "pip==22.3.1"
 SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".pxi", ".pxd", ".h", ".lua", ".tcss")
 WITHOUT_COMPILER = "pip install, from sdists and without a compiler"
+# Plugins, with the module that loads their library.
+LAZY_PLUGINS = {"vaylix-jwt": "vaylix_jwt._verifier", "vaylix-s3": "vaylix_s3._store"}
 
 
 def run(*command: object, **variables: str) -> str:
@@ -95,19 +97,19 @@ def use_alone(home: Path, package: str, server: Path) -> None:
     if package in PORTS:
         # Its example needs a Redis client or curl.
         check_whole(home, (package,))
-    elif package == "vaylix-s3":
-        check_s3(home)
+    elif package in LAZY_PLUGINS:
+        check_plugin(home, package)
     elif "```python" in readme.read_text(encoding="utf-8"):
         do_main_job(home, readme, server)
     elif package in COMMANDS:
         run(home / "bin" / package, "--help")
 
 
-def check_s3(home: Path) -> None:
-    """Fail unless an installation has the plugin for S3 and its library."""
+def check_plugin(home: Path, package: str) -> None:
+    """Fail unless an installation has the plugin and its library."""
     listed = run(home / "bin" / "vaylix", "plugins", "list")
-    assert "(vaylix-s3): in use" in listed, listed
-    run(home / "bin" / "python", "-c", "import vaylix_s3._store")
+    assert f"({package}): in use" in listed, listed
+    run(home / "bin" / "python", "-c", f"import {LAZY_PLUGINS[package]}")
 
 
 def check_compiled(home: Path) -> None:
@@ -213,9 +215,10 @@ def try_readmes(work: Path) -> None:
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "--data-engine: postgres" in listed, listed
     print("vaylix[postgres] brings the data engine", flush=True)
-    install_as_documented(work / "s3", "vaylix-s3")
-    check_s3(work / "s3")
-    print("vaylix[s3] brings the backup store", flush=True)
+    for package in LAZY_PLUGINS:
+        install_as_documented(work / f"extra-{package}", package)
+        check_plugin(work / f"extra-{package}", package)
+        print(f"an extra of vaylix brings {package}", flush=True)
     libraries = [name for name in PACKAGES if "#subdirectory" in install_command(name)[0]]
     try_libraries(work, libraries, home / "bin" / "vaylix")
 

@@ -290,7 +290,9 @@ def test_the_servers_of_the_engine_compose_file_share_keys_and_users(engine, pos
 
 
 def test_the_image_has_the_store_for_s3_and_certificates_to_trust(engine):
-    assert "(vaylix-s3): in use" in engine.run("vaylix", "vaylix", "plugins", "list").stdout
+    listed = engine.run("vaylix", "vaylix", "plugins", "list").stdout
+    assert "(vaylix-s3): in use" in listed
+    assert "(vaylix-jwt): in use" in listed
     trusted = engine.run("vaylix", "test", "-s", "/etc/ssl/certs/ca-certificates.crt")
     assert trusted.returncode == 0
 

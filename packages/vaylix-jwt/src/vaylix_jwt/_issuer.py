@@ -1,0 +1,66 @@
+"""Parses the URL of `--authenticator`, and fetches the key set that it names."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from contextlib import closing
+from http.client import OK, HTTPSConnection
+from pathlib import Path
+from typing import Final
+from urllib.parse import parse_qsl, unquote
+
+_URL: Final = re.compile(
+    r"(?i:jwt\+(?:file://|https://(?P<host>[\w.:\[\]-]+)))(?P<path>/[^?#]*)\?(?P<query>[^#]*)"
+)
+_FORMS: Final = (
+    "expected jwt+file:///PATH?issuer=ISSUER&audience=AUDIENCE, or "
+    "jwt+https://HOST/PATH?issuer=ISSUER&audience=AUDIENCE[&ca=FILE][&token_file=FILE]"
+)
+# Below the five seconds for which a server waits.
+TIMEOUT_SECONDS: Final = 3
+_BYTES_MAX: Final = 1 << 20
+
+
+class Issuer:
+    """The issuer that a URL describes. Raises `ValueError` for a wrong URL or a missing file."""
+
+    def __init__(self, url: str) -> None:
+        if (found := _URL.fullmatch(url)) is None:
+            raise ValueError(_FORMS)
+        self._host, self._path = found["host"], found["path"]
+        pairs = parse_qsl(found["query"].replace("+", "%2B"), keep_blank_values=True)
+        options = dict(pairs)
+        has_repeats = len(options) < len(pairs)
+        self.name, self.audience = options.pop("issuer", ""), options.pop("audience", "")
+        unknown = options.keys() - (("ca", "token_file") if self._host else ())
+        if has_repeats or unknown or not (self.name and self.audience):
+            raise ValueError(_FORMS)
+        self._files = options if self._host else {"keys": unquote(self._path)}
+        for name, path in self._files.items():
+            try:
+                Path(path).open("rb").close()
+            except OSError as error:
+                raise ValueError(f"the file for {name} cannot be read: {error.strerror}") from None
+
+    def fetch_keys(self) -> bytes:
+        """Return the JSON of the key set. Raise `OSError`, `HTTPException` or `ValueError`."""
+        if not self._host:
+            return Path(self._files["keys"]).read_bytes()
+        headers = {"User-Agent": "vaylix-jwt"}
+        if "token_file" in self._files:
+            # The error about a line break in a header would quote the token.
+            token = "".join(Path(self._files["token_file"]).read_text("ascii").split())
+            headers["Authorization"] = f"Bearer {token}"
+        tls = ssl.create_default_context(cafile=self._files.get("ca"))
+        # As before Python 3.13: the CAs of older Kubernetes clusters lack key identifiers.
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        # Not PyJWKClient: urllib would follow a redirect, and take the bearer token along.
+        with closing(HTTPSConnection(self._host, timeout=TIMEOUT_SECONDS, context=tls)) as link:
+            link.request("GET", self._path, headers=headers)
+            with link.getresponse() as response:
+                if response.status != OK:
+                    raise OSError(f"HTTP status {response.status}; check the URL and token_file")
+                if len(document := response.read(_BYTES_MAX + 1)) > _BYTES_MAX:
+                    raise ValueError("the response is larger than 1 MiB")
+        return document

@@ -1,0 +1,223 @@
+"""Which tokens are accepted, and how the keys are fetched."""
+
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
+
+import jwt
+import pytest
+import trustme
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+
+from support.token_issuer import ISSUER, POD, QUERY, TokenIssuer
+from vaylix_jwt import vaylix_authenticators
+from vaylix_server.interfaces import CredentialRefusedError, Identity
+
+SCHEMES = {scheme.name: scheme for scheme in vaylix_authenticators()}
+
+
+def opened(url):
+    return SCHEMES[url.partition(":")[0]].open(url)
+
+
+def refusal(verifier, token):
+    with pytest.raises(CredentialRefusedError) as raised:
+        verifier.verify(token)
+    assert raised.value.__context__ is None
+    return str(raised.value)
+
+
+@pytest.fixture
+def issuer(tmp_path):
+    return TokenIssuer(tmp_path)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr("vaylix_jwt._keys.monotonic", lambda: clock.now)
+    return clock
+
+
+@pytest.fixture
+def api(issuer, tmp_path):
+    """The key URL of a Kubernetes API server, with its own CA and a bearer token."""
+    api = SimpleNamespace(status=200, bearer="hunter2", count=0, file=tmp_path / "bearer")
+    api.before_reply = lambda: None
+    api.file.write_text("hunter2\n")
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            api.count += 1
+            api.before_reply()
+            asked = (self.path, self.headers["Authorization"])
+            is_allowed = asked == ("/openid/v1/jwks", f"Bearer {api.bearer}")
+            self.send_response(api.status if is_allowed else 401)
+            self.send_header("Location", "/elsewhere")
+            self.end_headers()
+            self.wfile.write(issuer.keys_file.read_bytes())
+
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    authority.cert_pem.write_to_path(tmp_path / "ca.crt")
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        api.url = f"jwt+https://127.0.0.1:{server.server_port}/openid/v1/jwks?{QUERY}"
+        api.url += f"&token_file={api.file}&ca={tmp_path}/ca.crt"
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield api
+        server.shutdown()
+
+
+def test_a_token_gives_its_subject_and_expiry(issuer):
+    key, end = rsa.generate_private_key(65537, 2048), int(time.time()) + 600
+    keys = {
+        "RS256": key,
+        "PS512": key,
+        "ES256": None,
+        "EdDSA": ed25519.Ed25519PrivateKey.generate(),
+    }
+    for algorithm, key in keys.items():
+        issuer.use_key("key", algorithm, key)
+        assert opened(issuer.url).verify(issuer.token(exp=end)) == Identity(POD, end)
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"iss": ISSUER[:-1]}, "another issuer"),
+        ({"aud": [ISSUER]}, "another audience"),
+        ({"seconds": -1}, "expired"),
+        ({"nbf": 2**40}, "not valid yet"),
+        *(({name: None}, "lacks") for name in ("iss", "aud", "sub", "exp")),
+        *(({"exp": each}, "malformed") for each in (float("inf"), float("nan"), "9" * 12, [])),
+        ({"sub": 7}, "malformed"),
+    ],
+)
+def test_wrong_claims_are_refused(issuer, changes, reason):
+    assert reason in refusal(opened(issuer.url), issuer.token(**changes))
+
+
+def test_the_clock_of_the_issuer_may_be_ahead(issuer):
+    soon = int(time.time()) + 50
+    assert opened(issuer.url).verify(issuer.token(iat=soon, nbf=soon)).name == POD
+
+
+@pytest.mark.parametrize(("algorithm", "key"), [("none", None), ("HS256", bytes(33))])
+def test_unsigned_and_symmetric_tokens_are_refused_also_with_a_listed_key(issuer, algorithm, key):
+    issuer.publish(issuer.jwk, {"kty": "oct", "kid": "shared", "k": "A" * 44, "alg": algorithm})
+    verifier = opened(issuer.url)
+    for key_id in ("shared", "first"):
+        token = jwt.encode(issuer.claims(), key, algorithm, {"kid": key_id})
+        assert "asymmetric" in refusal(verifier, token)
+    assert verifier.verify(issuer.token()).name == POD
+
+
+def test_the_signature_of_another_key_is_refused(issuer):
+    token = issuer.token()
+    issuer.use_key("first")
+    assert "wrong signature" in refusal(opened(issuer.url), token)
+
+
+@pytest.mark.parametrize(
+    "text", ["", "a.b.c", "é\ud800", "W10.e30.", pytest.param("W1tb" * 4000 + ".e30.", id="deep")]
+)
+def test_other_text_is_refused_without_being_quoted(issuer, text):
+    assert refusal(opened(issuer.url), text) == "the token is malformed"
+
+
+def test_the_only_usable_key_serves_a_token_without_a_key_id(issuer):
+    issuer.publish({"kty": "new"}, issuer.jwk | {"kid": "other", "use": "enc"}, issuer.jwk)
+    token = jwt.encode(issuer.claims(), issuer.key, issuer.algorithm)
+    assert opened(issuer.url).verify(token).name == POD
+
+
+def test_rotations_of_key_and_bearer_token_are_followed(issuer, api, clock):
+    verifier, old = opened(api.url), issuer.token()
+    assert api.count == 0
+    verifier.verify(old)
+    issuer.use_key("second")
+    api.bearer = "replaced"
+    api.file.write_text(api.bearer)
+    assert "not a public key" in refusal(verifier, issuer.token())
+    clock.now = 5
+    assert verifier.verify(issuer.token()).name == POD
+    assert "not a public key" in refusal(verifier, old)
+    assert api.count == 2
+
+
+def test_a_withdrawn_key_is_refused_after_five_minutes(issuer, clock):
+    verifier = opened(issuer.url)
+    verifier.verify(issuer.token())
+    issuer.publish()
+    clock.now = 300
+    assert "not a public key" in refusal(verifier, issuer.token())
+
+
+@pytest.mark.parametrize("status", [302, 403, 503])
+def test_known_keys_outlast_an_outage_and_others_are_no_refusal(issuer, api, clock, status):
+    verifier = opened(api.url)
+    verifier.verify(issuer.token())
+    api.status, clock.now = status, 300
+    assert verifier.verify(issuer.token()).name == POD
+    issuer.use_key("second")
+    with pytest.raises(OSError, match=f"HTTP status {status}"):
+        verifier.verify(issuer.token())
+    assert api.count == 2
+
+
+def test_other_logins_go_on_during_a_fetch(issuer, api, clock):
+    verifier, names = opened(api.url), []
+    verifier.verify(issuer.token())
+    clock.now = 300
+    api.before_reply = lambda: names.append(verifier.verify(issuer.token()).name)
+    verifier.verify(issuer.token())
+    assert names == [POD]
+
+
+def test_a_key_set_may_have_one_mebibyte(issuer, api):
+    text = issuer.keys_file.read_text().ljust(1 << 20)
+    issuer.keys_file.write_text(text)
+    assert opened(api.url).verify(issuer.token()).name == POD
+    for wrong, reason in [(text + " ", "larger than"), ("<html>", "Key Set"), ("{}", "Key Set")]:
+        issuer.keys_file.write_text(wrong)
+        with pytest.raises(OSError, match=reason):
+            opened(api.url).verify(issuer.token())
+
+
+def test_an_untrusted_host_gets_no_request(issuer, api):
+    with pytest.raises(OSError, match="CERTIFICATE_VERIFY_FAILED"):
+        opened(api.url.partition("&ca=")[0]).verify(issuer.token())
+    assert api.count == 0
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "jwt+https://127.0.0.1/keys?issuer=a",
+        "jwt+https://127.0.0.1/keys?issuer=&audience=a",
+        f"jwt+https://me:hunter2@127.0.0.1/keys?{QUERY}",
+        f"jwt+https://127.0.0.1/keys?{QUERY}&audience=other",
+        f"jwt+https://127.0.0.1/keys?{QUERY}&token=hunter2",
+        f"jwt+https://127.0.0.1/keys?{QUERY}&token_file=hunter2",
+        f"jwt+file://relative/keys?{QUERY}",
+        f"jwt+file:///missing/hunter2?{QUERY}",
+    ],
+)
+def test_an_invalid_url_is_refused_without_being_repeated(url):
+    with pytest.raises(ValueError, match=r"expected jwt|cannot be read") as raised:
+        opened(url)
+    assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.medium
+def test_a_server_finds_the_plugin_and_does_not_load_the_library():
+    command = [sys.executable, "-v", "-m", "vaylix_server", "plugins", "list"]
+    listed = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert "jwt (vaylix-jwt): in use" in listed.stdout
+    assert "import 'vaylix_jwt'" in listed.stderr
+    assert "import 'jwt" not in listed.stderr
