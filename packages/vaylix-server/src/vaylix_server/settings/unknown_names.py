@@ -25,6 +25,7 @@ _OTHER_NAMES: Final = (
     "runtime_uid",
     "source_password",
     "storage_key",
+    "token_file",
     "url",
 )
 _OTHER_PREFIXES: Final = (f"{_PREFIX}BENCH_", f"{_PREFIX}HEALTHCHECK_")
