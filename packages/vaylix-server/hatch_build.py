@@ -5,7 +5,7 @@ lists for mypyc. An editable installation gets the native modules only, beside t
 cannot be compiled is left out with a warning, since each package also works as plain Python.
 
     VAYLIX_BUILD=native               leave out mypyc; `python` leaves out all compiled code
-    VAYLIX_BUILD_CACHE=DIRECTORY      keep what was compiled, and use it for the same sources
+    VAYLIX_BUILD_CACHE=DIRECTORY      keep what was compiled, and use it for the same sources or C
     HATCH_BUILD_HOOK_ENABLE_MYPYC=1   fail instead of leaving something out
     CC, CFLAGS                        as usual; a level of optimization in CFLAGS counts
 
@@ -26,9 +26,12 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version as version_of
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 HOOK = Path(__file__).resolve()
 BUILDS = ("full", "native", "python")
@@ -155,9 +158,13 @@ def _remove_outdated(jobs: list[Job]) -> list[Job]:
 
 def _result(job: Job, work: Path) -> Path:
     """Return a folder with the modules of a job, from the cache if it has them."""
-    result = work / job.name
+    return _cached(job, work / job.name, lambda result: _run(job, result))
+
+
+def _cached(job: Job, result: Path, make: Callable[[Path], None]) -> Path:
+    """Fill and return `result`: from the cache if the job had the same inputs, else by `make`."""
     if not (cache := os.environ.get("VAYLIX_BUILD_CACHE")):
-        _run(job, result)
+        make(result)
         return result
     import fcntl
 
@@ -173,7 +180,7 @@ def _result(job: Job, work: Path) -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if entry.exists():
             return shutil.copytree(entry, result, copy_function=shutil.copy)
-        _run(job, result)
+        make(result)
         # An entry is incomplete only under this name, so an interruption leaves no broken one.
         unfinished = home / "unfinished"
         shutil.rmtree(unfinished, ignore_errors=True)
@@ -265,9 +272,16 @@ def _main(tool: str, name: str, result: str, *sources: str) -> None:
             _build([Extension("probe", [str(probe)])], "-O0", work, work)
         except Exception as error:  # noqa: BLE001 - setuptools has no stable class for these.
             sys.exit(f"there is no C compiler, or no header of this Python: {error}")
+        generated = work / "generated"
+        extensions = _generate_c(tool, name, list(sources), generated)
+        if tool == "cython":
+            _build(extensions, "-O3", Path(result), work)
+            return
+        # mypyc reads the types of all modules, but an edit of most of them leaves its C unchanged.
+        files = sorted(str(path.relative_to(generated)) for path in generated.rglob("*.[ch]"))
+        job = Job(tool, f"{name}-c", files, [generated])
         # The code of mypyc mostly calls the interpreter, and gains nothing from a higher level.
-        level = "-O3" if tool == "cython" else "-O2"
-        _build(_generate_c(tool, name, list(sources), work), level, Path(result), work)
+        _cached(job, Path(result), lambda folder: _build(extensions, "-O2", folder, work))
 
 
 if __name__ == "__main__":
