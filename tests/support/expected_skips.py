@@ -17,7 +17,8 @@ EXPECTED = [
     "this machine has no IPv6",
     "this shallow clone lacks the release",
 ]
-if os.environ.get("VAYLIX_PURE") == "1":
+# The session `no_compiler` sets CC.
+if os.environ.get("VAYLIX_PURE") == "1" or os.environ.get("CC") == "false":
     EXPECTED.append("VAYLIX_PURE is set")
 
 
