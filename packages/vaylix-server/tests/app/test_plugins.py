@@ -90,6 +90,12 @@ class Raising:
         raise RuntimeError("out of order")
 
 
+class Empty:
+    @hookimpl
+    def vaylix_ack_modes(self) -> list[AckMode]:
+        return []
+
+
 class Numbers:
     @hookimpl
     def vaylix_ack_modes(self) -> list[int]:
@@ -106,6 +112,8 @@ class Numbers:
         (Asynchronous, "must not be a coroutine function"),
         (Raising, "vaylix_ack_modes failed: RuntimeError: out of order"),
         (Numbers, "5 is not of type AckMode"),
+        (object, "it adds nothing"),
+        (Empty, "it adds nothing"),
     ],
 )
 def test_a_broken_plugin_is_skipped_and_named(load: Callable[[], object], problem: str) -> None:
@@ -118,6 +126,28 @@ def test_a_broken_plugin_is_skipped_and_named(load: Callable[[], object], proble
     assert info.problem is not None
     assert problem in info.problem
     assert info.distribution == "vaylix-bad"
+
+
+@pytest.mark.parametrize(
+    ("choice", "value"),
+    [
+        ("transport", "own"),
+        ("storage_backend", "own"),
+        ("ack_mode", "own"),
+        ("key_source", "own"),
+        ("data_engine", "own"),
+        ("wire_protocol", "own"),
+        ("backup_store", "s3://bucket"),
+        ("audit_sink", "own://"),
+        ("verifier", "own://"),
+        ("verifier", "jwt+file:///keys"),
+    ],
+)
+def test_the_choice_of_a_broken_plugin_gives_its_import_error(choice: str, value: str) -> None:
+    plugins = load_plugins(installed=lambda: [entry("s3", broken), entry("jwt", broken)])
+    with pytest.raises(SettingsError, match="ImportError: no module named nothing") as caught:
+        getattr(plugins, choice)(value)
+    assert "pip install" not in str(caught.value)
 
 
 def test_strict_makes_a_broken_plugin_fatal() -> None:

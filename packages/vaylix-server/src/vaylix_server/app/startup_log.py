@@ -136,14 +136,9 @@ def _warn_of_advertised_address(services: Services, listening: str) -> None:
 
 
 def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> None:
-    left_out = set()
-    for plugin in plugins.found:
-        if plugin.problem is not None:
-            left_out.add(plugin.name)
-            log.warning(
-                "server.startup",
-                f"plugin {plugin.name} of {plugin.distribution} is not in use: {plugin.problem}",
-            )
+    for problem in plugins.problems:
+        log.warning("server.startup", problem)
+    left_out = {plugin.name for plugin in plugins.found if plugin.problem is not None}
     for name in settings.disabled_plugins:
         if name not in left_out:
             log.warning(
