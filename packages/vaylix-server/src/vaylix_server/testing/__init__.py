@@ -1,6 +1,7 @@
 """Servers inside of tests: in the same process, or as a real process that can be killed."""
 
 from vaylix_server.testing._audit_sink_kit import AUDIT_SINK_CHECKS
+from vaylix_server.testing._authenticator_kit import AUTHENTICATOR_CHECKS, AuthenticatorUnderTest
 from vaylix_server.testing._backup_store_kit import BACKUP_STORE_CHECKS
 from vaylix_server.testing._cluster import ClusterProcesses
 from vaylix_server.testing._codec_kit import CODEC_CHECKS, CodecUnderTest
@@ -13,9 +14,11 @@ from vaylix_server.testing._witness import Witness
 
 __all__ = [
     "AUDIT_SINK_CHECKS",
+    "AUTHENTICATOR_CHECKS",
     "BACKUP_STORE_CHECKS",
     "CODEC_CHECKS",
     "ENGINE_CHECKS",
+    "AuthenticatorUnderTest",
     "ClusterProcesses",
     "CodecUnderTest",
     "EngineUnderTest",
