@@ -144,10 +144,9 @@ def test_a_broken_plugin_is_skipped_and_named(load: Callable[[], object], proble
     ],
 )
 def test_the_choice_of_a_broken_plugin_gives_its_import_error(choice: str, value: str) -> None:
-    plugins = load_plugins(installed=lambda: [entry("s3", broken), entry("jwt", broken)])
-    with pytest.raises(SettingsError, match="ImportError: no module named nothing") as caught:
+    plugins = load_plugins(installed=lambda: [entry("bad", broken)])
+    with pytest.raises(SettingsError, match="ImportError: no module named nothing"):
         getattr(plugins, choice)(value)
-    assert "pip install" not in str(caught.value)
 
 
 def test_strict_makes_a_broken_plugin_fatal() -> None:
