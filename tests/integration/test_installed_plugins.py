@@ -201,3 +201,11 @@ def test_an_ack_mode_that_raises_stops_the_server(tmp_path: Path) -> None:
             assert client.ask(vtp.Set(b"k", b"v")).code == "SRV-036"
         assert server.wait()[0] == 1
     assert any("ZeroDivisionError" in line for line in server.lines)
+
+
+@pytest.mark.parametrize("flag", ["--listen=bad=127.0.0.1:0", "--bad-mode=fast"])
+def test_a_flag_of_a_broken_plugin_gives_its_import_error(tmp_path: Path, flag: str) -> None:
+    environment = install(tmp_path, bad="import nothing_of_that_name")
+    code, errors = ServerProcess(tmp_path / "data", flag, environment=environment).wait()
+    assert code == 2
+    assert "No module named 'nothing_of_that_name'" in errors

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
-from vaylix_server.cli.protocol_flags import protocol_options
+from vaylix_server.cli.protocol_flags import plugin_problems, protocol_options
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import (
     Choice,
@@ -65,6 +65,12 @@ EPILOG = (
 )
 
 
+def _disabled_plugins(args: list[str]) -> str:
+    words = [part for arg in args for part in arg.split("=", 1)]
+    disabled = [value for flag, value in pairwise(words) if flag == "--disable-plugins"]
+    return ",".join(disabled) or os.environ.get("VAYLIX_DISABLE_PLUGINS", "")
+
+
 class ServerCommand(click.Group):
     """Flags of the server, or the name of a tool.
 
@@ -95,7 +101,12 @@ class ServerCommand(click.Group):
                     args[position], equals = "--ssl=true", "="
                 position += not option.is_flag and not equals
             position += 1
-        return super().parse_args(ctx, args)
+        disabled = _disabled_plugins(args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            error.message += "".join(f" ({problem})" for problem in plugin_problems(disabled))
+            raise
 
     def _add_protocol_options(self, args: list[str]) -> None:
         """Add the flags of plugins if one may be needed: for `--help`, or for an unknown flag."""
@@ -105,8 +116,7 @@ class ServerCommand(click.Group):
             return
         if all(word in known for word in words if word.startswith("--")):
             return
-        disabled = [value for flag, value in pairwise(words) if flag == "--disable-plugins"]
-        text = ",".join(disabled) or os.environ.get("VAYLIX_DISABLE_PLUGINS", "")
+        text = _disabled_plugins(args)
         self.params += [each for each in protocol_options(text) if each.opts[0] not in known]
 
     def invoke(self, ctx: click.Context) -> object:
