@@ -45,7 +45,7 @@ def test_a_transaction_keeps_no_copy_of_a_value_for_a_change_of_its_expiry(apply
     assert apply(c.DbSize(), now_ms=NOW + 6) + apply(c.DbSize(), now_ms=NOW + 7) == [8, 0]
 
 
-@pytest.mark.skipif(not IS_NATIVE, reason="only the native table changes a value in place")
+@pytest.mark.skipif(not IS_NATIVE, reason="no native table, or VAYLIX_PURE is set")
 def test_a_transaction_does_not_copy_a_value_to_change_a_part():
     keyspace = Keyspace(native=True)
     patches = (c.Append(b"k", b"x" * 20, 2**21), c.SetRange(b"k", b"y", 2**21, 5)) * 8
