@@ -64,6 +64,16 @@ async def test_a_write_behind_a_late_renewal_is_applied_once(
             assert await task == 1
 
 
+async def test_a_write_in_the_loop_turn_that_ends_an_idle_connection_is_applied(server, file, url):
+    async with await connect(url) as client:
+        # This blocks the loop of the client, so the end is read before the write is flushed.
+        server.on_its_loop(server.disconnect)
+        server.wait_for(server.departure())
+        rotate(server, file)
+        await asyncio.sleep(0)
+        assert await client.incr("n") == 1
+
+
 def test_a_refused_renewal_fails_no_call_and_is_repeated_with_backoff(
     server, file, url, monkeypatch
 ):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._aio.link import Link
 from vaylix_client._aio.pacing import HelloTimer, wait_for_turn
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._base.logins import IS_BACKGROUND, auth_of
+from vaylix_client._base.logins import IS_BACKGROUND, auth_of, is_logged_in
 from vaylix_client._base.platform import unix_family
 from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
@@ -32,7 +32,7 @@ from vaylix_client._connection.wire import (
     tls_context,
 )
 from vaylix_client.errors import ClientError
-from vaylix_protocol import Entries, Health, WhoAmI
+from vaylix_protocol import Health, WhoAmI
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -214,7 +214,7 @@ def _check(failure: Cause | None, settings: Settings) -> None:
 
 
 async def _log_in(link: Link, login: Credentials) -> None:
-    if login[1] is None and isinstance(await link.exchange(WhoAmI(), reads_only=True), Entries):
+    if login[1] is None and is_logged_in(login[0], await link.exchange(WhoAmI(), reads_only=True)):
         return
     auth = auth_of(login)
     outcome = await link.exchange(auth, reads_only=False)

@@ -114,7 +114,7 @@ class Link(asyncio.Protocol):
     @property
     def fails_over(self) -> bool:
         """Whether its failed calls may go on at a new connection."""
-        return self.recovers or (self._session.is_lost_at_renewal and self._pid == os.getpid())
+        return self.recovers or (self._session.may_have_expired and self._pid == os.getpid())
 
     @property
     def origin(self) -> Origin | None:

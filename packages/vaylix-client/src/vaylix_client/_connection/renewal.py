@@ -42,12 +42,12 @@ class Renewal:
         self._check_at = -inf
         self._retry_at = inf
         self._retry_seconds = _RETRY_SECONDS_MIN
-        self.needs_ping = self._is_in_transaction = False
+        self._needs_ping = self._is_in_transaction = False
 
     def question(self) -> Auth | Ping | None:
         """Return the request that has to be answered before the next one is sent, if any."""
-        if self.needs_ping:
-            self.needs_ping = False
+        if self._needs_ping:
+            self._needs_ping = False
             return Ping()
         if (now := self._now()) < self._check_at:
             return None
@@ -67,7 +67,7 @@ class Renewal:
             )
 
     def _on_login(self, auth: Auth, *, is_accepted: bool) -> None:
-        self.needs_ping = not self._is_in_transaction
+        self._needs_ping = not self._is_in_transaction
         if auth != self._latest:
             self._latest, self._retry_seconds = auth, _RETRY_SECONDS_MIN
         self._retry_at = inf if is_accepted else self._now() + self._retry_seconds

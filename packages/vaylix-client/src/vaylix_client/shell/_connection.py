@@ -9,7 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._base.logins import Credentials, Login, auth_of
+from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in
 from vaylix_client._base.secret_files import TokenFile
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import FAILURES, LEFT, Failover, is_redirected
@@ -37,7 +37,6 @@ from vaylix_protocol import (
     CountReply,
     DbSize,
     Discard,
-    Entries,
     ErrorCode,
     ErrorReply,
     Exec,
@@ -148,15 +147,13 @@ class ShellConnection:
         """Send the login, if there shall be one, and return its reply."""
         if self._login is None:
             return None
-        if self._ask is not None and self._settings.names_user:
-            self._ask_for_password(self._ask)
-        reply = self._send_login(self._login)
+        reply = self._send_login()
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
             # The default password was only a guess.
             self._screen.hint(DEFAULT_LOGIN_HINT)
             self._ask_for_password(self._ask)
-            reply = self._send_login(self._login)
+            reply = self._send_login()
         if isinstance(reply, ErrorReply):
             # The next connection must not repeat a password: failures lock the user out.
             if not isinstance(self._login[1], TokenFile):
@@ -166,13 +163,16 @@ class ShellConnection:
             self._status_of_node()
         return reply
 
-    def _send_login(self, login: Credentials) -> Reply:
-        if login[1] is None and isinstance(self.exchange(WhoAmI()), Entries):
+    def _send_login(self) -> Reply:
+        assert self._login is not None
+        if self._login[1] is None and is_logged_in(self._login[0], self.exchange(WhoAmI())):
             return Ok()
-        auth = auth_of(login)
+        if self._ask is not None and self._settings.names_user:
+            self._ask_for_password(self._ask)
+        auth = auth_of(self._login)
         reply = self._exchange(auth)
         if isinstance(reply, Ok):
-            self._note_login(login, auth)
+            self._note_login(self._login, auth)
         return reply
 
     def _note_login(self, login: Credentials, accepted: Auth) -> None:

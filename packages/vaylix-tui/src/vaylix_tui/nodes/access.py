@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 from urllib.parse import quote
 
 from vaylix_client import ConnectOptions, connect
-from vaylix_client.errors import AuthenticationError
+from vaylix_client.errors import AuthenticationError, ServerError
 from vaylix_client.hints import login_hint
 from vaylix_client.url import DEFAULT_PORT
 
@@ -37,6 +38,16 @@ class Login:
         self._password = password
         self._is_accepted = False
         self._lock = asyncio.Lock()
+
+    async def is_in_effect(self, client: Client) -> bool:
+        """Whether no password was given, and the client's certificate has logged the user in."""
+        if self.is_default or not self._password:
+            with suppress(ServerError):
+                if (await client.whoami()).get("username") == self.user or self.is_default:
+                    return True
+        if not self._password:
+            self.refusal = "no password was given"
+        return False
 
     async def use(self, client: Client) -> None:
         """Log a client in. Raise `AuthenticationError` if it is, or was, refused."""
@@ -82,22 +93,12 @@ class Access:
         client = await connect(_url(address), **cast("ConnectOptions", options))
         if self.login is not None:
             try:
-                may_skip = self.login.is_default and "client_cert" in self.options
-                if not (may_skip and await _is_logged_in(client)):
+                if not ("client_cert" in self.options and await self.login.is_in_effect(client)):
                     await self.login.use(client)
             except BaseException:
                 await client.close()
                 raise
         return client
-
-
-async def _is_logged_in(client: Client) -> bool:
-    """Whether the server has taken a user from the client certificate."""
-    try:
-        await client.whoami()
-    except AuthenticationError:
-        return False
-    return True
 
 
 def addresses_of(urls: Iterable[ConnectionUrl]) -> list[str]:

@@ -1,0 +1,228 @@
+"""Clients, shell and console without a password, on real servers."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import redis
+import trustme
+from click.testing import CliRunner
+
+from support.token_issuer import POD, TokenIssuer
+from vaylix_client import Pool, blocking, connect
+from vaylix_client.contexts import read_contexts
+from vaylix_client.errors import AuthenticationError
+from vaylix_client.shell import main
+from vaylix_server.testing import ClusterProcesses, ServerProcess
+from vaylix_tui.settings import resolve
+from vaylix_tui.testing import open_console
+
+LIFETIME_SECONDS = 4
+
+
+def create_user(url, name, method, password="secret"):
+    with blocking.connect(url, password=password) as admin:
+        admin.create_user(name, method)
+        admin.grant_role("admin", name)
+
+
+def url_of(*servers):
+    return "vaylix://" + ",".join("{}:{}".format(*server.address) for server in servers)
+
+
+@contextmanager
+def rotating(issuer):
+    """Replace the token each second. The event is set after three lifetimes."""
+    over, stop = threading.Event(), threading.Event()
+    end = time.monotonic() + 3 * LIFETIME_SECONDS
+
+    def rotate():
+        while not stop.wait(1):
+            issuer.project(LIFETIME_SECONDS)
+            if time.monotonic() > end:
+                over.set()
+
+    issuer.project(LIFETIME_SECONDS)
+    thread = threading.Thread(target=rotate)
+    thread.start()
+    try:
+        yield over
+    finally:
+        stop.set()
+        thread.join()
+
+
+@pytest.fixture
+def issuer(tmp_path):
+    return TokenIssuer(tmp_path)
+
+
+@pytest.fixture
+def server(issuer, tmp_path):
+    flags = (f"--authenticator={issuer.url}", "--password=secret", "--listen=resp=127.0.0.1:0")
+    with ServerProcess(tmp_path / "data", *flags) as server:
+        create_user(url_of(server), POD, "token")
+        yield server
+    # Every JWT begins with these letters.
+    assert "eyJ" not in "".join(server.lines) + (tmp_path / "data" / "audit.log").read_text()
+
+
+@pytest.fixture(params=["standalone", "cluster"])
+def url(request, issuer, tmp_path):
+    query = f"?token_file={issuer.token_file}"
+    if request.param == "standalone":
+        yield url_of(request.getfixturevalue("server")) + query
+        return
+    with ClusterProcesses(tmp_path, f"--authenticator={issuer.url}") as cluster:
+        cluster.wait_for_leader()
+        create_user(url_of(*cluster.nodes.values()), POD, "token")
+        yield url_of(*cluster.nodes.values()) + query
+
+
+def busy_blocking(url, over):
+    with blocking.connect(url) as client, blocking.Pool(url) as pool:
+        count = 0
+        while not over.is_set():
+            with client.transaction() as transaction:
+                transaction.incr("blocking")
+            count += 2
+            assert pool.incr("blocking") == count
+
+
+async def busy_asyncio(url, over):
+    async def count_up(client, key):
+        count = 0
+        while not over.is_set():
+            count += 1
+            assert await client.incr(key) == count
+
+    async with await connect(url) as client, Pool(url) as pool:
+        await asyncio.gather(
+            *(count_up(each, f"n{n}") for n, each in enumerate([client, pool] * 4))
+        )
+
+
+def idle_blocking(url, over):
+    with blocking.connect(url) as client, client.watch("a") as watch, client.lock("one", ttl=9):
+        next(watch)
+        with pytest.raises(TimeoutError):
+            watch.next(timeout=2 * LIFETIME_SECONDS)
+        over.wait()
+        client.set("a", "new")
+        assert next(watch).value == b"new"
+
+
+async def idle_asyncio(url, over):
+    async def wait_for_lock():
+        async with await connect(url) as other, other.lock("two"):
+            await other.set("b", "new")
+
+    async with await connect(url) as client, client.watch("b") as watch:
+        await anext(watch)
+        async with client.lock("two", ttl=18):
+            waiting = asyncio.gather(anext(watch), wait_for_lock())
+            await asyncio.to_thread(over.wait)
+        assert (await waiting)[0].value == b"new"
+
+
+def idle_shell(url, over):
+    command = [Path(sys.executable).with_name("vaylix-client"), "--url", url, "--quiet"]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as shell:
+
+        def ask(line):
+            print(line, file=shell.stdin, flush=True)
+            return shell.stdout.readline().strip()
+
+        assert ask("multi") == "OK"
+        # The next line renews the login inside the transaction.
+        time.sleep(1.5)
+        assert [ask("incr shell"), ask("discard"), ask("incr shell")] == ["QUEUED", "OK", "1"]
+        time.sleep(LIFETIME_SECONDS)
+        over.wait()
+        assert ask("incr shell") == "2"
+
+
+@pytest.mark.long
+def test_no_client_sees_an_error_across_expiries(issuer, url):
+    with rotating(issuer) as over, ThreadPoolExecutor(5) as threads:
+        runs = [
+            threads.submit(run, url, over) for run in (busy_blocking, idle_blocking, idle_shell)
+        ]
+        runs += [
+            threads.submit(asyncio.run, run(url, over)) for run in (busy_asyncio, idle_asyncio)
+        ]
+        for run in runs:
+            run.result()
+
+
+@pytest.mark.long
+def test_redis_py_gets_new_tokens_from_its_credential_provider(issuer, server):
+    tokens = []
+
+    class FromFile(redis.CredentialProvider):
+        def get_credentials(self):
+            tokens.append(issuer.token_file.read_text())
+            return POD, tokens[-1]
+
+    client = redis.Redis(*server.address_of("resp"), credential_provider=FromFile())
+    with rotating(issuer) as over, client:
+        count = 0
+        while not over.is_set():
+            count += 1
+            assert client.incr("n") == count
+    assert len(set(tokens)) > 1
+
+
+@pytest.mark.medium
+def test_the_console_logs_in_once_a_refused_token_is_replaced(issuer, server):
+    settings = resolve([url_of(server)], {}, read_contexts, token_file=str(issuer.token_file))
+
+    async def look():
+        async with open_console(settings) as driver:
+            await driver.see("authentication failed", seconds=60)
+            issuer.project()
+            await driver.press("r")
+            await driver.see(POD, seconds=60)
+
+    issuer.project(aud="other")
+    asyncio.run(look())
+
+
+@pytest.mark.medium
+def test_a_certificate_gives_its_user_and_else_the_default_login_stays(tmp_path):
+    authority, ca, own = trustme.CA(), tmp_path / "ca", tmp_path / "node"
+    authority.cert_pem.write_to_path(ca)
+    for name in ("node", "webshop"):
+        issued = authority.issue_cert("127.0.0.1", common_name=name)
+        issued.private_key_and_cert_chain_pem.write_to_path(tmp_path / name)
+
+    async def check(url, user):
+        async with await connect(url) as client:
+            assert (await client.whoami())["username"] == user
+        with blocking.Pool(url) as pool:
+            assert pool.whoami()["username"] == user
+        assert user in CliRunner().invoke(main, ["--url", url, "whoami"]).stdout
+        async with open_console(resolve([url], {}, read_contexts)) as driver:
+            await driver.see("One node, ready", seconds=60)
+            assert driver.console.fleet.user == user
+
+    flags = ("--ssl", f"--tls-cert={own}", f"--tls-key={own}", f"--tls-client-ca={ca}")
+    with ServerProcess(tmp_path / "data", *flags, "--tls-client-user=cn") as server:
+        pem = tmp_path / "webshop"
+        url = f"{url_of(server)}?ssl=true&ca_cert={ca}&client_cert={pem}&client_key={pem}"
+        asyncio.run(check(url, "vaylix"))
+        create_user(url, "webshop", "certificate", password="vaylix")
+        asyncio.run(check(url, "webshop"))
+        asyncio.run(check(url.replace("//", "//webshop@", 1), "webshop"))
+        with blocking.connect(url, user="vaylix") as client:
+            assert client.whoami()["username"] == "vaylix"
+        with pytest.raises(AuthenticationError):
+            blocking.connect(url, user="other")
