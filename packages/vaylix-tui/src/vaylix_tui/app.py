@@ -130,7 +130,8 @@ class Console(App[None]):
     async def on_mount(self) -> None:
         """Start polling, and show the first screen."""
         login = self.fleet.access.login
-        if self.settings.password is None and login is not None:
+        has_certificate = "client_cert" in self.settings.options
+        if self.settings.password is None and login is not None and not has_certificate:
             login.refusal = "no password was given"
         elif login is not None:
             login.is_default = self.settings.is_default_password
