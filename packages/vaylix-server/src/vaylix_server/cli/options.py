@@ -105,7 +105,9 @@ class ServerCommand(click.Group):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
-            error.message += "".join(f" ({problem})" for problem in plugin_problems(disabled))
+            if problems := plugin_problems(disabled):
+                text = "\n".join([error.format_message(), *problems])
+                raise click.UsageError(text, ctx) from None
             raise
 
     def _add_protocol_options(self, args: list[str]) -> None:
