@@ -91,8 +91,8 @@ def test_rsyslog_gets_every_record_although_both_sides_are_killed(tmp_path, sche
     (last,) = read_records(data / "audit.log", count=1)
     for name in FORMATS:
         result = vaylix("audit", "verify", tmp_path / name)
-        assert result.returncode == 0, result.stderr
-        assert result.stdout.split() == [
+        assert result.code == 0, result.err
+        assert result.out.split() == [
             f"log={json.loads(cursor.read_text())['log_id']}",
             f"records={last.sequence}",
             "first_sequence=1",

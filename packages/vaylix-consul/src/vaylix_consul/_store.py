@@ -137,6 +137,10 @@ class Store:
         if not self.permits(permission, prefix):
             raise _denied(f"{permission} on {prefix.decode()}*")
 
+    def audit_clear(self) -> None:
+        """Audit that the request deletes all keys."""
+        self.context.status.audit_clear(self._client, "CLEAR")
+
     async def attempt(self, work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
         """Return `work(self, *arguments)`; repeat it after a conflict, or with more memory."""
         while True:

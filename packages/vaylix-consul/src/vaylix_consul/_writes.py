@@ -48,6 +48,8 @@ async def delete(store: Store, key: bytes, query: dict[str, str], _body: bytes) 
     if operation.verb is not Verb.DELETE_TREE:
         return await _write(store, operation)
     await _admit(store, operation, reveals_key=True)
+    if not key:
+        store.audit_clear()
     after = None
     while after := await store.attempt(_delete_page, key, after):
         pass
@@ -66,6 +68,8 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
     if evaluation.failures:
         errors = [{"OpIndex": at, "What": each.text} for at, each in evaluation.failures.items()]
         return json_response({"Results": None, "Errors": errors}, 409)
+    if any(not each.key and each.verb is Verb.DELETE_TREE for each in operations):
+        store.audit_clear()
     return json_response({"Results": evaluation.shown_results(revision), "Errors": None})
 
 

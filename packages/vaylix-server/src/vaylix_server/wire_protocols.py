@@ -473,6 +473,9 @@ class ServerStatus:
         """Do as `Client.record` for a command that the audit log shows as `not_found`."""
         client.record(name)
 
+    def audit_clear(self, client: Client, name: str) -> None:
+        """Audit that a command deletes all keys without a CLEAR. Metrics do not count this."""
+
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
         """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
         return False

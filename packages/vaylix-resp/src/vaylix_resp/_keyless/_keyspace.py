@@ -207,6 +207,8 @@ def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
     # Maintenance refuses FLUSHDB also if there is nothing to delete.
     elif (refusal := connection.client.refusal(vtp.Del((prefix,)))) is not None:
         raise error_of(refusal)
+    elif not connection.settings.audit_commands:
+        connection.status.audit_clear(connection.client, "FLUSHDB")
     return (yield from _delete_pages(connection))
 
 

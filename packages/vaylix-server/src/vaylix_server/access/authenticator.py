@@ -27,12 +27,13 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import proofs
 from vaylix_server.access.passwords import DUMMY_HASH, verify_password
+from vaylix_server.access.unknown_users import NameMask
 from vaylix_server.access.verified_passwords import VerifiedPasswords
 from vaylix_server.interfaces import Identity
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from concurrent.futures import Future
 
     from vaylix_server.access import AccessState
@@ -87,6 +88,7 @@ class Authenticator:
         log: EventLog,
         now_ms: Callable[[], int],
         tokens: TokenChecks | None = None,
+        configured_passwords: Iterable[str] = (),
     ) -> None:
         self._loop = loop
         self._tokens = tokens
@@ -95,6 +97,7 @@ class Authenticator:
         self._metrics = metrics
         self._log = log
         self._now_ms = now_ms
+        self._mask = NameMask(configured_passwords)
         # Returns the answer to every login while the users are not known.
         self.find_refusal: Callable[[], ErrorReply | None] = lambda: None
         self._waiting: deque[_Check] = deque()
@@ -189,13 +192,21 @@ class Authenticator:
         """Return how many records are locked now."""
         return self._lockouts.active_count(self._now_ms())
 
+    def shown_name(self, username: str) -> str:
+        """Return a name from a client as logs and listings may show it."""
+        return self._mask.apply(username) if self._access.user(username) is None else username
+
     def locks(self) -> list[tuple[str, str, int]]:
         """Return user name, address and seconds left of each lock; no address means any."""
-        return self._lockouts.locks(self._now_ms())
+        locks = self._lockouts.locks(self._now_ms())
+        return [(self.shown_name(name), address, seconds) for name, address, seconds in locks]
 
     def unlock(self, username: str) -> int:
         """Forget all failures of a user; return how many locks that ended."""
-        return self._lockouts.unlock(username, self._now_ms())
+        now_ms = self._now_ms()
+        locked = {name for name, _, _ in self._lockouts.locks(now_ms)}
+        names = {username, *(name for name in locked if self.shown_name(name) == username)}
+        return sum(self._lockouts.unlock(name, now_ms) for name in names)
 
     def close(self) -> None:
         """Wait for the checks under way, drop those in the queue, and stop the threads."""
@@ -295,7 +306,8 @@ class Authenticator:
             end = datetime.now(UTC) + timedelta(seconds=self._lockouts.policy.lockout_seconds)
             self._log.warning(
                 "server.security",
-                f"user {username} is locked out from {locked} until {end:%Y-%m-%d %H:%M:%S} UTC: "
+                f"user {self.shown_name(username)} is locked out from {locked} "
+                f"until {end:%Y-%m-%d %H:%M:%S} UTC: "
                 f"too many failed logins, the last from {address}",
             )
         return error_reply(ErrorCode.AUTH_FAILED)

@@ -100,6 +100,10 @@ class LiveStatus(ServerStatus):
         """See `ServerStatus`."""
         cast("CodecClient", client).record(name, is_miss=True)
 
+    def audit_clear(self, client: Client, name: str) -> None:
+        """See `ServerStatus`."""
+        cast("CodecClient", client).audit_clear(name)
+
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
         if self._services.settings.disable_auth:

@@ -63,7 +63,8 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     count = services.authenticator.unlock(command.username)
     if services.cluster is not None:
         count += services.cluster.unlock_peers(command.username)
-    services.log.info("server.security", f"{caller.actor} unlocked {command.username}")
+    name = services.authenticator.shown_name(command.username)
+    services.log.info("server.security", f"{caller.actor} unlocked {name}")
     return vtp.CountReply(count)
 
 
