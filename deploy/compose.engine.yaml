@@ -19,6 +19,8 @@ services:
       VAYLIX_DATA_ENGINE: postgres
       VAYLIX_DATA_ENGINE_URL: postgresql://vaylix@database/vaylix
       VAYLIX_SHARE_USERS: "true"
+      # Audit records outlast a server with a remote logging driver, or with syslog+tls://HOST.
+      VAYLIX_AUDIT_SINK: stdout
       VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:?give the administrator a password}
       PGPASSWORD: ${DATABASE_PASSWORD:?give the database a password}
     ports: ["127.0.0.1::9173"]

@@ -13,6 +13,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
+from support.plugin_examples import example_with
 from vaylix_audit import finished_logs, verify_copy
 from vaylix_server import PluginError, Settings, SettingsError, compose, hookimpl
 from vaylix_server.app.plugins import load_plugins
@@ -20,7 +21,7 @@ from vaylix_server.audit import follower, trail
 from vaylix_server.builtin import audit_sinks
 from vaylix_server.cli.command import root_command
 from vaylix_server.interfaces import AuditScheme
-from vaylix_server.testing import AUDIT_SINK_CHECKS, ServerProcess, serve_in_memory
+from vaylix_server.testing import AUDIT_SINK_CHECKS, MemoryEngine, ServerProcess, serve_in_memory
 
 SETTINGS = Settings(
     audit_sink="fake://a",
@@ -72,15 +73,18 @@ def own_lines(home):
 
 
 async def run(home, sink, **settings):
-    async with serve_in_memory(home, replace(SETTINGS, **settings), extra_plugins=[sink]) as server:
+    async with serve_in_memory(
+        home, replace(SETTINGS, **settings), extra_plugins=[sink, MemoryEngine()]
+    ) as server:
         await (await server.login()).ask_all([vtp.Get(b"k")] * 18)
     return server.output.getvalue()
 
 
-async def test_records_outlast_failures_restarts_and_rotations(tmp_path):
+@pytest.mark.parametrize("engine", [{}, {"data_engine": "in-memory", "data_engine_url": "unused"}])
+async def test_records_outlast_failures_restarts_and_rotations(tmp_path, engine):
     sink = Sink()
     for sink.capacity in (100, 0, 100):
-        output = await run(tmp_path, sink)
+        output = await run(tmp_path, sink, **engine)
         assert ("may lack 20 records" in output) == (sink.capacity == 0)
     assert sink.lines == own_lines(tmp_path)
     assert (len(sink.lines), len(sink.log_ids)) == (60, 1)
@@ -209,6 +213,12 @@ def test_the_checks_pass_syslog_and_fail_a_sink_that_loses_records(check, syslog
     assert messages[0].startswith(b"<86>1 2023-11-14T22:13:20.000Z ")
     with pytest.raises(AssertionError, match="missing"):
         check(sink := Sink(), lambda: sink.lines[:-1])
+
+
+@pytest.mark.parametrize("check", AUDIT_SINK_CHECKS)
+def test_the_example_of_the_manual_passes_the_checks(check, tmp_path):
+    sink = load_plugins(extra=[example_with("FileSink")]).audit_sink(f"file://{tmp_path}")
+    check(sink, lambda: next(tmp_path.iterdir()).read_bytes().splitlines())
 
 
 def test_syslog_does_not_confirm_records_that_only_the_kernel_has(monkeypatch):
