@@ -140,14 +140,14 @@ def _show(
 
 
 def _users(state: AccessState, _command: vtp.Command) -> Reply:
-    return _entries(
-        (
-            name,
-            f"roles={','.join(sorted(user.roles))} disabled={str(user.disabled).lower()}"
-            + (f" login={method}" if (method := proofs.method_in(user.password_hash)) else ""),
-        )
-        for name, user in sorted(state.users.items())
-    )
+    return _entries((name, _described(user)) for name, user in sorted(state.users.items()))
+
+
+def _described(user: access.User) -> str:
+    text = f"roles={','.join(sorted(user.roles))} disabled={str(user.disabled).lower()}"
+    # The method comes first, since consoles read the roles up to the last space.
+    method = proofs.method_in(user.password_hash)
+    return text if method is None else f"login={method} {text}"
 
 
 def _roles(state: AccessState, _command: vtp.Command) -> Reply:
