@@ -21,6 +21,7 @@ import vaylix_protocol as vtp
 from compat.record import export, git
 from support.compared_nodes import wait_for_agreement
 from support.exhaustive import exhaustive
+from support.logins import NEW_USERS, Issuer
 from support.processes import logged
 from vaylix_client.blocking import connect
 from vaylix_protocol.hashes import KIND, encode_hash
@@ -505,3 +506,33 @@ def test_a_release_never_takes_a_hash_for_a_string(
         (file := tmp_path / "keys.jsonl").write_text('{"key":"h","value":"text"}\n')
         assert b"Would import 1 key" in run(*shell, "import", "--dry-run", str(file))
         run(BESIDE_HASHES, url, chunk.hex())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", ["66e35406176b6a485d0729cafb63efd58b9389ce"], ids=["66e3540"])
+def test_an_old_leader_keeps_users_without_passwords(release: Path, tmp_path: Path) -> None:
+    issuer, ports = Issuer(tmp_path), dict(zip(NAMES, free_ports(3), strict=True))
+    node, tls = issuer.certificate("db1"), issuer.context("db1")
+    flags = ("--ssl", f"--tls-cert={node}", f"--tls-key={node}", f"--tls-client-ca={issuer.ca}")
+    old = ClusterProcesses(tmp_path, *flags, ports=ports, tls=tls, wrapper=wrapper_of(release))
+    new = ClusterProcesses(tmp_path, *flags, "--follower-mode=serve", ports=ports, tls=tls)
+    with old, ExitStack() as stack:
+        stack.push(new)
+        leader = old.wait_for_leader()
+        name = next(each for each in NAMES if each != leader)
+        old.wait_until_current(name)
+        # The second round follows a rollback.
+        for users in (NEW_USERS, []):
+            assert old.nodes.pop(name).stop() == 0
+            new.start(name, "--tls-client-user=cn").wait_until_listening()
+            new.wait_until_current(name)
+            with new.admin(name) as admin:
+                assert admin.ask_all(users) == [vtp.Ok()] * len(users)
+            with SocketClient(new.nodes[name].address, tls=issuer.context("web")) as web:
+                assert web.ask(vtp.Set(b"shop/a", b"1")) == vtp.Ok()
+            assert new.nodes.pop(name).stop() == 0
+            old.start(name).wait_until_listening()
+            old.wait_until_current(name)
+            with old.admin(name) as admin:
+                for login in (vtp.Auth("web", "certificate"), vtp.Auth("pod", "token")):
+                    assert admin.ask(login).code == vtp.ErrorCode.AUTH_FAILED.code

@@ -440,6 +440,38 @@ def encrypt(recipe: Recipe) -> None:
         client.login(password=PASSWORD)
 
 
+def rotate_password(recipe: Recipe) -> None:
+    write = vtp.Set(b"shop/a", b"1")
+    with (
+        recipe.run(ServerProcess(recipe.path(DATA))) as server,
+        server.client() as old,
+        server.client() as new,
+    ):
+        recipe.commands(recipe.text_of("Permissions"))
+        assert set(recipe.ask()) == {"OK"}
+        old.login("web", "change me 12345")
+        new.login("web2", "change me 67890")
+        assert old.ask(write) == new.ask(write) == vtp.Ok()
+        assert recipe.ask() == ["OK"]
+        assert (old.ask(write).code, new.ask(write)) == ("SRV-007", vtp.Ok())
+
+
+def log_in_by_certificate(recipe: Recipe) -> None:
+    with recipe.run(ServerProcess(recipe.path(DATA))):
+        recipe.commands(recipe.text_of("Permissions"))
+        assert set(recipe.ask()) == {"OK"}
+    recipe.write_password()
+    authority, issue, copy, start, _ = steps_by_section()["Encryption on the wire"]
+    for_client = issue.text.replace("CN=db1", "CN=jobs").replace("server.", "jobs.")
+    made = recipe.script(recipe.local(authority.text + issue.text + copy.text + for_client))
+    assert made.returncode == 0, made.stderr
+    page = (ROOT / "docs/guide/security.md").read_text(encoding="utf-8")
+    (flags,) = re.findall(r"Add `(--tls-client-ca .*?)`", page)
+    recipe.steps.appendleft(Step("server", f"{start.text} {flags}"))
+    with recipe.serve():
+        assert "username=jobs" in recipe.sh().stdout
+
+
 def verify(recipe: Recipe) -> None:
     segment = newest_segment(recipe)
     whole, before = segment.read_bytes(), contents(recipe.path(DATA))
@@ -690,6 +722,8 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Monitoring": monitor,
     "The password of the administrator": set_password,
     "Encryption on the wire": encrypt,
+    "Rotate a password": rotate_password,
+    "Log in by certificate": log_in_by_certificate,
     "Keys": keep_keys,
     "A key in a variable": keep_key_in_a_variable,
     **CLUSTER_SCENARIOS,

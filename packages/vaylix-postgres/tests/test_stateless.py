@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.engine_faults import PASSWORD, replace_servers
+from support.logins import Issuer
 from vaylix_server import Settings
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import serve_in_memory
@@ -77,6 +78,24 @@ async def test_a_dump_restores_keys_and_users_and_tokens_grow(postgres, sharing,
         assert (await admin.ask(READ)).items == read.items
         await change(await server.login("app", PASSWORD), SET)
         assert (await admin.ask(READ)).items[0].revision > latest.items[0].revision
+
+
+@pytest.mark.medium
+async def test_users_without_passwords_are_shared_and_restored(postgres, sharing, tmp_path):
+    issuer, url = Issuer(tmp_path), sharing.data_engine_url
+    web, pod = issuer.context("web"), ("pod", issuer.token())
+
+    def serve(name, url):
+        engine = {"data_engine": "postgres", "data_engine_url": url, "share_users": True}
+        return issuer.serve(name, creates_users=name == "a", listen="resp=127.0.0.1:0", **engine)
+
+    async with serve("a", url) as a, serve("b", url) as b:
+        assert await b.writable(web) == await b.writable(login=pod) == ["vtp2", "resp"]
+        copy = await asyncio.to_thread(postgres.restored_copy, url)
+        await a.change(vtp.DropUser("web"), vtp.DropUser("pod"))
+        assert await b.writable(web) == await b.writable(login=pod) == []
+    async with serve("c", copy) as c:
+        assert await c.writable(web) == await c.writable(login=pod) == ["vtp2", "resp"]
 
 
 @pytest.mark.medium

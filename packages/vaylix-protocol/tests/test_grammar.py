@@ -466,3 +466,16 @@ def test_control_characters_are_escaped_as_json_does() -> None:
     )
     table = format_reply(Entries(((b"k", b"a\nb"),)), OutputMode.TABLE)
     assert table.split("\n")[2].rstrip() == "k   | a\\nb"
+
+
+@pytest.mark.parametrize("verb", ["create", "alter"])
+@pytest.mark.parametrize("method", ["certificate", "token"])
+def test_a_login_method_stands_in_place_of_the_password(verb: str, method: str) -> None:
+    start = f"{verb} user Web"
+    same = parse_command(f"{start} password {method}")
+    assert parse_command(f"{start} WITH {method.upper()}") == same
+    assert completions(f"{start} w") == ("with",)
+    assert completions(f"{start} with {method[0]}") == (method,)
+    assert f"with {method}" in help_text(f"{verb} user")
+    with pytest.raises(CommandError, match=r"with <certificate\|token>"):
+        parse_command(f"{start} with {method}s")

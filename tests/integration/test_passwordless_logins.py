@@ -1,0 +1,357 @@
+"""Logins by client certificate and by token, on all three ports."""
+
+import asyncio
+import hashlib
+import json
+import secrets
+import shutil
+import subprocess
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.backup_site import health
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from support.local_cluster import LocalCluster, until
+from support.logins import NEW_USERS, PASSWORD, PORTS, SPIFFE
+from support.logins import issuer as issuer  # noqa: PLC0414 - a fixture
+from support.plugin_examples import example_with
+from vaylix_server.access import tokens
+from vaylix_server.errors import PluginError, SettingsError
+from vaylix_server.interfaces import Identity
+from vaylix_server.testing import AUTHENTICATOR_CHECKS, AuthenticatorUnderTest
+
+OK, SET = vtp.Ok(), vtp.Set(b"shop/a", b"1")
+FAILED, REQUIRED = vtp.ErrorCode.AUTH_FAILED.code, vtp.ErrorCode.AUTH_REQUIRED.code
+
+
+@pytest.mark.medium
+async def test_a_certificate_gives_the_rights_of_its_user(issuer):
+    web = issuer.context("web")
+    async with issuer.serve() as server:
+        assert await server.writable(web) == PORTS
+        assert await server.writable(web, ("web", "anything")) == PORTS
+        assert await server.writable(web, key="other") == []
+        assert await server.writable(web, ("vaylix", PASSWORD), key="other") == PORTS
+        client = await server.connect("resp", web)
+        assert await client.ask(["SET", "shop/large", bytes(100_000)]) == "OK"
+        users = dict((await server.admin.ask(vtp.ShowUsers())).pairs)
+        assert users[b"web"] == b"login=certificate roles=shop disabled=false"
+    assert server.audited_logins()[1] == {
+        "result": "ok",
+        "username": "web",
+        "method": "certificate",
+    }
+
+
+@pytest.mark.medium
+async def test_a_proof_reaches_only_a_user_of_its_method(issuer):
+    async with issuer.serve(auth_failure_limit=1) as server:
+        for names in (["vaylix"], ["ann"], ["pod"], ["WEB"], ["web", SPIFFE], []):
+            assert await server.writable(issuer.context(*names)) == [], names
+        assert await server.writable(issuer.context("vaylix"), ("vaylix", "")) == []
+        assert await server.writable(issuer.context(SPIFFE), ("web", "certificate")) == []
+        assert await server.writable(login=("ann", issuer.token("ann"))) == []
+        assert issuer.seen == []
+        for name in ("vaylix", "ann", "web", "nobody"):
+            http = await server.connect("consul")
+            assert await http.status("PUT", "shop/a", issuer.token(name)) in (403, 429)
+        await server.change(vtp.CreateUser("job", "token"))
+        for token in ("token", issuer.token("job"), issuer.token(seconds=-1)):
+            assert await server.writable(login=("pod", token)) == []
+
+
+@pytest.mark.medium
+async def test_a_certificate_can_name_its_user_by_one_uri(issuer):
+    async with issuer.serve(tls_client_user="uri") as server:
+        assert await server.writable(issuer.context(uris=[SPIFFE])) == PORTS
+        assert await server.writable(issuer.context("web")) == []
+        assert await server.writable(issuer.context(uris=[SPIFFE, SPIFFE + "2"])) == []
+
+
+@pytest.mark.medium
+async def test_without_the_flags_no_proof_logs_in(issuer):
+    async with issuer.serve(tls_client_user=None, authenticator=None) as server:
+        assert await server.writable(issuer.context("web")) == []
+        assert (await server.admin.ask(vtp.Auth("pod", issuer.token()))).code == FAILED
+    assert server.audited_logins()[-1]["reason"] == "this server has no --authenticator"
+
+
+@pytest.mark.medium
+async def test_each_user_but_the_administrator_can_change_its_method(issuer):
+    async with issuer.serve() as server:
+        refusal = await server.admin.ask(vtp.AlterUserPassword("vaylix", "certificate"))
+        assert "the administrator needs a password" in refusal.message
+        ann = await server.login("ann", PASSWORD)
+        await server.change(vtp.AlterUserPassword("ann", "token"))
+        assert (await ann.ask(vtp.Auth("ann", PASSWORD))).code == FAILED
+        assert await server.writable(login=("ann", issuer.token("ann"))) == PORTS
+        await server.change(vtp.AlterUserPassword("web", PASSWORD))
+        assert await server.writable(issuer.context("web")) == []
+
+
+@pytest.mark.medium
+async def test_a_request_without_a_token_and_reset_return_to_the_certificate(issuer):
+    web, admin = issuer.context("web"), f"vaylix:{PASSWORD}"
+    async with issuer.serve() as server:
+        for tls, status in ((web, 200), (None, 403)):
+            http = await server.connect("consul", tls)
+            assert await http.status("PUT", "other", admin) == 200
+            assert await http.status("PUT", "shop/a") == status
+        http = await server.connect("consul", web)
+        statuses = [await http.status("GET", "other", token) for token in (admin, "") * 2]
+        assert statuses == [200, 403] * 2
+        redis = await server.connect("resp", web)
+        replies = await redis.ask_all(f"AUTH {PASSWORD}", "RESET", "SET shop/a 1", "GET other")
+        assert (replies[:3], replies[3].word) == (["OK", "RESET", "OK"], "NOPERM")
+
+
+@pytest.mark.medium
+async def test_a_connection_gets_a_user_that_arrives_later_until_it_is_dropped(issuer):
+    async with issuer.serve(creates_users=False) as server:
+        own, redis, http = [await server.connect(name, issuer.context("web")) for name in PORTS]
+        assert (await own.ask(SET)).code == REQUIRED
+        assert (await redis.ask("GET shop/a")).word == "NOAUTH"
+        await server.change(*NEW_USERS)
+        assert await own.ask(SET) == OK
+        assert await redis.ask_all("MULTI", "GET shop/a", "EXEC") == ["OK", "QUEUED", [b"1"]]
+        assert await redis.ask(["SET", "shop/large", bytes(100_000)]) == "OK"
+        assert await http.status("PUT", "shop/a") == 200
+        await server.change(vtp.DropUser("web"), vtp.CreateUser("web", "certificate"))
+        assert (await own.ask(SET)).code == REQUIRED
+
+
+@pytest.mark.medium
+async def test_failed_proofs_count_but_lock_no_valid_one_out(issuer):
+    async with issuer.serve(auth_failure_limit=1) as server:
+        for user in ("web", "pod"):
+            replies = await server.admin.ask_all([vtp.Auth(user, "wrong")] * 2)
+            assert [reply.code for reply in replies] == [FAILED, vtp.ErrorCode.LOCKED_OUT.code]
+        assert await server.writable(issuer.context("web"), ("web", "")) == PORTS
+        assert await server.writable(login=("pod", issuer.token())) == PORTS
+
+
+@pytest.mark.medium
+async def test_a_token_without_a_user_serves_http_and_does_not_lock_the_administrator_out(issuer):
+    async with issuer.serve(auth_failure_limit=1) as server:
+        redis, http = await server.connect("resp"), await server.connect("consul")
+        assert (await redis.ask(["AUTH", issuer.token()])).word == "WRONGPASS"
+        assert await redis.ask(["AUTH", PASSWORD]) == "OK"
+        assert await http.status("PUT", "shop/a", issuer.token()) == 200
+    assert server.audited_logins()[-1] == {"result": "ok", "username": "pod", "method": "token"}
+
+
+@pytest.mark.medium
+async def test_a_connection_ends_with_its_proof_unless_it_is_renewed(issuer):
+    async with issuer.serve() as server:
+        await server.login("ann", PASSWORD)
+        brief, tls = issuer.token(seconds=2), issuer.context("web", seconds=3)
+        own, redis, http = [await server.connect(name, tls) for name in PORTS]
+        renewed, switched, refused = [await server.login("pod", brief) for _ in range(3)]
+        assert await renewed.ask(vtp.Auth("pod", issuer.token(seconds=float("inf")))) == OK
+        assert await switched.ask(vtp.Auth("ann", PASSWORD)) == OK
+        assert (await refused.ask(vtp.Auth("pod", "wrong"))).code == FAILED
+        own.send(vtp.Wait(50_000, (vtp.Selector(b"shop/none", vtp.Tag(0, 0)),)))
+        assert await redis.reader.read() == await http.reader.read() == b""
+        await own.receive()
+        await asyncio.gather(own.closed.wait(), refused.closed.wait())
+        assert await renewed.ask(SET) == await switched.ask(SET) == OK
+
+
+async def check_renewals(server, issuer):
+    client, login = await server.login("pod", issuer.token()), vtp.Auth("pod", issuer.token())
+    await client.ask(vtp.Del((b"shop/n",)))
+    add = vtp.Incr(b"shop/n")
+    replies = await client.ask_all([add, login, add, vtp.Auth("pod", "wrong"), add])
+    assert replies[::2] == [vtp.Integer(count) for count in (1, 2, 3)]
+    assert (replies[1], replies[3].code) == (OK, FAILED)
+    wait = vtp.Wait(50_000, (vtp.Selector(b"shop/none", vtp.Tag(0, 0)),))
+    replies = await client.ask_all([wait, login, vtp.Multi(), add, login, vtp.Exec()])
+    assert not [reply for reply in replies if isinstance(reply, vtp.ErrorReply)]
+    redis, auth = await server.connect("resp"), f"AUTH pod {issuer.token()}"
+    replies = await redis.ask_all(
+        auth, "INCR shop/n", auth, "INCR shop/n", "AUTH pod x", "INCR shop/n"
+    )
+    assert replies[1::2] == [5, 6, 7]
+
+
+@pytest.mark.medium
+async def test_a_renewal_disturbs_no_pipeline_wait_or_transaction(issuer):
+    async with issuer.serve() as server:
+        await check_renewals(server, issuer)
+
+
+@pytest.mark.medium
+async def test_both_logins_and_renewals_work_at_each_node_of_a_cluster(issuer, tmp_path):
+    async with AsyncExitStack() as stack:
+        servers, web = [], issuer.context("web")
+        for node in LocalCluster(tmp_path).nodes:
+            own = {
+                name: getattr(node.settings, name) for name in ("node_id", "port", "cluster_peers")
+            }
+            serving = issuer.serve(node.name, creates_users=False, follower_mode="serve", **own)
+            servers.append(await stack.enter_async_context(serving))
+        early = await servers[0].connect("resp", web)
+
+        async def is_ready():
+            return {(await health(each.admin))["ready"] for each in servers} == {"true"}
+
+        await until(is_ready)
+        await servers[0].change(*NEW_USERS)
+        for server in servers:
+            assert await server.writable(login=("pod", issuer.token())) == PORTS
+            assert await server.writable(web) == PORTS
+            assert await server.writable(web, key="other") == []
+            redis, http = await server.connect("resp", web), await server.connect("consul", web)
+            assert (await redis.ask_all("MULTI", "SET shop/b 1", "EXEC"))[-1] == ["OK"]
+            assert await http.status("GET", "shop/b") == 200
+            await check_renewals(server, issuer)
+        assert await early.ask("SET shop/a 1") == "OK"
+
+
+@pytest.mark.medium
+async def test_the_users_survive_a_dump_a_restart_and_a_restored_backup(issuer, site):
+    async with issuer.serve(**site.settings) as server:
+        dump = await server.admin.ask(vtp.Backup())
+        assert not isinstance(
+            await server.admin.ask(vtp.Restore(dump.data.decode())), vtp.ErrorReply
+        )
+        await server.change(SET)
+        await site.uploaded(server.server.services.write_path.read_time_ms())
+    assert site.restore().exit_code == 0
+    for name in ("a", "restored"):
+        async with issuer.serve(name, creates_users=False) as server:
+            assert await server.writable(issuer.context("web")) == PORTS
+            assert await server.writable(login=("pod", issuer.token())) == PORTS
+
+
+@pytest.mark.medium
+async def test_a_failing_verifier_is_reported_and_no_log_has_the_token(issuer):
+    token = issuer.token()
+    signature = token.rpartition(".")[2]
+    faults = [
+        OSError(f"no key for {signature} \ud800"),
+        SystemExit(token),
+        None,
+        Identity("pod", "x"),
+    ]
+    async with issuer.serve(auth_failure_limit=1, audit_commands=True, log_requests=True) as server:
+        client = await server.login("pod", token)
+        for fault in faults:
+            issuer.tokens[token] = fault
+            assert (await client.ask(vtp.Auth("pod", token))).code == "SRV-003"
+            state = await health(client)
+            assert (state["ready"], "authenticator_failed" in state["reason"]) == ("true", True)
+            assert signature not in state["reason"]
+        assert await (await server.connect("consul")).status("GET", "shop/a", token) >= 429
+        assert (await (await server.connect("resp")).ask(f"AUTH pod {token}")).word != "WRONGPASS"
+        del issuer.tokens[token]
+        assert (await client.ask(vtp.Auth("pod", token))).code == FAILED
+        assert await client.ask_all([SET, vtp.Auth("pod", issuer.token())]) == [OK, OK]
+        assert "authenticator_failed" not in (await health(client))["reason"]
+    assert server.audited_logins()[-2]["reason"] == "unknown: <token>"
+    assert signature not in server.audit_text() + server.output.getvalue()
+
+
+@pytest.mark.medium
+async def test_the_queue_of_a_slow_verifier_is_bounded_and_delays_no_password(issuer, monkeypatch):
+    monkeypatch.setattr(tokens, "QUEUED_MAX", 2)
+    monkeypatch.setattr(tokens, "DEADLINE_SECONDS", 60)
+    issuer.is_open.clear()
+    async with issuer.serve() as server:
+        clients = [await server.connect("vtp2") for _ in range(tokens.THREADS_MAX + 3)]
+        logins = asyncio.as_completed(
+            [each.ask(vtp.Auth("pod", issuer.token())) for each in clients]
+        )
+        assert (await next(logins)).code == "SRV-003"
+        await server.login("ann", PASSWORD)
+        issuer.is_open.set()
+        assert [await login for login in logins] == [OK] * (tokens.THREADS_MAX + 2)
+
+
+@pytest.mark.medium
+async def test_a_verifier_that_hangs_times_out_and_delays_no_stop(issuer, monkeypatch):
+    monkeypatch.setattr(tokens, "DEADLINE_SECONDS", 0.01)
+    issuer.is_open.clear()
+    async with issuer.serve() as server:
+        logins = [vtp.Auth("pod", issuer.token())] * (tokens.THREADS_MAX + 2)
+        assert {reply.code for reply in await server.admin.ask_all(logins)} == {"SRV-003"}
+        assert "no answer within" in (await health(server.admin))["reason"]
+    assert len(issuer.seen) == tokens.THREADS_MAX
+
+
+@pytest.mark.medium
+async def test_wrong_settings_and_an_incomplete_plugin_stop_the_start(issuer):
+    with pytest.raises(SettingsError, match="requires --ssl and --tls-client-ca"):
+        await issuer.serve(tls_client_ca=None).__aenter__()
+    with pytest.raises(SettingsError, match="'ldap' for --authenticator: expected one of"):
+        await issuer.serve(authenticator="ldap://secret").__aenter__()
+    for verify in (None, asyncio.sleep):
+        issuer.verify = verify
+        with pytest.raises(PluginError, match="verify"):
+            await issuer.serve().__aenter__()
+
+
+@pytest.mark.parametrize("check", AUTHENTICATOR_CHECKS)
+def test_the_example_passes_a_check_that_a_careless_verifier_fails(check, tmp_path):
+    path, digests = tmp_path / "digests.json", {}
+
+    def issue(name, expires_at):
+        token = secrets.token_hex()
+        digests[hashlib.sha256(token.encode()).hexdigest()] = {
+            "user": name,
+            "expires_at": expires_at,
+        }
+        path.write_text(json.dumps(digests))
+        return token
+
+    (scheme,) = example_with("DigestFile").vaylix_authenticators()
+    tested = AuthenticatorUnderTest(scheme.open(f"digests://{path}"), issue)
+    check(tested)
+    tested.verifier.verify = lambda _: Identity("pod", float("inf"))
+    with pytest.raises(AssertionError):
+        check(tested)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("line", "accepted"),
+    [
+        ("valkey-cli --tls {files} -h 127.0.0.1 -p {resp} set shop/a 1", "OK"),
+        (
+            "curl -q -s --noproxy * {files} -X PUT -d 1 https://127.0.0.1:{consul}/v1/kv/shop/a",
+            "true",
+        ),
+    ],
+    ids=["valkey-cli", "curl"],
+)
+async def test_other_programs_log_in_by_certificate(issuer, line, accepted):
+    if shutil.which(program := line.split()[0]) is None:
+        pytest.skip(f"{program} is not installed")
+    async with issuer.serve() as server:
+        for user, expected in (("web", accepted), ("ann", REQUIRED)):
+            file = issuer.certificate(user)
+            files = f"--cacert {issuer.ca} --cert {file} --key {file}"
+            words = line.format(files=files, **{name: server.port(name) for name in PORTS}).split()
+            assert expected in await asyncio.to_thread(subprocess.check_output, words, text=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("port", "message"),
+    [
+        ("resp", b"SET shop/a 1\r\nMULTI\r\nAPPEND shop/a 1\r\nEXEC\r\n"),
+        ("consul", b"PUT /v1/kv/shop/a HTTP/1.1\r\nHost: db\r\n\r\n"),
+    ],
+    ids=["resp", "consul"],
+)
+async def test_a_pipeline_that_never_pauses_ends_with_its_certificate(issuer, port, message):
+    async with issuer.serve() as server, asyncio.timeout(60):
+        client, read_count = await server.connect(port, issuer.context("web", seconds=3)), 0
+        client.writer.write(message * 20)
+        with suppress(OSError):
+            while await client.reader.read(65536):
+                read_count += 1
+                client.writer.write(message * 3)
+        assert read_count > 1
