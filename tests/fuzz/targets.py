@@ -13,6 +13,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from support import resp_comparison, vtp2_comparison, vtp2_requests
+from support.random_hashes import IRREGULAR, MALFORMED, VALID, hash_command
 from support.resp import encoded as resp_command
 from vaylix_server.settings import Settings
 from vaylix_server.wire_protocols import RequestRun
@@ -138,8 +139,13 @@ def _check_limited_values(
 ) -> None:
     total, count = 0, 0
     for command in span.commands():
-        values = reference.values(_returned_keys(command), now_ms)
-        total, count = total + sum(len(value or b"") for value in values), count + 1
+        inner = getattr(command, "command", command)
+        if any(isinstance(each, log.MapCommand) for each in getattr(inner, "commands", (inner,))):
+            # The cost of a hash is an estimate, which has no reference.
+            assert span.limit_values(leader, now_ms, _VALUES_BYTES_MAX) >= total
+            return
+        sizes = [reference.table.value_bytes(key, now_ms) for key in _returned_keys(command)]
+        total, count = total + sum(sizes), count + 1
         if total >= _VALUES_BYTES_MAX:
             break
     assert (span.limit_values(leader, now_ms, _VALUES_BYTES_MAX), span.count) == (total, count)
@@ -170,13 +176,15 @@ def _check_summaries(leader: Keyspace, reference: Keyspace, now_ms: int) -> None
     assert found == expected
 
 
-def _run_executor(data: bytes) -> None:
+def _run_executor(data: bytes, stored_hash: bytes | None = None) -> None:
     """Carry out each message as a leader does, and replay it as a follower does."""
     keyspaces = [Keyspace(native=is_native) for is_native in (False, True, False, True)]
     reference, leader, *followers = keyspaces
     for keyspace in keyspaces:
         keyspace.enable_revisions()
         keyspace.table.removed, keyspace.table.removed_room_bytes = {}, _REMOVED_BYTES_MAX
+        if stored_hash is not None:
+            keyspace.apply([log.SetTyped(b"h", stored_hash, 1)], _NOW_MS, want_results=False)
     admission, now_ms, pinned, stored = _admission(), _NOW_MS, [], set()
     for message in data.split(_SEPARATOR):
         now_ms += 100
@@ -228,6 +236,19 @@ def _executor_seeds() -> Iterator[bytes]:
         yield _SEPARATOR.join([first, *(run.commands for run in runs)])
 
 
+def _run_hashes(data: bytes) -> None:
+    """The first message is the stored value of a hash, which may be malformed."""
+    stored_hash, _, messages = data.partition(_SEPARATOR)
+    _run_executor(messages, stored_hash)
+
+
+def _hash_seeds() -> Iterator[bytes]:
+    for seed, value in enumerate((VALID + IRREGULAR) * 20 + MALFORMED * 3):
+        random = Random(seed)
+        commands = [hash_command(random, (b"h", b"h", b"g")) for _ in range(3)]
+        yield _SEPARATOR.join([value, *map(msgspec.msgpack.encode, commands)])
+
+
 _RESP_SETTINGS = (Settings(), Settings(max_request_payload_bytes=64))
 # Text of each width in UTF-8, invalid UTF-8, and what resembles a prefix or an escape.
 _RESP_KEYS = (
@@ -254,10 +275,11 @@ def _resp_seeds() -> Iterator[bytes]:
         "DEL k n,UNLINK k,EXISTS k,INCR n,DECR n,INCRBY n 300,DECRBY n -70000,EXPIRE k 9,"
         "PEXPIRE k 9,EXPIREAT k 1700000002,PEXPIREAT k 9,PERSIST k,TTL k,PTTL k,DELIFEQ k v,"
         "PING,MULTI,SELECT 2,RESET,APPEND k v,MOVE k 1,SETRANGE k 3 v,STRLEN k,EXPIRE k 9 NX,"
-        "PEXPIREAT k 1700000002000 GT"
+        "PEXPIREAT k 1700000002000 GT,HSET h f v g 1,HMSET h f v,HSETNX h f v,HINCRBY h g -300,"
+        "HDEL h f g,HGET h f,HMGET h f g,HEXISTS h f,HGETALL h,HLEN h,HGET k f"
     )
     for line in lines.split(","):
-        commands = "MULTI", "SET k v", line, "INCR k", "EXEC", "TTL k"
+        commands = "MULTI", "SET k v", "HSET h f 1", line, "INCR k", "EXEC", "TTL k"
         yield b"\1\0" + b"".join(map(resp_command, commands))
     for version, line in itertools.product((2, 3), lines.split(",")):
         stream = b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line, "GET k")))
@@ -274,5 +296,6 @@ def _resp_seeds() -> Iterator[bytes]:
 TARGETS = {
     "vtp2": Target(_run_vtp2, _vtp2_seeds),
     "executor": Target(_run_executor, _executor_seeds),
+    "hashes": Target(_run_hashes, _hash_seeds),
     "resp": Target(_run_resp, _resp_seeds),
 }

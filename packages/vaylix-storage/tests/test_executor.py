@@ -8,6 +8,7 @@ from typing import get_args
 import msgspec
 import pytest
 
+from support.random_hashes import map_command
 from vaylix_storage import (
     Answer,
     AtomicResult,
@@ -106,6 +107,8 @@ def some_part(chance):
 
 
 def some_each_part(chance):
+    if chance.random() < 0.4:
+        return map_command(chance, KEYS)
     key, value, bytes_max = chance.choice(KEYS), chance.choice(VALUES), chance.choice((601, 2**16))
     condition, is_absolute = chance.choice(list(c.ExpireCondition)), chance.random() < 0.5
     return chance.choice(
@@ -224,6 +227,7 @@ def kinds_of(command):
         * (isinstance(command, c.Read | c.Atomic) and not is_write(command))
         | encoded.NEEDS_REVISIONS * (5 in versions)
         | encoded.NEEDS_VERSION_8 * (8 in versions)
+        | encoded.MAPS * (10 in versions)
     )
 
 
@@ -235,7 +239,9 @@ def weight_of(commands):
         values = OPERATIONS[type(command)].returns.values_max
         return 16 * (values if isinstance(values, int) else values(command)) or 1
 
-    return sum(map(of, map(inner_of, commands))) + len(pack(*filter(is_write, commands))) // 1024
+    inner = list(map(inner_of, commands))
+    uses_map = any(kinds_of(each) & encoded.MAPS for each in inner)
+    return sum(map(of, inner)) + 16 * uses_map + len(pack(*filter(is_write, commands))) // 1024
 
 
 def assert_describes(span, commands, offset):
@@ -280,7 +286,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
             "writable": chance.choice(covers),
         }
         limits = WIDE | dict(chance.sample(sorted(narrow.items()), chance.randrange(3)))
-        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8, 16)), chance.random() < 0.3
+        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8, 16, 32)), chance.random() < 0.3
         weight_max = chance.choice((0, 17, 40, NO_LIMIT, NO_LIMIT))
         commands = [some_command(chance, keyspace, NOW) for _ in range(4)]
         expected = []

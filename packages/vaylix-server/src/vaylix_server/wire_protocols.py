@@ -412,9 +412,21 @@ class ServerStatus:
         """Return whether the node is ready, or was until an election that may still succeed."""
         return True
 
+    def state_machine_version(self) -> int:
+        """Return the active state machine version, which all nodes support. It never falls."""
+        return 0
+
     def has_port_commands(self) -> bool:
-        """Return whether all nodes support `vaylix_protocol.port_commands`; that never ends."""
-        return False
+        """Return whether version 8, the first with `vaylix_protocol.port_commands`, is active."""
+        return self.state_machine_version() >= 8
+
+    def value_bytes(self, key: bytes) -> int | None:
+        """Return the size of a value on this node, to estimate a cost; None on a data engine.
+
+        An absent key has 0. No permission is checked, so do not show the size to a client.
+        """
+        del key
+        return 0
 
     def has_kinds(self) -> bool:
         """Return whether `SetTyped` is admitted. A port must check the `kind` of items anyway."""

@@ -15,6 +15,11 @@ COMMANDS = (
     port.ExpireIf(b"k", 1, False, port.ExpireCondition.NX),
     port.Stat((b"k",)),
     port.StrLen(b"k"),
+    port.MapSet(b"k", (b"f", b"v"), False),
+    port.MapDel(b"k", (b"f",)),
+    port.MapAdd(b"k", b"f", 1),
+    port.MapGet(b"k", ()),
+    port.MapLen(b"k"),
     port.ExecEach((), (), names=()),
 )
 

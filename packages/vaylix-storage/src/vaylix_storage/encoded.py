@@ -12,7 +12,7 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
     3 BOOL      u8
     4 COUNT     u64                                  of DEL
     5 INTEGER   i64
-    6 VALUES    u32 n, n times NOT_FOUND or VALUE    of MGET
+    6 VALUES    u32 n, n times NOT_FOUND or VALUE    of MGET and `MapGet`
     7 SUM       i64 value, u8 has a ttl, u64 ttl_ms
     8 ITEMS     u64 now_ms, u32 n, n items
     9 EXEC      u32 n, n results                     also of `ExecEach`
@@ -33,6 +33,7 @@ from vaylix_storage.keyspace._forms import IS_NATIVE
 __all__ = [
     "IS_NATIVE",
     "LINEARIZABLE_READS",
+    "MAPS",
     "NEEDS_REVISIONS",
     "NEEDS_VERSION_8",
     "TRANSACTIONS",
@@ -57,6 +58,8 @@ LINEARIZABLE_READS: Final = 4
 NEEDS_REVISIONS: Final = 8
 # Those that need state machine version 8.
 NEEDS_VERSION_8: Final = 16
+# Those on the fields of a hash, also inside a transaction. They need state machine version 10.
+MAPS: Final = 32
 
 if TYPE_CHECKING or IS_NATIVE:
     # `_native.pyi` beside that module documents these.

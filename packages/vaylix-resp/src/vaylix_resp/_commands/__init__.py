@@ -2,6 +2,7 @@
 
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._direct import Direct, Shape, plain
+from vaylix_resp._commands._direct_hashes import HashShape
 from vaylix_resp._commands._entries import TYPE_NAMES, Entries, Entry, content_of
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import parse_database
@@ -18,6 +19,7 @@ __all__ = [
     "Entries",
     "Entry",
     "Excerpt",
+    "HashShape",
     "Shape",
     "content_of",
     "find_command",

@@ -13,7 +13,7 @@ from vaylix_resp._commands._numbers import (
 )
 from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._commands.patterns import checked_pattern
-from vaylix_resp._wire.values import OK, Error, Listing
+from vaylix_resp._wire.values import FIELD_NOT_AN_INTEGER, OK, Error, Listing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -113,7 +113,7 @@ def add(entries: Entries, arguments: Sequence[bytes]) -> Value:
     try:
         number = 0 if stored is None else parse_integer(stored)
     except Error:
-        raise Error("ERR hash value is not an integer") from None
+        raise Error(FIELD_NOT_AN_INTEGER) from None
     total = add_integers(number, delta)
     entries.set_fields(arguments[1], {arguments[2]: b"%d" % total})
     return total

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Final, cast
 import vaylix_protocol as vtp
 from vaylix_resp._commands.sizes import arguments_max, payload_bytes
 from vaylix_resp._connection.router import Router
+from vaylix_resp._direct.hash_costs import is_quick_to_list
 from vaylix_resp._direct.outstanding import Outstanding
 from vaylix_resp._direct.runs import new_decoder
+from vaylix_resp._direct.translation import MAP_VERSION
 from vaylix_resp._jobs.batch import Limits
 from vaylix_resp._jobs.service import Jobs, JobService
 from vaylix_resp._keyless import Connection
@@ -74,9 +76,11 @@ class RespCodec:
         self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._router.reroute, self._payload_bytes_max)
+        if self._decoder is not None:
+            self._decoder.is_quick_to_list = partial(is_quick_to_list, service.status)
         # The decoder while no input waits, and frequent commands may become runs; otherwise None.
         self._idle_decoder: Decoder | None = None
-        self._has_port_commands = False
+        self._version = 0
         self._is_audited = bool(service.settings.audit_commands)
         # The command behind a `Pause`, if it was decoded to see whether it joins the pipeline.
         self._next_command: list[bytes] | None = None
@@ -235,8 +239,9 @@ class RespCodec:
             return None
         decoder.select(self._connection.database)
         decoder.version = self._outstanding.version
-        if not self._has_port_commands and self._connection.status.has_port_commands():
-            self._has_port_commands = decoder.has_port_commands = True
+        if self._version < MAP_VERSION:
+            self._version = self._connection.status.state_machine_version()
+            decoder.machine_version = self._version
         # With an audit of all commands, the server would hand each transaction back.
         decoder.takes_transactions = self._router.transaction.is_idle and not self._is_audited
         return decoder if self._client.accepts_runs else None

@@ -17,8 +17,8 @@ from vaylix_resp._commands.sizes import (
 )
 from vaylix_resp._connection.pipeline import Pipeline
 from vaylix_resp._connection.transaction import Transaction
+from vaylix_resp._direct.hash_costs import direct_now, edits_large_hash
 from vaylix_resp._direct.outstanding import commands_in
-from vaylix_resp._direct.translation import direct
 from vaylix_resp._jobs.job import Call, Fixed
 from vaylix_resp._jobs.pending import audited
 from vaylix_resp._keyless import (
@@ -126,6 +126,9 @@ class Router:
         command = find_command(arguments)
         if command is None:
             return self._script_step(arguments) if words[0].upper() in EVALS else None
+        is_edit = command.group == "hash" and command.is_write
+        if is_edit and edits_large_hash(arguments, self._connection.status):
+            return None
         # The server's refusal of a large value differs from that of an evaluated command.
         may_be_refused = command.direct is not None and size > self._value_bytes_max
         return None if may_be_refused else Call(command, arguments)
@@ -169,7 +172,7 @@ class Router:
         return script_step(self._scripts, arguments, self._keys_max)
 
     def _direct(self, arguments: list[bytes]) -> Direct | None:
-        return direct(arguments, has_port_commands=self._connection.status.has_port_commands())
+        return direct_now(arguments, self._connection.status)
 
     def _route_direct(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent] | None:
         if not self.transaction.is_open:

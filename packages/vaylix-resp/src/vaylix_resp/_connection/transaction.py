@@ -15,6 +15,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._commands import find_command
 from vaylix_resp._commands.sizes import explained, over_quota
+from vaylix_resp._direct.hash_costs import is_too_slow
 from vaylix_resp._direct.translation import direct_transaction
 from vaylix_resp._jobs.job import Call, Fixed, Job, size_of
 from vaylix_resp._jobs.pending import audited, refusal_of
@@ -86,10 +87,12 @@ class Transaction:
         if self._is_aborted or self._has_watch_failed or job.watched:
             return None
         commands = [step.arguments for step in job.steps if isinstance(step, Call)]
-        if len(commands) < len(job.steps) or not self._status.has_port_commands():
+        if len(commands) < len(job.steps):
             return None
-        found = direct_transaction(commands)
-        if found is None or self._client.refusal(found[0]) is not None:
+        found = direct_transaction(commands, self._status.state_machine_version())
+        if found is None or is_too_slow(found[0], self._status):
+            return None
+        if self._client.refusal(found[0]) is not None:
             return None
         self.reset()
         return found

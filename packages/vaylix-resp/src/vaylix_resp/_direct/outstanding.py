@@ -102,6 +102,6 @@ def commands_in(message: bytes) -> list[list[bytes]]:
 def _translated(database: int, arguments: list[bytes]) -> tuple[list[bytes], Direct]:
     """Translate a command in the database of its run; a later SELECT may be decoded by now."""
     arguments = with_stored_keys(database, arguments)
-    found = direct(arguments, has_port_commands=True)
+    found = direct(arguments)
     assert found is not None
     return arguments, found

@@ -168,6 +168,8 @@ class Evaluation:
                 (value,) = await self._run_scripts([(client, step)])
             else:
                 value = self._evaluate(step, values, skipped)
+                if isinstance(value, Error) and isinstance(step, Call):
+                    value = as_if_direct(step.arguments, value, is_queued=True)
             if not self._encode_in_turn(value):
                 await self._encode_later(value)
             self._add(values, value)

@@ -154,7 +154,7 @@ def _may_conflict(step: Step) -> bool:
     """Return whether a step alone is an evaluated write."""
     if not _may_write(step):
         return False
-    return not isinstance(step, Call) or direct(step.arguments, has_port_commands=True) is None
+    return not isinstance(step, Call) or direct(step.arguments) is None
 
 
 def _may_write(step: Step) -> bool:

@@ -29,7 +29,7 @@ def unguarded_calls(
     candidates: list[Call] = []
     for job in jobs:
         if is_last_resort if job.is_exec else len(job.steps) > 1:
-            candidates += [call for call in job.calls if call.command.direct is not None]
+            candidates += [call for call in job.calls if _may_be_part(call)]
     if not candidates:
         return {}
     keys = failed_keys | _evaluated_keys(jobs, set(candidates))
@@ -51,6 +51,10 @@ def unguarded_calls(
     # need an ATOMIC only for themselves.
     is_apart = not has_new_keys or all(keys.isdisjoint(call.keys) for call in parts)
     return parts if is_apart and any(call.command.is_write for call in parts) else {}
+
+
+def _may_be_part(call: Call) -> bool:
+    return call.command.direct is not None and call.command.group != "hash"
 
 
 def _evaluated_keys(jobs: list[Job], candidates: set[Call]) -> set[bytes]:

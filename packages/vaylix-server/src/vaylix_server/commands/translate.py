@@ -55,7 +55,9 @@ def bounded(command: log.Command, reply_bytes_max: int) -> log.Command:
 
 
 def _reply_limit_of(command: log.Command, usual_bytes_max: int) -> int:
-    return max(usual_bytes_max, EXEC_EACH_REPLY_BYTES_MAX if type(command) is log.ExecEach else 0)
+    # The fields of a hash take more bytes in a reply than in its value.
+    is_raised = type(command) is log.ExecEach or type(command) is log.MapGet
+    return max(usual_bytes_max, EXEC_EACH_REPLY_BYTES_MAX if is_raised else 0)
 
 
 def bounded_page(command: log.ReadPrefix, reply_bytes_max: int) -> log.ReadPrefix:
@@ -172,7 +174,6 @@ def counted_reply(
         command = command.command
     if isinstance(result, ExecResult):
         _count_transaction(metrics, command, result)
-        bytes_max = _reply_limit_of(command, bytes_max)
     elif isinstance(result, AtomicResult):
         metrics.atomic_repeats += result.is_repeat
         metrics.atomic_conflicts += not result.succeeded and not result.is_repeat
@@ -180,7 +181,7 @@ def counted_reply(
     size = reply_bytes(result)
     if isinstance(result, CommandFailure) and result.code is FailureCode.REPLY_TOO_LARGE:
         size = result.reply_bytes
-    if size > bytes_max:
+    if size > bytes_max and size > (bytes_max := _reply_limit_of(command, bytes_max)):
         result = CommandFailure(
             FailureCode.REPLY_TOO_LARGE,
             reply_bytes=size,

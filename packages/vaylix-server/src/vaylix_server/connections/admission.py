@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import GUARDS_MAX
 from vaylix_server.access import Permission
 from vaylix_server.connections.flow_control import VALUE_WEIGHT, WEIGHT_BYTES
+from vaylix_server.state.machine import MAPS_VERSION
 from vaylix_storage import encoded
-from vaylix_storage.commands import Atomic, ExecEach, Exists, Get, MGet, Ttl
+from vaylix_storage.commands import Atomic, ExecEach, Exists, Get, MapGet, MapLen, MGet, Ttl
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
@@ -29,14 +30,17 @@ if TYPE_CHECKING:
 # With smaller frames any reply may be too large, and only the dispatcher's path deals with that.
 _REPLY_BYTES_MIN: Final = 4096
 _REVISIONS_SINCE: Final = OPERATIONS[Atomic].since
-_NEWEST_SINCE: Final = OPERATIONS[ExecEach].since
+_EXEC_EACH_SINCE: Final = OPERATIONS[ExecEach].since
 _WRITES: Final[int] = encoded.WRITES
 _TRANSACTIONS: Final[int] = encoded.TRANSACTIONS
 _LINEARIZABLE_READS: Final[int] = encoded.LINEARIZABLE_READS
 _NEEDS_REVISIONS: Final[int] = encoded.NEEDS_REVISIONS
 _NEEDS_VERSION_8: Final[int] = encoded.NEEDS_VERSION_8
+_MAPS: Final[int] = encoded.MAPS
 # By tag, whether `execute_single_read` may take a command.
-_READ_TAGS: Final = {kind.__struct_config__.tag for kind in (Get, Exists, MGet, Ttl)}
+_READ_TAGS: Final = {
+    kind.__struct_config__.tag for kind in (Get, Exists, MGet, Ttl, MapGet, MapLen)
+}
 _IS_READ: Final[bytes] = bytes(tag in _READ_TAGS for tag in range(256))
 
 
@@ -54,6 +58,7 @@ class NativeAdmission:
         # Their audit events say more than a run knows, and a data engine has checks of its own.
         is_special = audit is not None or services.engine is not None
         self._never = (_TRANSACTIONS | _NEEDS_REVISIONS) if is_special else 0
+        self._never |= 0 if services.engine is None else _MAPS
         self._has_all_commands = False
         # Methods of `Admission`, and the rights for which it was made.
         self._take: Callable[[bytes, int, int, int, bool], encoded.Span | None] | None = None
@@ -104,8 +109,9 @@ class NativeAdmission:
             refused |= _WRITES | _TRANSACTIONS
         if not self._has_all_commands:
             version = self._services.write_path.state_machine_version
-            self._has_all_commands = version >= _NEWEST_SINCE
-            refused |= 0 if self._has_all_commands else _NEEDS_VERSION_8
+            self._has_all_commands = version >= MAPS_VERSION
+            refused |= 0 if self._has_all_commands else _MAPS
+            refused |= 0 if version >= _EXEC_EACH_SINCE else _NEEDS_VERSION_8
             refused |= 0 if version >= _REVISIONS_SINCE else _NEEDS_REVISIONS
         if self._caller.path.has_stale_reads:
             # See `commands.freshness`.

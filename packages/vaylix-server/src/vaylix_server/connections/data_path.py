@@ -25,6 +25,7 @@ from vaylix_server.connections.flow_control import (
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
 from vaylix_server.connections.returned_values import (
     TRANSACTION_VALUE_BYTES_MAX,
+    map_keys,
     returned_keys,
     stored_bytes,
 )
@@ -118,7 +119,7 @@ class DataPath:
         write_count = span.write_count
         if write_count or self._must_wait():
             count, weight = span.count, span.weight
-            # Otherwise none of the commands returns a value.
+            # Otherwise none of the commands returns a value, or uses a hash.
             if weight >= count - 1 + VALUE_WEIGHT:
                 bytes_max = self._capacity() * VALUE_WEIGHT_BYTES
                 value_bytes = span.limit_values(self._keyspace, now_ms, bytes_max)
@@ -196,34 +197,42 @@ class DataPath:
         return True
 
     def would_wait_at_gate(self, command: object) -> bool:
-        """Return whether a request may be a read that joins a run while the gate is full.
+        """Return whether a request may add large values to a run while the gate is full.
 
         The size of its values is known only after its checks, which cannot be repeated.
         """
         if not self._value_gate.is_full:
             return False
         if type(command) is port_commands.ExecEach:
-            return bool(returned_keys(command))
+            return bool(returned_keys(command)) or self._uses_large_hashes(command.commands)
+        if self._uses_large_hashes((command,)):
+            return True
         return self._must_wait() and type(command) in _VALUE_READS
+
+    def _uses_large_hashes(self, commands: Sequence[object]) -> bool:
+        keys = [key for command in commands for key in map_keys(command)]
+        return self._value_bytes(keys) >= OUT_BYTES_MAX
 
     def span_bytes(self, span: Span, now_ms: int) -> int:
         """Return the size of the values that a span returns; large ones shorten it."""
         return span.limit_values(self._keyspace, now_ms, OUT_BYTES_MAX)
 
     def read_bytes(self, command: object) -> int:
-        """Return the size of the values that a request reads, counted until they are large."""
+        """Return the size of the values that a request reads."""
         if not self._caller.is_authenticated:
             return 0
         if isinstance(command, vtp.Get):
-            return self._value_bytes((command.key,), OUT_BYTES_MAX)
+            return self._value_bytes((command.key,))
+        if type(command) is port_commands.MapGet:
+            return self._value_bytes(map_keys(command))
         if isinstance(command, (vtp.MGet, vtp.Read)) and type(command) is not port_commands.Stat:
-            return self._value_bytes(command.keys, OUT_BYTES_MAX)
+            return self._value_bytes(command.keys)
         if isinstance(command, port_commands.ExecEach):
-            return self._value_bytes(returned_keys(command), OUT_BYTES_MAX)
+            return self._value_bytes(returned_keys(command))
         return 0
 
-    def _value_bytes(self, keys: Sequence[bytes], enough_bytes: int) -> int:
-        return stored_bytes(self._keyspace, keys, self._direct_path.read_time_ms(), enough_bytes)
+    def _value_bytes(self, keys: Sequence[bytes]) -> int:
+        return stored_bytes(self._keyspace, keys, self._direct_path.read_time_ms())
 
     def write(self, request_id: bytes, action: Submit) -> None:
         """Add a command that is logged and applied; its result becomes the reply."""
@@ -276,15 +285,14 @@ class DataPath:
     def _weight_of(self, command: Command) -> int:
         """Return the weight of a command of the open run, and count its parts and large values."""
         weight, value_bytes = command_weight(command), 0
-        keys: Sequence[bytes] = ()
+        keys: Sequence[bytes] = map_keys(command)
         if type(command) is ExecEach:
             self._latency.deferred_count += len(command.commands)
-            parts = [part for part in command.commands if command_weight(part) >= VALUE_WEIGHT]
-            keys = [key for part in parts for key in keys_of(part)]
+            keys = [key for part in command.commands for key in _copied_keys(part)]
         elif VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX or type(command) is MGet:
-            keys = keys_of(command)
+            keys = keys or keys_of(command)
         if keys:
-            value_bytes = self._value_bytes(keys, SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES)
+            value_bytes = self._value_bytes(keys)
         if value_bytes >= OUT_BYTES_MAX:
             self._count_values(self._open_run(), value_bytes)
         return max(weight, value_bytes // VALUE_WEIGHT_BYTES)
@@ -316,6 +324,10 @@ class DataPath:
         assert self.run is not None
         self.run.weight += weight
         self._replies.weight += weight
+
+
+def _copied_keys(part: Command) -> Sequence[bytes]:
+    return map_keys(part) or (keys_of(part) if command_weight(part) >= VALUE_WEIGHT else ())
 
 
 def first_as_requests(run: RunCursor) -> list[object]:

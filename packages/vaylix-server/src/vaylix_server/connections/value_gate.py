@@ -3,6 +3,8 @@
 The runs of a batch are executed together, and their results are copies. The weight limit of a
 session bounds its own; without this gate a batch of a hundred sessions could take gigabytes, and
 hold the loop for seconds. Runs with small values are neither counted nor delayed.
+
+A short command on a large hash takes as long as a copy, so a share of that hash counts, too.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 from vaylix_server.access import Permission
 from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
-from vaylix_storage.commands import ExecEach, SetTyped
+from vaylix_storage.commands import SetTyped
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
@@ -31,9 +31,14 @@ class LiveStatus(ServerStatus):
         """See `ServerStatus`."""
         return self._services.diagnostics.is_available(self._services.loop.time())
 
-    def has_port_commands(self) -> bool:
+    def state_machine_version(self) -> int:
         """See `ServerStatus`."""
-        return self._services.write_path.state_machine_version >= OPERATIONS[ExecEach].since
+        return self._services.write_path.state_machine_version
+
+    def value_bytes(self, key: bytes) -> int | None:
+        """See `ServerStatus`."""
+        services = self._services
+        return services.keyspace.table.value_bytes(key, 0) if services.engine is None else None
 
     def has_kinds(self) -> bool:
         """See `ServerStatus`."""

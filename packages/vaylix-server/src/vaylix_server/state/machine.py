@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 __all__ = [
     "BASELINE_VERSION",
     "KINDS_VERSION",
+    "MAPS_VERSION",
     "SEMANTICS_VERSION",
     "SOURCES_VERSION",
     "KeyspacePayload",
@@ -63,7 +64,9 @@ __all__ = [
 # Version 7 adds the sources of writes, and `ClearSoleDatabase`.
 # Version 8 adds `ExecEach`, `Append`, `SetRange`, `ExpireIf`, `Stat` and `StrLen`.
 # Version 9 adds the kinds of entries: `SetTyped` and `RestoreTypedChunk`.
-SEMANTICS_VERSION = 9
+# Version 10 adds `MapSet`, `MapDel`, `MapAdd`, `MapGet` and `MapLen`.
+SEMANTICS_VERSION = 10
+MAPS_VERSION: Final = 10
 KINDS_VERSION: Final = 9
 SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
@@ -72,6 +75,8 @@ BASELINE_VERSION: Final = 2
 
 # Replaying a batch, however small, takes about as long as loading this much of a snapshot.
 BATCH_REPLAY_BYTES: Final = 1024
+# Likewise, an edit of a hash counts as the size of that hash divided by this.
+_EDIT_REPLAY_DIVISOR: Final = 256
 
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
@@ -141,15 +146,25 @@ class StateMachine:
         self.last_applied = 0
         self.last_term = 0
         self.last_timestamp_ms = 0
-        # The cost of replaying the log after the newest snapshot, beyond that of its size, in bytes
-        # of a snapshot. Anything that is short in the log and slow to apply adds to it.
-        self.replay_bytes = 0
+        self._replay_bytes = 0
         # On a node of a cluster: what its snapshots say of the entry that they end with, and what
         # the snapshot said that this state began with.
         self.describe_entry: Callable[[int], bytes] | None = None
         self.restored_entry = b""
         # On a node of a cluster, from the end of its recovery on.
         self.outcomes: OutcomeCache | None = None
+
+    @property
+    def replay_bytes(self) -> int:
+        """The cost of replaying the log after the newest snapshot, beyond that of its size.
+
+        The unit is a byte of a snapshot. It counts work that is short in the log and slow to apply.
+        """
+        return self._replay_bytes + self.keyspace.table.edited_bytes // _EDIT_REPLAY_DIVISOR
+
+    @replay_bytes.setter
+    def replay_bytes(self, size: int) -> None:
+        self._replay_bytes += size - self.replay_bytes
 
     def principal_of(self, username: str) -> Principal:
         """Return how the log names a user; nodes of an older version could not decode None."""
@@ -245,7 +260,7 @@ class StateMachine:
         assert batch.first_index == self.last_applied + 1, "batches are applied in order, once"
         assert batch.timestamp_ms >= self.last_timestamp_ms, "time does not go back"
         self.last_applied += batch.count
-        self.replay_bytes += BATCH_REPLAY_BYTES
+        self._replay_bytes += BATCH_REPLAY_BYTES
         self.last_term = batch.term
         previous_ms, self.last_timestamp_ms = self.last_timestamp_ms, batch.timestamp_ms
         if self.period_ms and previous_ms // self.period_ms != batch.timestamp_ms // self.period_ms:

@@ -36,9 +36,20 @@ class Histogram:
         self.total += value * count
 
 
+_PLAIN_NAMES: Final = {
+    "ExecEach": "Exec",
+    "ExpireIf": "Expire",
+    "MapSet": "HSet",
+    "MapDel": "HDel",
+    "MapAdd": "HIncrBy",
+    "MapGet": "HGet",
+    "MapLen": "HLen",
+}
+
+
 def command_name(kind: type[object]) -> str:
     """Return the name of a type of command; for a variant, that of the plain command."""
-    return {"ExecEach": "Exec", "ExpireIf": "Expire"}.get(kind.__name__, kind.__name__)
+    return _PLAIN_NAMES.get(kind.__name__, kind.__name__)
 
 
 class Histograms:

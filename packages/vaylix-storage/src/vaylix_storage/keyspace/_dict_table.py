@@ -68,12 +68,14 @@ class DictTable:
         self.removed: dict[bytes, int] | None = None
         self.removed_room_bytes = 0
         self.expired_count = 0
-        self.hit_count = self.miss_count = 0
+        self.hit_count = self.miss_count = self.edited_bytes = 0
         self.generation = 0
         self._contents = _Contents(KeyOrders())
         # Containers that the keyspace does not use any more, freed one at a time.
         self._retired: list[Sized] = []
         self._journal: list[tuple[bytes, Entry | None] | _Contents] | None = None
+        # A rollback needs only the first old entry of a key, and each may be large.
+        self._journaled_keys: set[bytes] = set()
         # The shards that an open iterator has not passed, by their number.
         self._view: list[Shard | None] | None = None
         # The entries of these shards that have changed since the iteration began, as they were.
@@ -113,6 +115,10 @@ class DictTable:
     def kind(self, key: bytes, now_ms: int) -> int:
         entry = self.find(key, now_ms)
         return 0 if entry is None else entry.kind
+
+    def value_bytes(self, key: bytes, now_ms: int) -> int:
+        entry = self.find(key, now_ms)
+        return 0 if entry is None else len(entry.value)
 
     def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
         entry = self.find(key, now_ms)
@@ -210,8 +216,9 @@ class DictTable:
         # A shard that was passed or cleared away is not in the view any more.
         if self._view is not None and self._view[shard_index] is shard:
             self._before.setdefault(shard_index, {}).setdefault(key, old)
-        if self._journal is not None:
+        if self._journal is not None and key not in self._journaled_keys:
             self._journal.append((key, old))
+            self._journaled_keys.add(key)
         self._store(shard, key, old, entry)
         is_ordered = orders.index is not None or orders.crowds or len(shard) > orders.crowd_keys
         if is_ordered and (old is None or entry is None):
@@ -252,6 +259,7 @@ class DictTable:
             self._retire(old)
         else:
             self._journal.append(old)
+            self._journaled_keys.clear()
 
     @property
     def is_journaling(self) -> bool:
@@ -259,6 +267,7 @@ class DictTable:
 
     def begin(self) -> None:
         assert self._journal is None
+        self._journaled_keys.clear()
         self._journal = []
 
     def commit(self) -> None:
@@ -274,7 +283,7 @@ class DictTable:
         for record in reversed(journal):
             if isinstance(record, _Contents):
                 self._contents = record
-            else:
+            elif record[1] is not None or record[0] in self:
                 self._exchange(*record)
 
     def reclaim(self, now_ms: int, entries_max: int) -> int:

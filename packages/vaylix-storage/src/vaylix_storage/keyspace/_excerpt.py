@@ -8,9 +8,11 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage import commands as c
 from vaylix_storage.keyspace._glob import Glob
 from vaylix_storage.keyspace._keyspace import Keyspace
-from vaylix_storage.keyspace._operations import keys_of
+from vaylix_storage.keyspace._maps import packed, unpacked
+from vaylix_storage.keyspace._operations import keys_of, value_keys_of
 from vaylix_storage.keyspace._position import position_of
 from vaylix_storage.keyspace._results import Result, ScanPage
 from vaylix_storage.keyspace._scan import (
@@ -21,9 +23,8 @@ from vaylix_storage.keyspace._scan import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from vaylix_storage import commands as c
     from vaylix_storage.keyspace._entry import Entry
 
 __all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
@@ -32,6 +33,8 @@ __all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
 _FILTERED_KEYS: Final = 1024
 # Only names made for it share a position in such numbers; the rest of them is left out.
 _FETCHED_KEYS_MAX: Final = 2 * VISITS_MAX
+# These commands work on a hash that stays decoded.
+_TAKE_UNPACKED: Final = c.MapCommand | c.Expire | c.ExpireAt | c.ExpireIf | c.Persist
 
 
 class Excerpt:
@@ -59,8 +62,13 @@ class Excerpt:
         revisions = revisions or {0: 1}
         starts = [*revisions, len(commands)]
         assert starts[0] == 0
+        hashes = {key for key, entry in entries.items() if entry.kind}
+        if hashes:
+            # A hash is then decoded and encoded once, however many commands use it.
+            hashes.difference_update(_packed_keys(commands))
+        stored = {**entries, **{key: unpacked(entries[key]) for key in hashes}}
         try:
-            for key, entry in entries.items():
+            for key, entry in stored.items():
                 table.put(key, entry)
             results: list[Result] = []
             for start, end in pairwise(starts):
@@ -68,10 +76,11 @@ class Excerpt:
                 table.revision = revisions[start]
                 results += self._keyspace.apply(commands[start:end], now_ms, want_results=True)
             changes: dict[bytes, Entry | None] = {}
-            for command in commands:
-                for key in keys_of(command):
-                    # At time 0 nothing has expired.
-                    after = table.find(key, 0)
+            for key in {key: None for command in commands for key in keys_of(command)}:
+                # At time 0 nothing has expired.
+                after = table.find(key, 0)
+                if after is not stored.get(key):
+                    after = packed(after) if after is not None and key in hashes else after
                     if after != entries.get(key):
                         changes[key] = after
         finally:
@@ -105,6 +114,15 @@ class Excerpt:
         finally:
             table.clear()
         return ScanPage(cursor_at(position), page.keys) if more and page.cursor == 0 else page
+
+
+def _packed_keys(commands: Sequence[c.Command]) -> Iterator[bytes]:
+    """Yield the keys whose values a command needs in their stored form."""
+    for command in commands:
+        inner = command.command if isinstance(command, c.Bounded) else command
+        for part in inner.commands if isinstance(inner, c.ExecEach) else (inner,):
+            if not isinstance(part, _TAKE_UNPACKED):
+                yield from value_keys_of(part)
 
 
 def fetch_count(command: c.Scan, before: int) -> int:

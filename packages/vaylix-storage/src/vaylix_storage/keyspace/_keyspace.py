@@ -74,7 +74,7 @@ class Keyspace(KeyspaceState):
 
     The native table copies values into results, so a small transaction could ask for gigabytes.
     There a result of more than `reply_bytes_max` is replaced by a failure before it is built. Only
-    `Bounded` also takes back the writes. The result of an `ExecEach` may always have 16 MiB.
+    `Bounded` also takes back the writes. `ExecEach` and `MapGet` may always return 16 MiB.
     """
 
     __slots__ = ("list_bytes_max", "reclaim_ms_max", "reply_bytes_max")

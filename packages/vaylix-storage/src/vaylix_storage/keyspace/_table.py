@@ -72,6 +72,8 @@ class Table(Protocol):
     # The keys that GET, MGET, GETEX and GETDEL found and did not find, if a client got the result.
     hit_count: int
     miss_count: int
+    # Each edit of a hash adds the size of that hash, which its time depends on.
+    edited_bytes: int
 
     @property
     def is_native(self) -> bool:
@@ -116,6 +118,9 @@ class Table(Protocol):
 
     def kind(self, key: bytes, now_ms: int) -> int:
         """Return the kind of a key that is alive at `now_ms`, or else 0; no value is copied."""
+
+    def value_bytes(self, key: bytes, now_ms: int) -> int:
+        """Return the size of a value of any kind that is alive at `now_ms`, or else 0."""
 
     def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
         """Return revision and expiry of a key that is alive at `now_ms`; no value is copied."""

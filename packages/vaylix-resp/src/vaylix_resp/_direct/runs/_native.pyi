@@ -9,7 +9,10 @@ class Decoder:
     # A larger command is not taken.
     message_bytes_max: int
     version: int
-    has_port_commands: bool
+    # Commands of a later state machine version are not taken.
+    machine_version: int
+    # Decides by the key whether HGETALL is taken.
+    is_quick_to_list: Callable[[bytes], bool]
     # Whether a complete MULTI to EXEC may become one command; that needs port commands, too.
     takes_transactions: bool
     # `reroute` gets database and bytes of a transaction that the server has not admitted.

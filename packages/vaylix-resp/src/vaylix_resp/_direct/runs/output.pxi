@@ -11,8 +11,9 @@ cdef struct Output:
     const uint8_t* prefix
     size_t prefix_size
     size_t added_bytes
-    # What may be taken, and the limit of APPEND and SETRANGE.
+    # What may be taken, and the limit of a value that a command edits.
     bint has_port_commands
+    bint has_map_commands
     int64_t value_bytes_max
     # Set within a transaction, which is bounded as a whole if a part `returns_data`.
     bint is_part

@@ -6,7 +6,7 @@
 
 #include <Python.h>
 
-#include "command.h"
+#include "packed_map.h"
 #include "table.h"
 
 /* The kinds of `encoded.py`. */
@@ -16,6 +16,7 @@ enum {
     KIND_LINEARIZABLE_READS = 4,
     KIND_NEEDS_REVISIONS = 8,
     KIND_NEEDS_VERSION_8 = 16,
+    KIND_MAPS = 32,
 };
 
 /* The keys that a permission covers. Both references are borrowed. */
@@ -41,10 +42,13 @@ typedef struct {
     /* Without that of the payload. */
     uint64_t weight;
     uint8_t last_tag;
+    bool uses_map;
 } Totals;
 
 /* VTP2 has 16 bits for the length of a key and for numbers of keys, guards and commands. */
 #define WIRE_COUNT_MAX 0xFFFF
+/* Up to this size, an upper bound of a result spares the search for its fields. */
+#define UNMEASURED_MAP_BYTES 4096
 
 /* As strict as Python's decoder: no overlong forms, no surrogates, nothing beyond U+10FFFF. */
 static bool is_utf8(Slice text) {
@@ -101,6 +105,12 @@ static bool admits_batch(const Rules *rules, const Cover *cover, const Command *
     return true;
 }
 
+static bool admits_fields(const Rules *rules, Items pairs) {
+    for (Slice name, value; next_pair(&pairs, &name, &value);)
+        if (value.size > rules->value_bytes_max) return false;
+    return true;
+}
+
 /* Any command but a transaction. */
 static inline bool admits_operands(const Rules *rules, const Command *command) {
     const Cover *cover = command->traits & TRAIT_WRITE_ACCESS ? &rules->writable : &rules->readable;
@@ -114,6 +124,7 @@ static inline bool admits_operands(const Rules *rules, const Command *command) {
     switch (LAYOUTS[command->tag].fields[1]) {
     case FIELD_VALUE: return command->value.size <= rules->value_bytes_max;
     case FIELD_DESTINATION: return admits_key(rules, cover, command->value);
+    case FIELD_PAIRS: return admits_fields(rules, command->items);
     default: return true;
     }
 }
@@ -162,6 +173,7 @@ static inline unsigned kinds_of(const Command *command) {
     if (command->tag == TAG_READ || (command->tag == TAG_ATOMIC && !kinds))
         kinds |= KIND_LINEARIZABLE_READS;
     if (command->traits & TRAIT_NEEDS_VERSION_8) kinds |= KIND_NEEDS_VERSION_8;
+    if (command->traits & TRAIT_USES_MAP) kinds |= KIND_MAPS;
     return command->traits & TRAIT_NEEDS_REVISIONS ? kinds | KIND_NEEDS_REVISIONS : kinds;
 }
 
@@ -194,6 +206,11 @@ static inline void add_to(Totals *totals, const Rules *rules, const Command *com
     totals->bytes += size;
     totals->weight += weight_of(command, rules->value_weight);
     totals->last_tag = command->tag;
+    /* A span with the weight of a value is measured by `limit_values`, which hashes need, too. */
+    if (command->traits & TRAIT_USES_MAP && !totals->uses_map) {
+        totals->uses_map = true;
+        totals->weight += rules->value_weight;
+    }
     if (command->traits & TRAIT_WRITES) {
         totals->write_count++;
         totals->payload_bytes += size;
@@ -234,9 +251,31 @@ static inline uint64_t value_bytes_of(const vx_table *table, Slice name, uint64_
     return entry ? entry->value_bytes : 0;
 }
 
-/* The size of the values that are stored under the keys of a command that returns data. */
+/* The cost of a command on a hash, and about the size of the fields that it returns. */
+Py_NO_INLINE static uint64_t map_bytes(const vx_table *table, const Command *command, uint64_t now_ms) {
+    vx_key key;
+    vx_key_init(&key, (const char *)command->key.data, (uint32_t)command->key.size);
+    const vx_entry *entry = vx_find_live(table, &key, now_ms);
+    uint64_t size = entry ? entry->value_bytes : 0, total = size / MAP_COST_DIVISOR;
+    if (command->tag != TAG_MAP_GET) return total;
+    Items names = command->items;
+    if (names.count == 0) return size;
+    if (size * names.count <= UNMEASURED_MAP_BYTES) return size * names.count;
+    Map map;
+    MapStatus status = open_map(&map, entry, 0);
+    if (status == MAP_NO_MEMORY) PyErr_Clear();
+    for (Slice name, value; next_key(&names, &name);)
+        total += status == MAP_OK && find_field(&map, name, &value) ? value.size : size;
+    close_map(&map);
+    return total;
+}
+
+/* The size of the values that are stored under the keys of a command that returns data. The work
+ * on hashes counts as well. */
 static uint64_t returned_bytes(const vx_table *table, const Command *command, uint64_t now_ms) {
-    if (!returns_values(command)) return 0;
+    bool uses_map = command->traits & TRAIT_USES_MAP;
+    if (!uses_map && !returns_values(command)) return 0;
+    if (uses_map && command->key.data != NULL) return map_bytes(table, command, now_ms);
     if (command->key.data != NULL) return value_bytes_of(table, command->key, now_ms);
     Items items = command->items;
     uint64_t total = 0;

@@ -15,7 +15,7 @@ static inline void execution_init(
 ) {
     run->table = table;
     run->now_ms = now_ms;
-    run->failure_count = run->conflict_count = 0;
+    run->failure_count = run->conflict_count = run->map_cost = 0;
     output_init(&run->out, !want_results);
 }
 
@@ -185,7 +185,7 @@ static int64_t run_commands(
                 run->table->miss_count += run->miss_count;
             }
             done++;
-            if (out->size + out->borrowed_bytes >= bytes_max) return (int64_t)done;
+            if (out->size + out->borrowed_bytes + run->map_cost >= bytes_max) return (int64_t)done;
         }
     }
     return (int64_t)done;

@@ -8,7 +8,8 @@ cdef enum:
     PINNED_FACTOR_MAX = 4
 
 cdef enum:
-    ALL_KINDS = 0xFF
+    # All kinds but `MAPS`: a read that is not logged needs no state machine version.
+    NO_SINGLE_READ = 0xDF
 
 
 @cython.final
@@ -62,7 +63,7 @@ cdef class Admission:
         return self._take(commands, offset, weight_max, refused, reads_apart)
 
     def execute_single_read(self, bytes commands not None, keyspace, uint64_t now_ms, /):
-        cdef Span span = self._take(commands, 0, 1, ALL_KINDS, True)
+        cdef Span span = self._take(commands, 0, 1, NO_SINGLE_READ, True)
         if span is None or span.totals.count > 1 or span.totals.bytes < <uint64_t>len(commands):
             return None
         results = span._execute(keyspace, now_ms, 0)

@@ -60,6 +60,7 @@ cdef extern from "table.h":
         uint64_t expired_count
         uint64_t hit_count
         uint64_t miss_count
+        uint64_t edited_bytes
         uint64_t generation
         PyObject *changed
         PyObject *removed

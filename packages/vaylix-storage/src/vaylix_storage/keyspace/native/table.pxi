@@ -163,6 +163,14 @@ cdef class NativeTable:
         self.c.miss_count = count
 
     @property
+    def edited_bytes(self):
+        return self.c.edited_bytes
+
+    @edited_bytes.setter
+    def edited_bytes(self, uint64_t size):
+        self.c.edited_bytes = size
+
+    @property
     def generation(self):
         return self.c.generation
 
@@ -253,6 +261,10 @@ cdef class NativeTable:
     def kind(self, bytes key, now_ms):
         cdef vx_entry *entry = self._find(key, _moment(now_ms))
         return 0 if entry == NULL else entry.kind
+
+    def value_bytes(self, bytes key, now_ms):
+        cdef vx_entry *entry = self._find(key, _moment(now_ms))
+        return 0 if entry == NULL else entry.value_bytes
 
     def stamp(self, bytes key, now_ms):
         cdef vx_entry *entry = self._find(key, _moment(now_ms))
