@@ -1,4 +1,4 @@
-"""Logins with a token file. The tests of vaylix-jwt have a real server, and tokens that expire."""
+"""Logins with a token file. The integration tests have real servers, and tokens that expire."""
 
 import asyncio
 

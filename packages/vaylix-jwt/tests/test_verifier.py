@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from support.token_issuer import ISSUER, POD, QUERY, TokenIssuer
 from vaylix_jwt import vaylix_authenticators
 from vaylix_server.interfaces import CredentialRefusedError, Identity
+from vaylix_server.testing import AUTHENTICATOR_CHECKS, AuthenticatorUnderTest
 
 SCHEMES = {scheme.name: scheme for scheme in vaylix_authenticators()}
 
@@ -71,6 +72,11 @@ def api(issuer, tmp_path):
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield api
         server.shutdown()
+
+
+@pytest.mark.parametrize("check", AUTHENTICATOR_CHECKS)
+def test_the_contract_of_authenticators_holds(issuer, check):
+    check(AuthenticatorUnderTest(opened(issuer.url), lambda sub, at: issuer.token(sub=sub, exp=at)))
 
 
 def test_a_token_gives_its_subject_and_expiry(issuer):
