@@ -35,6 +35,7 @@ import vaylix_protocol as vtp
 from support.backup_recipes import CONTINUOUS_BACKUP_SCENARIOS
 from support.cluster_recipes import CLUSTER_SCENARIOS, PASSWORD
 from support.production_recipe import go_into_production
+from support.token_issuer import TokenIssuer
 from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 from vaylix_storage import RealVfs
 from vaylix_storage.logical_backup import (
@@ -397,6 +398,16 @@ def grant(recipe: Recipe) -> None:
         assert client.ask(vtp.Set(b"shop/a", b"2")) == vtp.Ok()
 
 
+def log_in_by_token(recipe: Recipe) -> None:
+    issuer = TokenIssuer(recipe.root)
+    with recipe.run(ServerProcess(recipe.path(DATA), f"--authenticator={issuer.url}")) as server:
+        recipe.commands(recipe.text_of("Permissions"))
+        assert set(recipe.ask()) == {"OK"}
+        issuer.project(aud=re.findall(r"audience: (\w+)", recipe.take("yaml").text))
+        url = "vaylix://{}:{}?token_file={}".format(*server.address, issuer.token_file)
+        assert recipe.script(f"vaylix-client --url '{url}' set shop/a 1").stdout == "OK\n"
+
+
 def monitor(recipe: Recipe) -> None:
     with recipe.serve():
         (target,) = re.findall(r'targets: \["(.*)"\]', recipe.take("yaml").text)
@@ -724,6 +735,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Encryption on the wire": encrypt,
     "Rotate a password": rotate_password,
     "Log in by certificate": log_in_by_certificate,
+    "Log in by token": log_in_by_token,
     "Keys": keep_keys,
     "A key in a variable": keep_key_in_a_variable,
     **CLUSTER_SCENARIOS,
