@@ -93,3 +93,22 @@ def test_a_snapshot_that_arrives_during_a_pause_is_stored_and_loaded_afterwards(
         assert (value_at(paused), world.installed_snapshots) == (b"newest", 1)
 
     simulate(scenario)
+
+
+@pytest.mark.medium
+async def test_a_node_serves_clients_between_slow_batches_while_it_catches_up(
+    tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr("vaylix_node.internal.raft.driver.APPLY_SECONDS", 0.0)
+    async with LocalCluster(tmp_path, count=2) as cluster:
+        leader, voter = await cluster.roles()
+        assert await voter.ask(vtp.PauseReplication()) == Ok()
+        for _ in range(30):
+            await leader.ask(vtp.Incr(b"n"))
+        client, seen = await voter.connect(), set()
+        assert await client.ask(vtp.ResumeReplication()) == Ok()
+        saved = asyncio.create_task(voter.ask(vtp.Save()))
+        while Value(b"30") not in seen:
+            seen.add(await client.ask(Get(b"n")))
+        assert len(seen) > 3
+        assert await saved == Ok()

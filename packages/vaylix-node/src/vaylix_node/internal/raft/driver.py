@@ -66,6 +66,9 @@ _T = TypeVar("_T")
 _UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 # How long other callbacks may wait, such as while a restarted node applies its log.
 TURN_SECONDS: Final = 0.005
+# Short batches can be slow to apply, and a node that catches up gets many at once. Not Final:
+# tests lower it.
+APPLY_SECONDS = 0.05
 # A member that is silent for so long no longer keeps a snapshot open that has been replaced.
 _ABSENT_MS: Final = 60_000
 # Reading a member of an enum is slow in Python 3.11.
@@ -610,7 +613,13 @@ class Driver:
 
     def _apply_batches(self, node: RaftNode, batches: Sequence[vaylix_replication.Batch]) -> None:
         self._unapplied = ()
+        ends_at = self._now() + APPLY_SECONDS if len(batches) > 1 else 0.0
         for position, batch in enumerate(batches):
+            if position and self._now() >= ends_at:
+                self._unapplied = batches[position:]
+                # A snapshot of this state may be taken before the next turn.
+                node.applied(batch.first_index - 1)
+                return
             if self._machine.apply(to_storage(batch)):
                 self._unapplied = batches[position:]
                 return
