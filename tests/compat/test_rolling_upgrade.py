@@ -33,9 +33,9 @@ pytestmark = pytest.mark.usefixtures("compared_nodes")
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 WITHOUT_KINDS = "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882"
 # The newest release with an earlier state machine version.
-PREVIOUS_VERSION = WITHOUT_KINDS
+PREVIOUS_VERSION = "66e35406176b6a485d0729cafb63efd58b9389ce"
 # Its version. The variable stays set in a rollback.
-HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=8")
+HOLD = ("env", "VAYLIX_STATE_MACHINE_VERSION_MAX=9")
 # Their leaders do not share what they know of the members.
 WITHOUT_LEADER_VIEW = (
     WITHOUT_REVISIONS,
@@ -45,8 +45,8 @@ WITHOUT_LEADER_VIEW = (
 RELEASES = (
     *WITHOUT_LEADER_VIEW,
     "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
+    WITHOUT_KINDS,
     PREVIOUS_VERSION,
-    "66e35406176b6a485d0729cafb63efd58b9389ce",
 )
 WITH_KINDS = RELEASES[RELEASES.index(WITHOUT_KINDS) + 1 :]
 NAMES = ("n1", "n2", "n3")
@@ -411,7 +411,7 @@ def test_a_cluster_rolls_back_after_the_activation(release: Path, tmp_path: Path
 
 def change_users_and_keys(client: SocketClient) -> None:
     """Leave changes both in a snapshot and in the log behind it."""
-    wait_for_view(client, {"state_machine_version": "8", "state_machine_version_max": "8"})
+    wait_for_view(client, {"state_machine_version": "9", "state_machine_version_max": "9"})
     for command in (
         vtp.CreateUser("bob", "password-1234"),
         vtp.Save(),

@@ -30,11 +30,12 @@ from compat.test_rolling_upgrade import (
     wait_until,
     wrapper_of,
 )
+from support.processes import logged
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive, pytest.mark.usefixtures("compared_nodes")]
 
-RELEASED_VERSION, NEW_VERSION = "8", "9"
+RELEASED_VERSION, NEW_VERSION = "9", "10"
 PASSWORD = "secret"
 SEGMENT_BYTES, SEGMENTS = 65536, 100
 SETTINGS = {b"app/setting%d" % number: b"%d" % number for number in range(200)}
@@ -249,22 +250,18 @@ def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  
             restart_all(old, held, load)
             check_held(held)
             for name in NAMES:
-                with (
-                    held.redis(name) as client,
-                    pytest.raises(redis.ResponseError, match=f"version {NEW_VERSION}"),
-                ):
-                    client.hset("early", "field", "value")
+                with held.redis(name) as client:
+                    client.hincrby("early", "count")
                 with held.admin(name) as client:
                     assert client.ask(vtp.Save()) == vtp.Ok()
-            # The release compares no digests. The next comparison covers what it has applied.
             restart_all(held, old, load)
             stages["rolled back"] = back_up_stage(old, backup, "rolled back")
-            check_contents(old, load, history, hashes={})
+            check_contents(old, load, history, {"early": {b"count": b"3"}})
             restart_all(old, held, load)
             check_held(held)
             check_sources(release)
             restart_all(held, new, load)
-            wait_for_health(new, lambda health: "set_typed" in health["extensions"])
+            logged(next(iter(new.nodes.values())), f"version {NEW_VERSION} is active now")
             wait_for_agreement(new)
             for (session, fields), name in zip(SESSIONS.items(), itertools.cycle(NAMES)):
                 with new.redis(name) as client:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import atheris
 
-from fuzz.targets import SEED_BYTES_MAX, TARGETS
+from fuzz.targets import TARGETS
 
 
 def fuzz(name: str, directory: Path, seconds: int, replay: Path | None) -> None:
@@ -21,7 +21,7 @@ def fuzz(name: str, directory: Path, seconds: int, replay: Path | None) -> None:
     target, corpus = TARGETS[name], directory / name
     corpus.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(target.seeds()):
-        if len(seed) <= SEED_BYTES_MAX:
+        if len(seed) <= target.seed_bytes_max:
             (corpus / f"seed-{number}").write_bytes(seed)
     options = [f"-max_total_time={seconds}", "-max_len=4096", "-timeout=30", "-print_funcs=0"]
     options += [f"-artifact_prefix={corpus}-", "-print_final_stats=1", "-rss_limit_mb=3072"]

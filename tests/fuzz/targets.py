@@ -26,7 +26,6 @@ from vaylix_storage.testing import random_command
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-SEED_BYTES_MAX = 600
 _NOW_MS = 1_700_000_000_000
 _fields_of = attrgetter("value", "version", "expires_at_ms", "revision")
 # Small, so that spans shrink.
@@ -42,6 +41,7 @@ class Target(NamedTuple):
 
     run: Callable[[bytes], None]
     seeds: Callable[[], Iterator[bytes]]
+    seed_bytes_max: int = 600
 
 
 def _split(stream: bytes, seed: int) -> list[bytes]:
@@ -296,6 +296,7 @@ def _resp_seeds() -> Iterator[bytes]:
 TARGETS = {
     "vtp2": Target(_run_vtp2, _vtp2_seeds),
     "executor": Target(_run_executor, _executor_seeds),
-    "hashes": Target(_run_hashes, _hash_seeds),
+    # A page is split only beyond 128 fields.
+    "hashes": Target(_run_hashes, _hash_seeds, 4096),
     "resp": Target(_run_resp, _resp_seeds),
 }

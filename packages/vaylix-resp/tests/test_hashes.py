@@ -227,6 +227,8 @@ async def test_a_data_engine_without_kinds_refuses_a_hash(tmp_path):
         client = await RespServer(memory).login()
         with closing(client.writer):
             refusal, *others = await client.ask_all("HSET h f v", "INCRBYFLOAT n 1", "EXISTS h")
+            assert await client.ask_all("HINCRBY h f 1", "HGET h f") == [refusal, None]
+            assert (await client.ask_all("MULTI", "HSET h f v", "EXEC"))[-1] == refusal
         assert refusal.text.endswith("[SRV-016]")
         assert "engine" in refusal.text
         assert others == [b"1", 0]

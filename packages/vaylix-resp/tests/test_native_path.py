@@ -22,6 +22,8 @@ FREQUENT = (
     *("PEXPIRE k t", "EXPIREAT k t", "PEXPIREAT k t", "PERSIST k", "TTL k", "PTTL k"),
     *("APPEND k v", "SETRANGE k o v", "STRLEN k", "EXPIRE k t NX", "PEXPIRE k t XX"),
     *("EXPIREAT k t GT", "PEXPIREAT k t LT"),
+    *("HSET k v v", "HMSET k v v v v", "HSETNX k v v", "HINCRBY k v n", "HDEL k v v", "HGET k v"),
+    *("HMGET k v v", "HEXISTS k v", "HGETALL k", "HLEN k", "HSET k" + " n v" * 16),
     *("DELIFEQ k v", "MGET" + " k" * 16, "MSET" + " k v" * 17),
 )
 OTHERS = (

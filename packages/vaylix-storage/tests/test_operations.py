@@ -8,7 +8,7 @@ from typing import NamedTuple, get_args
 import msgspec
 import pytest
 
-from vaylix_storage import CommandFailure, Entry, Keyspace, Result, Sum, reply_bytes
+from vaylix_storage import CommandFailure, Entry, Keyspace, Result, Sum, make_entry, reply_bytes
 from vaylix_storage import commands as c
 from vaylix_storage.operations import (
     OPERATIONS,
@@ -80,6 +80,8 @@ def trials(request: pytest.FixtureRequest) -> list[Trial]:
             key: Entry(chance.choice(VALUES), 1, chance.choice((0, NOW + 9000)))
             for key in chance.sample(KEYS, chance.randrange(len(KEYS) + 1))
         }
+        if issubclass(request.param, c.MapCommand):
+            before[b"a"] = make_entry(msgspec.msgpack.encode({b"b": b"9"}), 1, 0, 1, 1)
         keyspace, command = keyspace_of(before), any_value(chance, info)
         (result,) = keyspace.apply([command], NOW, want_results=True)
         made.append(Trial(command, before, result, entries_of(keyspace)))
@@ -156,7 +158,8 @@ def test_a_command_uses_only_the_values_that_it_names(trials: list[Trial]) -> No
 
 def test_a_command_names_every_field_that_holds_a_key_or_a_value(trials: list[Trial]) -> None:
     for command, *_ in trials:
-        if isinstance(command, (*CONTAINERS, c.Ping)):
+        # The names of the fields of a hash count only in its size.
+        if isinstance(command, (*CONTAINERS, c.Ping, c.MapCommand)):
             continue
         operands = OPERATIONS[type(command)].operands
         named = {*operands.keys(command), *operands.values(command)}

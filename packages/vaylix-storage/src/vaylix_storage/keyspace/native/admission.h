@@ -257,8 +257,10 @@ Py_NO_INLINE static uint64_t map_bytes(const vx_table *table, const Command *com
     vx_key_init(&key, (const char *)command->key.data, (uint32_t)command->key.size);
     const vx_entry *entry = vx_find_live(table, &key, now_ms);
     uint64_t size = entry ? entry->value_bytes : 0, total = size / MAP_COST_DIVISOR;
-    if (command->tag != TAG_MAP_GET) return total;
+    if (command->tag == TAG_MAP_ADD || command->tag == TAG_MAP_LEN) return total;
     Items names = command->items;
+    /* An edit of several fields copies the pages between them. */
+    if (command->tag != TAG_MAP_GET) return names.count > 1 ? size : total;
     if (names.count == 0) return size;
     if (size * names.count <= UNMEASURED_MAP_BYTES) return size * names.count;
     Map map;

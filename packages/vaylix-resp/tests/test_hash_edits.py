@@ -1,0 +1,188 @@
+"""Direct hash commands: what they log, what they cost, and that evaluated ones do the same."""
+
+import asyncio
+import json
+from contextlib import ExitStack, closing
+from dataclasses import replace
+
+import pytest
+
+from support.local_cluster import LocalCluster, until
+from support.resp import RespClient, RespServer, serve_resp
+from support.whole_engine import WholeEngine
+from vaylix_resp._direct import hash_costs
+from vaylix_server import Settings
+from vaylix_server.state.machine import StateMachine
+from vaylix_server.testing import free_ports, serve_in_memory
+from vaylix_server.write.engine.data_key import DataKey
+from vaylix_storage import FileKeyProvider, RealVfs
+
+MIB = 1024 * 1024
+FILL = ["HSET", "h", *range(4000)]
+EDITS = ("HSET h f 1", "HMSET h f 2 g 3", "HSETNX h n 1", "HINCRBY h f 9", "HDEL h g n")
+
+
+@pytest.fixture
+def batches(monkeypatch):
+    """The batches that any server of the test has applied."""
+    applied, advance = [], StateMachine.advance
+    monkeypatch.setattr(
+        StateMachine, "advance", lambda self, batch: applied.append(batch) or advance(self, batch)
+    )
+    return applied
+
+
+async def test_a_write_logs_its_fields_also_in_a_transaction_and_among_evaluated_commands(
+    tmp_path, batches
+):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask(FILL)
+        batches.clear()
+        await client.ask_all(*EDITS)
+        await client.ask_all("MULTI", *EDITS, "EXEC")
+        await client.ask_all("HSET h f 1", "HSTRLEN h f", *EDITS, "HSCAN h 0")
+        assert 0 < max(len(batch.payload) for batch in batches) < 200
+    async with serve_resp(tmp_path) as server:
+        assert await (await server.login()).ask_all("HLEN h", "HGET h f") == [2001, b"11"]
+
+
+async def test_the_replies_are_the_same_while_version_10_is_held_back(tmp_path):
+    commands = [*EDITS, "HMGET h f none", "HGETALL h", "HLEN h", "HEXISTS h f", "HSET h odd 1 x"]
+    commands += ["SET s v", *(edit.replace(" h ", " s ") for edit in EDITS), "HGET s f", "HLEN s"]
+    commands += ["HSET h t 007", "HINCRBY h t 1", f"HINCRBY h f {2**63 - 1}", "HINCRBY h f x"]
+    commands += [["HSET", "h", "f", "v" * 99], ["HINCRBY", "h", "n" * 200, 1], "DEL h"]
+    replies, edited = [], []
+    for version in (9, 10):
+        settings = {"state_machine_version_max": version, "max_value_bytes": 100}
+        async with serve_resp(tmp_path / str(version), **settings) as server:
+            client = await server.login()
+            alone = [await client.ask(each) for each in (*commands, ["HSET", "h", "f", "v" * 101])]
+            valid = [each for each in commands if not str(each).endswith(" x")]
+            replies.append([*alone, *await client.ask_all("MULTI", *valid, "EXEC")])
+            edited.append(server.memory.server.services.keyspace.table.edited_bytes > 0)
+    assert replies[0] == replies[1]
+    assert edited == [False, True]
+
+
+async def test_a_hash_beyond_its_limit_is_audited_by_default(tmp_path):
+    path = tmp_path / "audit.log"
+    async with serve_resp(tmp_path, audit_log_path=path, max_value_bytes=10) as server:
+        await (await server.login()).ask("HSET h field value")
+    events = map(json.loads, path.read_text().splitlines())
+    assert [each["opcode"] for each in events if each["error_code"] == "SRV-013"] == ["HSET"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("count", [300, 2500])
+async def test_a_transaction_may_write_as_many_hashes_as_strings(tmp_path, count):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        edits = [f"HSET {key} {n} ann" for n in range(count) for key in (f"user:{n}", "index")]
+        assert (await client.ask_all("MULTI", *edits, "EXEC"))[-1] == [1] * len(edits)
+        assert await client.ask_all("DBSIZE", "HLEN index") == [count + 1, count]
+
+
+async def test_commands_beyond_the_bounds_of_direct_ones_are_evaluated(tmp_path, monkeypatch):
+    monkeypatch.setattr(hash_costs, "TRANSACTION_BYTES_MAX", 49 * MIB)
+    async with serve_resp(tmp_path) as server:
+        client, table = await server.login(), server.memory.server.services.keyspace.table
+        await client.ask(["HSET", "h", "large", bytes(MIB)])
+        for commands, reply, direct_count in (
+            (["MULTI", *["HSETNX h large 1"] * 40, "EXEC"], [0] * 40, 40),
+            (["MULTI", *["HSETNX h large 1"] * 41, "EXEC"], [0] * 41, 0),
+            ([["HSET", "h", *range(2 * 128)]], 128, 1),
+            ([["HSET", "h", *range(2 * 129)]], 1, 0),
+        ):
+            table.edited_bytes = 0
+            assert (await client.ask_all(*commands))[-1] == reply
+            assert table.edited_bytes // MIB == direct_count
+
+
+@pytest.mark.medium
+async def test_the_reply_of_an_hmget_that_repeats_a_large_field_is_bounded(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask(["HSET", "h", "f", bytes(MIB)])
+        assert await client.ask(["HMGET", "h", *"f" * 15]) == [bytes(MIB)] * 15
+        assert "ask for less" in (await client.ask(["HMGET", "h", *"f" * 128])).text
+
+
+async def check_batches_of_edits(clients, metrics):
+    await clients[0].ask(["HSET", "h", "large", bytes(3 * MIB), "n", 100])
+    assert await clients[0].ask("HLEN h") == 2
+    await asyncio.gather(*(each.ask_all(*["HINCRBY h n 1"] * 70) for each in clients))
+    assert await clients[0].ask("HGET h n") == b"%d" % (100 + 70 * len(clients))
+    assert metrics.write_batch_commands_max * 3 * MIB <= 200 * MIB
+
+
+@pytest.mark.medium
+# A rate limit keeps commands off the native path.
+@pytest.mark.parametrize("settings", [{}, {"requests_per_second": 10**6, "request_burst": 10**6}])
+async def test_a_batch_has_few_edits_of_a_large_hash(tmp_path, settings):
+    async with serve_resp(tmp_path, **settings) as server:
+        clients = [await server.login() for _ in range(3)]
+        await check_batches_of_edits(clients, server.memory.server.services.metrics)
+
+
+@pytest.mark.medium
+async def test_a_batch_has_few_edits_of_a_large_hash_through_a_leader_or_follower(tmp_path):
+    cluster = LocalCluster(tmp_path, 2)
+    ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
+    for node, port in ports.items():
+        node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
+    async with cluster:
+        nodes = await cluster.roles()
+        for node in nodes:
+            with ExitStack() as stack:
+                clients = []
+                for _ in range(3):
+                    reader, writer = await asyncio.open_connection("127.0.0.1", ports[node])
+                    clients.append(RespClient(reader, stack.enter_context(closing(writer))))
+                await check_batches_of_edits(clients, nodes[0].server.services.metrics)
+
+
+@pytest.mark.medium
+async def test_edits_count_towards_a_snapshot_by_the_size_of_their_hash(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.snapshots.snapshotter._REPLAY_BYTES", 0)
+
+    async def is_idle():
+        return not services.snapshotter.is_busy
+
+    async with serve_resp(tmp_path, snapshot_wal_bytes=MIB) as server:
+        client, services = await server.login(), server.memory.server.services
+        await client.ask(["HSET", "large", "f", bytes(MIB // 16)])
+        for key, count, snapshots in (("small", 600, 0), ("large", 600, 1), ("large", 9, 1)):
+            await client.ask_all(*[f"HINCRBY {key} n 1"] * count)
+            services.snapshotter.poll()
+            await until(is_idle)
+            assert services.metrics.snapshots == snapshots
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_two_servers_of_a_data_engine_edit_a_hash_without_a_conflict(tmp_path, is_encrypted):
+    engine = WholeEngine()
+    settings = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="-")
+    if is_encrypted:
+        provider = FileKeyProvider(tmp_path / "key", vfs=RealVfs())
+        engine.wrapped = [DataKey.generate().wrap(provider)]
+        settings = replace(settings, data_engine_key_file=tmp_path / "key")
+
+    async def count(memory):
+        client = await RespServer(memory).login()
+        with closing(client.writer):
+            await ready.wait()
+            for _ in range(10):
+                await client.ask_all("HINCRBY h n 1", "HSET h f v", "HDEL h f")
+                await client.ask_all("MULTI", "HINCRBY h n 1", "EXPIRE h 900", "HGET h n", "EXEC")
+            await ready.wait()
+            assert await client.ask("HGETALL h") == [b"n", b"40"]
+        return memory.server.services.metrics.atomic_conflicts
+
+    ready = asyncio.Barrier(2)
+    async with (
+        serve_in_memory(tmp_path / "a", settings, extra_plugins=[engine]) as one,
+        serve_in_memory(tmp_path / "b", settings, extra_plugins=[engine]) as other,
+    ):
+        assert await asyncio.gather(count(one), count(other)) == [0, 0]
