@@ -536,3 +536,28 @@ def test_an_old_leader_keeps_users_without_passwords(release: Path, tmp_path: Pa
             with old.admin(name) as admin:
                 for login in (vtp.Auth("web", "certificate"), vtp.Auth("pod", "token")):
                     assert admin.ask(login).code == vtp.ErrorCode.AUTH_FAILED.code
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", ["66e35406176b6a485d0729cafb63efd58b9389ce"], ids=["66e3540"])
+def test_nodes_without_monitor_keep_its_grant_and_allow_nothing(release: Path, tmp_path: Path):
+    old, new, ports = old_and_new(release, tmp_path)
+    with old:
+        leader = old.wait_for_leader()
+        upgraded = next(name for name in NAMES if name != leader)
+        assert old.nodes.pop(upgraded).stop() == 0
+        old.nodes[upgraded] = new.start(upgraded, "--follower-mode=serve")
+        old.nodes[upgraded].wait_until_listening()
+        with connect(f"vaylix://vaylix:secret@127.0.0.1:{ports[upgraded]}") as admin:
+            admin.create_role("ops")
+            admin.grant_permission("monitor", "ops")
+            admin.create_user("ann", "LongPassword123")
+            admin.grant_role("ops", "ann")
+        for name, kind, grant in (
+            (upgraded, vtp.Entries, b"monitor on *"),
+            (leader, vtp.ErrorReply, b"metrics on <monitor>"),
+        ):
+            with old.admin(name) as client:
+                assert (b"ops", grant) in client.ask(vtp.ShowRoles()).pairs
+                assert client.ask(vtp.Auth("ann", "LongPassword123")) == vtp.Ok()
+                assert isinstance(client.ask(vtp.ShowCluster()), kind)
