@@ -11,6 +11,7 @@ import pytest
 from support.http_port import ADMIN, LISTEN, PASSWORD, HttpClient, waiting
 from vaylix_client import aio
 from vaylix_client.errors import LockTimeoutError, NotALockError
+from vaylix_client.internal.locks import find_lock, list_locks
 from vaylix_client.tools import find_holder, run
 from vaylix_server import Settings, compose
 
@@ -143,3 +144,14 @@ async def test_the_holder_of_a_lock_is_its_session_and_then_the_lock_delay(tmp_p
             await client.lock("job", wait=0).acquire()
         assert await http.put(f"session/destroy/{session}", b"")
         assert (await run(find_holder(await client.read("job")), client.execute)).is_lock_delay
+
+
+async def test_a_released_lock_is_free_although_its_key_stays(tmp_path):
+    async with running(tmp_path) as (_, http, client):
+        session = await http.session(Name="backup")
+        for request in ("held?acquire", "free?acquire", "free?release"):
+            assert await http.put(f"kv/jobs/{request}={session}", b"")
+        assert await run(find_lock("jobs/free"), client.execute) is None
+        for prefix in ("", "jobs/"):
+            (lock,) = (await run(list_locks(prefix), client.execute)).locks
+            assert (lock.name, lock.holder.session_name) == ("jobs/held", "backup")

@@ -295,6 +295,29 @@ def test_a_lock_with_identify_names_its_host_and_process(client, shell, monkeypa
     assert shell("holder", "job")[0] == 5
 
 
+def test_holder_reports_a_redis_lock_with_its_time_left(client, shell):
+    client.set("job", "token", ex=600)
+    client.set_typed("cart", HASH, KIND)
+    holder = json.loads(shell("--output", "jsonl", "holder", "job")[1])
+    assert (holder["value"], holder["is_plain_key"]) == ("token", True)
+    assert 300 < holder["ttl"] <= 600
+    assert shell("holder", "cart")[:2] == (0, "Redis lock or other key, no expiry\n")
+
+
+def test_holder_lists_up_to_1000_locks_and_plain_keys_only_below_a_prefix(client, shell):
+    def listed(*prefix):
+        found = json.loads(shell("--output", "jsonl", "holder", "--prefix", *prefix)[1])
+        return [lock["name"] for lock in found["locks"]], found["note"]
+
+    fill(client, "jobs/{:04}", 999)
+    with client.lock("jobs/z"), client.lock("other"):
+        assert listed()[0] == ["jobs/z", "other"]
+        names, note = listed("jobs/")
+        assert (names[:2], len(names), note) == (["jobs/z", "jobs/0000"], 1000, None)
+        fill(client, "jobs/more{}", 5)
+        assert listed("jobs/") == (names, "There are more than these: name a longer prefix.")
+
+
 def test_a_plain_lock_stores_only_its_owner_id_as_released_clients_expect(client):
     with client.lock("job"):
         assert re.fullmatch(b"[0-9a-f]{32}:", client.get("job"))

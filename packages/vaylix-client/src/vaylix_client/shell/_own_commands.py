@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
@@ -26,7 +25,7 @@ WATCH_OPERANDS: Final = "[--prefix] <key>"
 _DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
 _REPORTS: Final = ("clients", "slow", "backups")
 _REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
-_HOLDER_USAGE: Final = "holder <lock>"
+_HOLDER_USAGE: Final = "holder <lock> | holder --prefix [prefix]"
 _TREE_USAGE: Final = "usage [prefix]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
@@ -78,6 +77,8 @@ watch {WATCH_OPERANDS}
     "holder": f"""\
 {_HOLDER_USAGE}
   Show who holds a lock (host and process, its value, or an HTTP session), and the time left.
+  A Redis lock is an ordinary key, so any other key of that name is shown, too.
+    --prefix  list the locks that begin with the prefix; without one, all but Redis locks
   Example: holder jobs/nightly""",
     "lock": f"""\
 {_LOCK_USAGE}
@@ -150,9 +151,10 @@ class UsageRequest:
 
 @dataclass(frozen=True, kw_only=True)
 class HolderRequest:
-    """The argument of `holder`."""
+    """The arguments of `holder`."""
 
     lock: bytes
+    is_prefix: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -209,11 +211,20 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
     elif name == "usage":
         parse = _parse_usage
     elif name == "holder":
-        lock = click.Argument(["lock"], type=_key_text)
-        parse = partial(_parse, HolderRequest, [lock], usage=_HOLDER_USAGE)
+        parse = _parse_holder
     else:
         return None
     return parse(tokenize(line, is_lenient=True)[1:])
+
+
+def _parse_holder(words: Sequence[str]) -> HolderRequest:
+    parameters = [
+        click.Argument(["lock"], type=_key_text),
+        click.Option(["--prefix", "is_prefix"], is_flag=True),
+    ]
+    if list(words) == ["--prefix"]:
+        words = [*words, ""]
+    return _parse(HolderRequest, parameters, words, _HOLDER_USAGE)
 
 
 def _parse_usage(words: Sequence[str]) -> UsageRequest:
@@ -309,7 +320,8 @@ def own_completions(typed: str, *, is_topic: bool) -> list[str]:
     if before == ["report"]:
         return [topic for topic in _REPORTS if topic.startswith(last)]
     if before:
-        return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
+        has_prefix = before in (["watch"], ["holder"])
+        return ["--prefix"] if has_prefix and "--prefix".startswith(last) else []
     return [
         name
         for name in (EXPLANATIONS if is_topic else ["holder", "report", "usage", "watch"])

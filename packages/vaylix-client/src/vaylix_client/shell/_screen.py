@@ -14,7 +14,7 @@ import click
 from vaylix_client.hints import remedy_for
 from vaylix_client.shell._reports import format_report
 from vaylix_client.shell._streams import StreamError, unwritable_output, whole_output
-from vaylix_protocol import Entries, ErrorReply, ShowBackups, Value
+from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
 if TYPE_CHECKING:
@@ -98,6 +98,8 @@ class Screen:
             self.show(reply)
         if self._shows_reports and isinstance(command, ShowBackups):
             self.hint('"report backups" also shows the continuous backup, and all nodes')
+        if self._shows_reports and isinstance(command, ShowLocks):
+            self.hint('these are lockouts after failed logins; "holder --prefix" lists held locks')
 
     def show_document(self, document: Mapping[str, object], text: str) -> None:
         """Write a result of the shell's own: `document` in the JSON modes, else `text`."""

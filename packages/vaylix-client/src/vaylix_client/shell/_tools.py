@@ -6,10 +6,12 @@ import time
 from dataclasses import asdict
 from typing import TYPE_CHECKING, TypeVar
 
+from vaylix_client.internal.locks import HeldLock, find_lock, list_locks
 from vaylix_client.shell._progress import progress_bar
+from vaylix_client.shell._reports import aligned
 from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import deferred_interrupt
-from vaylix_client.tools import PrefixDeletion, Usage, find_holder
+from vaylix_client.tools import PrefixDeletion, Usage
 from vaylix_protocol import CountReply
 from vaylix_protocol.grammar import escape_controls
 
@@ -46,12 +48,25 @@ def delete_prefix(
     screen.show(CountReply(deletion.deleted))
 
 
-def show_holder(client: Client, lock: bytes, screen: Screen) -> bool:
+def show_holder(client: Client, name: str, screen: Screen) -> bool:
     """Show the holder of a lock; return false if there is none."""
-    holder = _run(client, find_holder(client.read(lock)))
-    if holder is not None:
-        screen.show_document({"type": "holder", **asdict(holder)}, str(holder))
-    return holder is not None
+    lock = _run(client, find_lock(name))
+    if lock is not None:
+        screen.show_document({"type": "holder", **_lock_document(lock)}, str(lock))
+    return lock is not None
+
+
+def show_holders(client: Client, prefix: str, screen: Screen) -> None:
+    """Show the held locks below a prefix."""
+    locks, _, note = _run(client, list_locks(prefix))
+    rows = [(escape_controls(lock.name), str(lock)) for lock in locks]
+    document = {"type": "holders", "locks": list(map(_lock_document, locks)), "note": note or None}
+    screen.show_document(document, aligned([("LOCK", "HOLDER"), *rows]))
+    screen.hint(note)
+
+
+def _lock_document(lock: HeldLock) -> dict[str, object]:
+    return {**asdict(lock.holder), "name": lock.name, "is_plain_key": lock.is_plain_key}
 
 
 def show_usage(client: Client, request: UsageRequest, screen: Screen) -> None:
