@@ -58,5 +58,26 @@ async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most(ke
             os.close(theirs)
 
 
+async def test_the_console_ends_when_its_terminal_is_gone_without_sighup():
+    ours, theirs = os.openpty()
+    async with ToyCluster() as toys:
+        process = await asyncio.create_subprocess_exec(
+            Path(sys.executable).with_name("vaylix-tui"),
+            f"vaylix://ada:ada@{toys.addresses['node-1']}",
+            stdin=theirs,
+            stdout=theirs,
+            stderr=theirs,
+            start_new_session=True,
+        )
+        os.close(theirs)
+        try:
+            await asyncio.to_thread(os.read, ours, 1)
+            os.close(ours)
+            assert await asyncio.wait_for(process.wait(), 60) == 129
+        finally:
+            if process.returncode is None:
+                process.kill()
+
+
 def peak_kib(pid):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text("ascii"))[1])
