@@ -118,7 +118,7 @@ async def test_a_user_without_admin_learns_that_other_servers_are_hidden(tmp_pat
     async with serving(tmp_path, engine) as node:
         assert await node.ask(vtp.CreateUser("ann", "correct-horse-1")) == vtp.Ok()
         async with console_at(node, "ann", "correct-horse-1") as driver:
-            await driver.see("ann cannot see the other servers without the admin permission")
+            await driver.see("ann cannot see the other servers without the monitor permission")
             assert "Servers" not in driver.screen
 
 

@@ -115,7 +115,7 @@ async def test_what_a_server_refuses_is_not_asked_again():
         }
         async with watching(f"127.0.0.1:{server.port}") as fleet:
             facts = await fleet.until(lambda cluster: cluster.answering)
-            assert "without the admin permission" in assess(facts).consequence
+            assert "without the monitor permission" in assess(facts).consequence
             count = len(server.received)
             fleet.wake()
             await server.arrival(count + 1)

@@ -139,11 +139,11 @@ SITUATIONS = {
     "reader": (
         cluster(*(node(name, **READER) for name in NAMES)),
         "● The 3 nodes polled are ready",
-        "ada cannot see members and lag without the admin permission.",
+        "ada cannot see members and lag without the monitor permission.",
     ),
     "old server": (
         cluster(node("node-1", replication={}, refused={"SHOW REPLICATION": "SRV-016"})),
-        "● One node, ready",
+        "● 127.0.0.1:0 is ready; no other member is polled",
         "This server does not support SHOW REPLICATION.",
     ),
     "one node": (
@@ -209,7 +209,7 @@ def on_engine(*states, said=(), **others):
             on_engine(cluster={"servers_unknown": "no table"}),
             "○ One node, ready: The other servers are unknown: no table",
         ),
-        (on_engine(cluster={}, **READER), "ada cannot see the other servers without the admin"),
+        (on_engine(cluster={}, **READER), "ada cannot see the other servers without the monitor"),
         # A server of 0.15 has no list.
         (on_engine(cluster={"role": "standalone"}), "● One node, ready: The data engine pg keeps"),
     ],
@@ -406,3 +406,23 @@ def test_what_an_older_server_does_not_report_is_a_dash():
     assert row.text.split()[2:] == ["–"] * 5
     (_, (row,)) = service_table(cluster(old), 80)
     assert "4 812 – – –" in row.text
+
+
+@pytest.mark.parametrize(
+    ("said", "headline", "below"),
+    [
+        ({}, "● node-2 is ready; no other member is polled", "leader node-1"),
+        ({"silent_nodes": "node-3"}, "▲ The cluster does not reach node-3", "leader node-1"),
+        (
+            {"ready": "false", "reason": "awaiting_leader", "leader_node_id": "none"},
+            "× NO LEADER known to node-2",
+            "leader unknown",
+        ),
+    ],
+)
+def test_without_monitor_the_verdict_says_only_what_health_says(said, headline, below):
+    health = {"node_id": "node-2", "leader_node_id": "node-1"} | said
+    facts = cluster(node("node-2", said=health, **READER))
+    verdict = assess(facts)
+    assert (f"{verdict.grade.sign} {verdict.headline}", summary(facts)) == (headline, below)
+    assert verdict.consequence == "ada cannot see members and lag without the monitor permission."
