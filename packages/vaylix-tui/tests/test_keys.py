@@ -7,6 +7,7 @@ import os
 from contextlib import asynccontextmanager
 
 import pytest
+from textual import events
 
 import vaylix_protocol as vtp
 from vaylix_client import connect
@@ -241,3 +242,69 @@ async def test_a_hash_shows_its_fields_and_the_editor_never_replaces_it(tmp_path
         await driver.see('(hash) {"name": "ada"}')
         await driver.press("e")
         await driver.see("This key is a hash")
+
+
+def type_at_once(driver, *keys):
+    """Deliver keys as the terminal does when they arrive in one packet."""
+    for key in keys:
+        name = {":": "colon", "/": "slash", " ": "space"}.get(key, key)
+        driver.console.post_message(events.Key(name, key if len(key) == 1 else None))
+
+
+async def test_keys_that_arrive_together_and_pasted_text_arrive_whole_and_in_order(tmp_path):
+    async with keys_of(tmp_path, {"queue": "waiting", "other": "x"}) as (driver, _):
+        type_at_once(driver, *"1:get qx", "backspace", *"ueue", "enter")
+        await driver.see("One node, ready")
+        await driver.see("waiting")
+        type_at_once(driver, *"2/que", "enter")
+        await driver.see("1 found at")
+        driver.console.post_message(events.Paste(":mget a\nb"))
+        driver.console.post_message(events.Paste(" c\nd\n"))
+        await driver.see(":mget a b c d")
+        type_at_once(driver, "escape", *"nnew-name")
+        await driver.see("new-name")
+
+
+async def test_the_commands_of_the_shell_open_their_screens(tmp_path):
+    async with keys_of(tmp_path, {"config/a": "1", "config/bb": "2"}) as (driver, client):
+        for start in range(0, 3000, 200):
+            await client.mset({f"session:{start + n}": "x" for n in range(200)})
+        for line, text in {
+            "report slow": "slow command",
+            "report clients": "connections at",
+            "keys config/?": "1 found at",
+            "keys config/*": "2 found at",
+            "report backups": "No continuous backup",
+            "usage config/": "Usage of config/",
+            "watch config/bb": "1 found at",
+            "holder config/a": "Redis lock or other key, no expiry",
+            "report": "usage: report <",
+            "export": "runs only in the shell",
+            "show locks": ":holder lists held locks",
+        }.items():
+            type_at_once(driver, ":", *line, "enter")
+            await driver.see(text)
+
+
+async def test_locks_clients_and_backups_refresh_themselves_and_keep_the_selection(tmp_path):
+    async with keys_of(tmp_path, {"a": "1"}) as (driver, client):
+        driver.console.fleet.interval_seconds = 0.1
+        await driver.press("L")
+        await driver.see("Held locks named *: 0")
+        async with client.lock("job", value="db-2"):
+            await driver.see("value 'db-2'")
+        await driver.press("3")
+        await driver.see("0 dumps")
+        await client.backup_to("a.json")
+        await client.backup_to("b.json")
+        await driver.see("2 dumps")
+        await driver.press("down")
+        selected = driver.console.screen.rows.selected
+        await client.backup_to("c.json")
+        await driver.see("3 dumps")
+        assert driver.console.screen.rows.selected == selected
+        await driver.press("0")
+        await driver.see("connections at")
+        url = f"vaylix://{driver.console.settings.addresses[0]}"
+        async with await connect(url, authenticate=False, client_name="latecomer"):
+            await driver.see("latecomer")

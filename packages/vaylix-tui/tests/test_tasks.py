@@ -78,7 +78,7 @@ async def test_a_scan_stops_at_the_result_limit():
         for number in range(5001):
             toys.nodes["node-1"].store.apply(vtp.Set(b"user:%d" % number, b"v"))
         await driver.press("2", "slash", "u", "*", "enter")
-        await driver.see("5 000 found at node-1, an arbitrary part of more")
+        await driver.see("5 000 found at node-1. There are more keys")
         await driver.press("G")
         await driver.see(" · 1 byte · text · never expires")
 
@@ -486,7 +486,7 @@ async def test_an_emptied_member_is_shown_with_its_remedy():
 async def test_an_unnamed_cluster_is_called_by_its_own_name():
     async with ToyCluster() as toys, console_on(toys, name="db1:9173", is_named=False) as driver:
         await driver.press("colon", *"clear", "enter")
-        await driver.see("ALL KEYS OF shop ARE DELETED. It has 1 204 311 now.")
+        await driver.see('ALL KEYS OF cluster "shop" ARE DELETED. It has 1 204 311 now.')
         assert "cluster shop" in driver.screen
         assert "db1" not in driver.screen
         await driver.press("s", "h")
@@ -653,3 +653,16 @@ async def test_the_first_screen_shows_how_far_a_continuous_backup_is_behind():
         await driver.see("97 s")
         await driver.see(f"{Grade.WARNING.sign} 10 min")
         assert f"{Grade.WARNING.sign} 97 s" not in driver.screen
+
+
+async def test_a_refresh_repeats_no_denied_request():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        denying, other = toys.nodes["node-1"], toys.nodes["node-2"]
+        denying.replies[vtp.ShowBackups] = vtp.error_reply(vtp.ErrorCode.PERMISSION_DENIED)
+        await driver.press("3")
+        await driver.see("SRV-017")
+        denying.received.clear()
+        other.replies[vtp.ShowBackups] = entries({"new.json": "bytes=1 manifest=missing"})
+        await driver.see("new.json")
+        assert vtp.ShowBackups() not in denying.received
+        assert "SRV-017" in driver.screen

@@ -8,7 +8,6 @@ import weakref
 from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from textual.app import App
 from textual.worker import Worker, WorkerState
 
 from vaylix_client.contexts import reads_only
@@ -33,10 +32,12 @@ from vaylix_tui.screens.cluster import ClusterScreen
 from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
 from vaylix_tui.screens.server import ServerScreen
+from vaylix_tui.screens.shell_commands import run_shell_command
 from vaylix_tui.screens.users import UsersScreen
 from vaylix_tui.widgets.cluster_view import node_lines
 from vaylix_tui.widgets.lines import HEAD, KEY, Lines, graded, line
 from vaylix_tui.widgets.rows import Row
+from vaylix_tui.widgets.type_ahead import TypeAheadApp
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
@@ -56,7 +57,7 @@ _TABS_MAX: Final = 9
 _MESSAGE_SECONDS: Final = 20.0
 
 
-class Console(App[None]):
+class Console(TypeAheadApp):
     """Shows a cluster until the user quits. It never quits by itself.
 
     Operations see it as a `ConsoleContext`, screens and panels as a `ScreenContext`.
@@ -296,7 +297,11 @@ class Console(App[None]):
 
     def run_line(self, text: str) -> None:
         """Run a command line in the syntax of the shell."""
-        self.operations.run_line(text)
+        # A panel keeps its title, also if a command has the same name.
+        if self.open_tab_by_title(text.strip()):
+            return
+        if not run_shell_command(self, text, self.switch_screen):
+            self.operations.run_line(text)
 
     def copy(self, text: str) -> None:
         """Copy to the clipboard of the terminal."""

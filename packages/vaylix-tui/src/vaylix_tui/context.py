@@ -74,3 +74,11 @@ class ConsoleContext(Protocol):
 
     def exit(self) -> None:
         """Quit the console."""
+
+
+def subject(console: ConsoleContext) -> str:
+    """Return the cluster or server as a sentence names it: a bare "default" would be unclear."""
+    name = console.settings.name
+    if console.settings.is_named and name != "default":
+        return name
+    return f'{"cluster" if console.fleet.cluster.is_cluster else "server"} "{name}"'

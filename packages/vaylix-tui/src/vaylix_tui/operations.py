@@ -19,6 +19,7 @@ from vaylix_protocol.grammar import (
     help_text,
     parse_typed_line,
 )
+from vaylix_tui.context import subject
 from vaylix_tui.facts.danger import Consent, consent_for, typed_consent
 from vaylix_tui.facts.effects import effects
 from vaylix_tui.facts.text import Grade, counted, fit, number
@@ -78,7 +79,7 @@ class Operations:
 
     def _effects(self, node: NodeFacts, command: vtp.Command) -> list[str]:
         console = self._console
-        return effects(command, console.fleet.cluster, name=console.settings.name, node=node.name)
+        return effects(command, console.fleet.cluster, name=subject(console), node=node.name)
 
     def _refuse_if_read_only(self) -> bool:
         settings = self._console.settings
@@ -184,7 +185,7 @@ class Operations:
         return node.answers
 
     async def _begin_cluster_maintenance(self, leader: NodeFacts, selected: NodeFacts) -> None:
-        context = self._console.settings.name
+        context = subject(self._console)
         where = "on all servers" if leader.shares_users else "whichever node leads"
         lines = [
             f"ALL WRITES TO {context} WOULD STOP, {where}.",
@@ -198,7 +199,7 @@ class Operations:
             self.report_done("cluster maintenance on")
 
     async def _end_cluster_maintenance(self, leader: NodeFacts) -> None:
-        context = self._console.settings.name
+        context = subject(self._console)
         lines = [f"{context} accepts writes again."]
         if "node" in leader.maintenance_scopes:
             lines = [f"{leader.name} stays in its own maintenance, and refuses writes."]
@@ -207,7 +208,7 @@ class Operations:
             self.report_done("cluster maintenance off")
 
     async def _maintain_node(self, node: NodeFacts) -> None:
-        context = self._console.settings.name
+        context = subject(self._console)
         if "node" in node.maintenance_scopes:
             title = f"End maintenance on {node.name}"
             lines = [f"{node.name} of {context} accepts writes again."]
@@ -235,7 +236,7 @@ class Operations:
     async def _promote(self, node: NodeFacts) -> None:
         console = self._console
         leader = console.fleet.cluster.leader_name or "The leader"
-        title = f"Make {node.name} the leader of {console.settings.name}"
+        title = f"Make {node.name} the leader of {subject(console)}"
         lines = [
             f"{leader} transfers leadership once {node.name} has caught up.",
             "Writes pause for a few milliseconds; none is lost.",
@@ -246,7 +247,7 @@ class Operations:
     async def transfer_leadership(self, node: NodeFacts) -> bool:
         """Make a node the leader without asking; report the outcome, return whether it leads."""
         console = self._console
-        title = f"Make {node.name} the leader of {console.settings.name}"
+        title = f"Make {node.name} the leader of {subject(console)}"
         if await self.run(node, vtp.PromoteFollower(), title) is None:
             return False
         end = time.monotonic() + _PROMOTION_SECONDS
@@ -306,7 +307,7 @@ class Operations:
             await run(deletion.count(advance), execute)
             console.say("" if deletion.counted else f"no key begins with {prefix}")
             lines = [
-                f"Deletes {counted(deletion.counted, 'key')} of {settings.name}, in batches.",
+                f"Deletes {counted(deletion.counted, 'key')} of {subject(console)}, in batches.",
                 "Keys that get this prefix meanwhile may be deleted, too.",
             ]
             consent = typed_consent(prefix, context=settings.name, is_critical=settings.is_critical)
@@ -380,6 +381,8 @@ class Operations:
             format_reply(reply, OutputMode.TABLE),
             f"{title}: done, by {self._console.user}",
         )
+        if isinstance(command, vtp.ShowLocks):
+            text += "\n\nThese are lockouts after failed logins; :holder lists held locks."
         if reads_only(command):
             self._console.read(title, text)
         elif isinstance(reply, vtp.Ok):

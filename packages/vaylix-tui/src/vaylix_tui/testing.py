@@ -65,11 +65,14 @@ class ConsoleDriver:
 
     async def press(self, *keys: str) -> None:
         """Press keys by their names in Textual."""
-        await self._pilot.press(*keys)
+        for key in keys:
+            await self._pilot.press(key)
+            if self.console.last_input is not None:
+                await self.console.last_input
 
     async def write(self, text: str) -> None:
         """Press a key for each character."""
-        await self._pilot.press(*text)
+        await self.press(*text)
 
     async def click(self, x: int, y: int) -> None:
         """Click at a column and line of the screen."""

@@ -42,6 +42,11 @@ class Rights:
         names |= {found[1] for found in grants}
         return cls(names - {"", "none"}, is_read_only, tuple(sorted(patterns)) or ("*",))
 
+    @property
+    def first_prefix(self) -> str:
+        """The prefix of the first grant to read; empty if the user may read all keys."""
+        return self.readable[0].partition("*")[0]
+
     def allow(self, permission: str | None, *, changes: bool = False) -> bool:
         """Whether something that needs this permission is worth offering."""
         if changes and self.is_read_only:

@@ -47,7 +47,7 @@ Act = Action  # An alias that existing panels import.
 
 COMMON: Final = (
     Action("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),
-    Action("colon", "Command", "Run any command of vaylix-client", "command"),
+    Action("colon", "Command", "Run a command of the server; :help lists them", "command"),
     Action("question_mark", "Help", "Show the key bindings of this screen", "help"),
     Action("ctrl+p", "", "Open the command palette", "palette"),
     Action("escape", "", "Close, clear the filter, or go back to the cluster", "back"),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_client.reports import DumpRow, backups_report, dump_rows
+from vaylix_tui.context import subject
 from vaylix_tui.facts.effects import shared_effects
 from vaylix_tui.facts.text import Grade, counted, number, size
 from vaylix_tui.facts.user_input import required
@@ -25,6 +26,7 @@ class BackupsScreen(TableScreen):
 
     title_text = "Backups"
     extension = "show_backups"
+    _is_polled = True
     acts: ClassVar = (
         Action(
             "enter",
@@ -145,7 +147,7 @@ class BackupsScreen(TableScreen):
             self.console.work(self._restore(*self._chosen))
 
     async def _restore(self, node: NodeFacts, name: str) -> None:
-        console, context = self.console, self.console.settings.name
+        console, context = self.console, subject(self.console)
         operations, cluster = console.operations, console.fleet.cluster
         leader = cluster.leader
         if cluster.is_cluster and not cluster.has_leader:

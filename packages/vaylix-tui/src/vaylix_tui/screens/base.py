@@ -11,7 +11,7 @@ from textual.screen import Screen
 
 from vaylix_tui.context import ConsoleContext
 from vaylix_tui.screens.acts import COMMON, MOVES, Action
-from vaylix_tui.screens.prompt import Prompt
+from vaylix_tui.screens.prompt import Prompt, one_line
 from vaylix_tui.widgets.cluster_view import clock
 from vaylix_tui.widgets.lines import DIM, KEY, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
@@ -227,6 +227,14 @@ class ConsoleScreen(Screen[None]):
             return
         event.stop()
         event.prevent_default()
+
+    def on_paste(self, event: events.Paste) -> None:
+        """Open the prompt for a text that begins with its key. Pasted text runs no other action."""
+        sign = event.text[:1]
+        act = next((each for each in self.all_acts if each.shown_key == sign), None)
+        if sign in {":", "/"} and act is not None and self.has_parts:
+            self.do(act)
+            self.prompt.insert_text_at_cursor(one_line(event.text[1:]))
 
     def do(self, act: Action) -> None:
         """Run an action, and report an exception that it raises."""

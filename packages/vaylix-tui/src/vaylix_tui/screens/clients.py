@@ -28,6 +28,7 @@ class ClientsScreen(TableScreen):
 
     title_text = "Clients"
     extension = "show_clients"
+    _is_polled = True
     acts: ClassVar = (
         Action("enter", "Details", "Show all fields of the row", "open"),
         Action("s", "Slow/clients", "Switch between slow commands and connections", "switch"),
@@ -54,7 +55,7 @@ class ClientsScreen(TableScreen):
         hint = "Rates cover the last 5 to 10 s."
         if shows_slow:
             hint = "A command is slow from --slow-command-threshold-ms on."
-        self.caption(report.summary, "\n".join(report.notes) or f"{hint} r refreshes.")
+        self.caption(report.summary, "\n".join(report.notes) or hint)
 
     def _columns(self, titles: str, cells: Sequence[Sequence[str]]) -> Iterator[Column]:
         """Fit the columns to their cells. A name that a client chooses cannot displace others."""
@@ -70,9 +71,14 @@ class ClientsScreen(TableScreen):
 
     def do_switch(self) -> None:
         """Show the other list."""
-        self._shows_slow = not self._shows_slow
-        self.rows.fill(())
-        self.do_now()
+        self.choose(shows_slow=not self._shows_slow)
+
+    def choose(self, *, shows_slow: bool) -> None:
+        """Choose the list, also before the screen is opened."""
+        self._shows_slow = shows_slow
+        if self.is_attached and self.is_active:
+            self.rows.fill(())
+            self.do_now()
 
     def do_open(self) -> None:
         """Show the selected row in full."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from rich.highlighter import Highlighter
@@ -81,7 +80,7 @@ class Confirm(ModalScreen[bool]):
         self._title = title
         self._lines = lines
         self._word = consent.word
-        self._last_key_at = time.monotonic()
+        self._last_key_at = 0.0
 
     def compose(self) -> ComposeResult:
         """Return the widgets."""
@@ -93,8 +92,9 @@ class Confirm(ModalScreen[bool]):
                 yield Paragraphs(id="error")
             yield Lines(id="keys")
 
-    def on_mount(self) -> None:
+    def on_mount(self, event: events.Mount) -> None:
         """Show the text."""
+        self._last_key_at = event.time
         self.query_one("#text", Lines).show([line(each) for each in self._lines])
         if self._word is None:
             self.query_one("#keys", Lines).show([self._ESCAPE])
@@ -116,7 +116,8 @@ class Confirm(ModalScreen[bool]):
             self.dismiss(result=False)
         elif self._word is None:
             event.stop()
-            now = time.monotonic()
+            # The arrival counts, since a key may have waited behind others.
+            now = max(event.time, self._last_key_at)
             is_deliberate, self._last_key_at = now - self._last_key_at >= _PAUSE_SECONDS, now
             if event.key == "y" and is_deliberate:
                 self.dismiss(result=True)

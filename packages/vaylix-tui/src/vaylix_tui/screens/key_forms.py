@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_tui.context import subject
 from vaylix_tui.facts.listings import shown_key
 from vaylix_tui.facts.text import fit, size
 from vaylix_tui.facts.user_input import InputError, parse_lifetime, required
@@ -47,7 +48,7 @@ def new_form(console: ScreenContext) -> Form:
         Field("Lifetime", hint=f"{LIFETIME_HINT} Empty is never."),
         Field("Value", is_multiline=True),
     )
-    return Form(f"New key in {console.settings.name}", fields, submit)
+    return Form(f"New key in {subject(console)}", fields, submit)
 
 
 def edit_form(console: ScreenContext, state: KeyState) -> Form:

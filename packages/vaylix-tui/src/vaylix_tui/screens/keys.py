@@ -17,6 +17,7 @@ from vaylix_tui.facts.user_input import InputError, parse_lifetime
 from vaylix_tui.nodes import keys
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
+from vaylix_tui.screens.locks import LocksScreen
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.screens.usage import UsageScreen
 from vaylix_tui.widgets.lines import DIM, KEY, line, wrapped
@@ -57,6 +58,7 @@ class KeysScreen(TableScreen):
         Action("t", "TTL", "Set the time to live of the key", "expire", "write", changes=True),
         Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
         Action("D", "", "Delete all keys with a prefix", "delete_prefix", "write", changes=True),
+        Action("L", "Locks", "List the held locks", "locks", "read"),
         Action("c", "Copy", "Copy the value", "copy", "read"),
         Action("x", "Hex", "Toggle between hex and text", "hex", "read"),
     )
@@ -70,6 +72,7 @@ class KeysScreen(TableScreen):
     def __init__(self) -> None:
         super().__init__()
         self._filter = ""
+        self._is_pattern = False
         # The listed keys by the names of their rows, in order.
         self._found: dict[str, bytes] = {}
         # Only of the visible rows: all values together might not fit in memory.
@@ -133,8 +136,8 @@ class KeysScreen(TableScreen):
         self._polled_at, self._is_short_scan = time.monotonic(), False
         found: set[bytes] = set()
         pages = 0
-        patterns = [text] if "*" in text else self.console.fleet.rights.readable
-        if text and "*" not in text:
+        patterns = [text] if self._is_pattern else self.console.fleet.rights.readable
+        if text and not self._is_pattern:
             # A whole name needs no scan, which takes long among many keys.
             with suppress(ClientError):
                 for name in (text.encode(), text.encode() + LOCK):
@@ -161,12 +164,12 @@ class KeysScreen(TableScreen):
         self._is_short_scan = not self._keeps_list
         self.read_at = time.time()
         self._show_keys(found, reads_again=not is_poll)
-        more = ", an arbitrary part of more: / filters" if len(found) > _FOUND_MAX else ""
+        more = ". There are more keys: / narrows the list" if len(found) > _FOUND_MAX else ""
         count = number(len(self._found))
         self.caption(self._title, f"{count} found at {node.name}{more}{self._limits(node)}")
 
     def _matches(self, key: bytes) -> bool:
-        return "*" in self._filter or self._filter.casefold() in shown_key(key).casefold()
+        return self._is_pattern or self._filter.casefold() in shown_key(key).casefold()
 
     @property
     def _title(self) -> str:
@@ -205,12 +208,19 @@ class KeysScreen(TableScreen):
         hint = "any part of a key, or a pattern such as user:*"
         self.prompt.open("/", self._filter, self._find, hint=hint, on_change=self._find)
 
+    def choose(self, pattern: str) -> None:
+        """Filter by a pattern of SCAN, also before the screen is opened."""
+        self._filter = "" if pattern == "*" else pattern
+        self._is_pattern, self._found = bool(self._filter), {}
+        if self.is_attached and self.is_active:
+            self.do_now()
+
     def _find(self, text: str) -> None:
         if text == self._filter:
             return
-        self._filter = text
+        self._filter, self._is_pattern = text, "*" in text
         self._found = {name: key for name, key in self._found.items() if self._matches(key)}
-        if "*" in text:
+        if self._is_pattern:
             self._found = {}
         self.rows.empty_text = ""
         self._draw()
@@ -374,9 +384,14 @@ class KeysScreen(TableScreen):
             self.console.read_value(shown_key(state.key), state.content, as_hex=self._as_hex)
 
     def do_usage(self) -> None:
-        """Show the tree; for a user with grants on prefixes, that of the first."""
+        """Show the tree."""
         self.console.say("")
-        self.app.switch_screen(UsageScreen(self.console.fleet.rights.readable[0].partition("*")[0]))
+        self.app.switch_screen(UsageScreen(self.console.fleet.rights.first_prefix))
+
+    def do_locks(self) -> None:
+        """List the held locks."""
+        self.console.say("")
+        self.app.switch_screen(LocksScreen(self.console.fleet.rights.first_prefix))
 
     def do_hex(self) -> None:
         """Toggle between text and hex."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
+from vaylix_tui.context import subject
 from vaylix_tui.facts.user_input import InputError, parse_address, required
 from vaylix_tui.screens.form import Field, Form
 
@@ -25,7 +26,7 @@ def join_form(console: ScreenContext) -> Form:
         Field("Node ID", hint=f"Its --node-id. {start}"),
         Field("Address", hint="HOST:PORT at which the other members reach it."),
     )
-    return Form(f"Join a node to {console.settings.name}", fields, submit)
+    return Form(f"Join a node to {subject(console)}", fields, submit)
 
 
 def remove_form(console: ScreenContext) -> Form:
@@ -40,4 +41,4 @@ def remove_form(console: ScreenContext) -> Form:
         return await console.operations.submit(vtp.ClusterRemove(name), f"Remove {name}")
 
     fields = (Field("Node ID", "" if selected is None else selected.name, hint),)
-    return Form(f"Remove a node from {console.settings.name}", fields, submit)
+    return Form(f"Remove a node from {subject(console)}", fields, submit)

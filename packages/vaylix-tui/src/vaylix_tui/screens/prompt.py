@@ -20,6 +20,22 @@ if TYPE_CHECKING:
 
 
 _HISTORY_MAX: Final = 100
+# Completions of the commands that open a screen, by the words before them.
+_SCREEN_WORDS: Final = {
+    "": ("holder", "report", "usage", "watch"),
+    "report": ("backups", "clients", "slow"),
+}
+
+
+def one_line(pasted: str) -> str:
+    """Return a pasted text with spaces between its lines."""
+    return " ".join(pasted.splitlines())
+
+
+def _completions(typed: str) -> list[str]:
+    words = typed.lower().lstrip().split(" ")
+    own = _SCREEN_WORDS.get(" ".join(words[:-1]), ())
+    return sorted({*completions(typed), *(word for word in own if word.startswith(words[-1]))})
 
 
 class Prompt(Input):
@@ -97,6 +113,10 @@ class Prompt(Input):
             self._show()
             self.screen.query_one("#message", Lines).show([graded(Grade.BAD, str(error), " ")])
 
+    def _on_paste(self, event: events.Paste) -> None:
+        # The handler of `Input` runs next, and would keep only the first line.
+        event.text = one_line(event.text)
+
     async def _on_key(self, event: events.Key) -> None:
         if event.key == "escape":
             self.close()
@@ -114,7 +134,7 @@ class Prompt(Input):
 
     def _complete(self) -> None:
         """Insert the longest common prefix of the completions."""
-        found = completions(self.value)
+        found = _completions(self.value)
         if not found:
             return
         typed = "" if self.value[-1:].isspace() else self.value.split(" ")[-1]
@@ -139,6 +159,6 @@ class Prompt(Input):
         if not self._is_command:
             return line((f"  {self._hint}", DIM))
         following = usage_hint(self.value)
-        words = "  ".join(completions(self.value))
+        words = "  ".join(_completions(self.value))
         hint = f"  {following}  {words}" if following else f"  {words}"
         return line((fit(hint, self.app.size.width), DIM))

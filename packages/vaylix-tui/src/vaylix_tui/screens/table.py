@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import abstractmethod
+from types import MappingProxyType
 from typing import TYPE_CHECKING, ClassVar, TypeVar
 
-from vaylix_client.errors import ClientError, ServerError
+from vaylix_client.errors import ClientError, PermissionDeniedError, ServerError
 from vaylix_client.reports import NodeReply
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.widgets.cluster_view import alert_lines, clock
@@ -15,7 +16,7 @@ from vaylix_tui.widgets.lines import DIM, HEAD, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from rich.text import Text
     from textual.widget import Widget
@@ -39,8 +40,13 @@ class TableScreen(ConsoleScreen):
     columns: ClassVar[Sequence[Column]]
     # The protocol extension that the screen needs, if 0.9 servers lack its command.
     extension: ClassVar[str] = ""
-    # The wall-clock time of the last load: the rows do not update by themselves.
+    # The wall-clock time of the last load.
     read_at: float | None = None
+    # Whether the table is also loaded at each polling interval.
+    _is_polled = False
+    _loaded_at = 0.0
+    # By address. A poll repeats no denied request, since the server audits each one.
+    _denials: Mapping[str, str] = MappingProxyType({})
     _loader: Worker[None] | None = None
     _loaded_from: tuple[str, ...] | None = None
 
@@ -73,6 +79,19 @@ class TableScreen(ConsoleScreen):
             if self._loader is not None:
                 self._loader.cancel()
             self.do_now()
+        elif self._is_poll_due:
+            self._start_load()
+
+    @property
+    def _is_poll_due(self) -> bool:
+        fleet = self.console.fleet
+        if not (self._is_polled and self._loader and self._loader.is_finished and self.has_parts):
+            return False
+        is_old = time.monotonic() - self._loaded_at >= fleet.interval_seconds
+        return is_old and self.is_active and bool(fleet.cluster.answering) and not fleet.paused_at
+
+    def _start_load(self) -> None:
+        self._loader, self._loaded_at = self.console.work(self.load()), time.monotonic()
 
     @property
     def _sources(self) -> tuple[str, ...]:
@@ -89,7 +108,8 @@ class TableScreen(ConsoleScreen):
             self.console.fleet.wake()
             self.caption("No node answers", "This list is loaded as soon as one does.")
         else:
-            self._loader = self.console.work(self.load())
+            self._denials = {}
+            self._start_load()
 
     def caption(self, text: str, more: str = "") -> None:
         """Set the title and the lines below it."""
@@ -124,10 +144,15 @@ class TableScreen(ConsoleScreen):
         async def ask(node: NodeFacts) -> NodeReply:
             if not node.answers:
                 return NodeReply(node.name, {}, {}, node.failure or "no answer")
+            if denial := self._denials.get(node.address):
+                return NodeReply(node.name, node.health, {}, denial)
             try:
                 entries = await self.console.runner.ask(node.address, call)
             except ClientError as error:
-                return NodeReply(node.name, node.health, {}, f"{error.message} ({error.code})")
+                why = f"{error.message} ({error.code})"
+                if isinstance(error, PermissionDeniedError):
+                    self._denials = {**self._denials, node.address: why}
+                return NodeReply(node.name, node.health, {}, why)
             return NodeReply(node.name, node.health, entries)
 
         replies = await asyncio.gather(*map(ask, self.console.fleet.cluster.nodes))

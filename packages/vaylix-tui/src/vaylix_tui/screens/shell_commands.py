@@ -1,0 +1,81 @@
+"""The commands that vaylix-client runs itself. In the console they open a screen."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from vaylix_protocol import CommandError
+from vaylix_protocol.grammar import help_text, tokenize
+from vaylix_tui.facts.text import Grade
+from vaylix_tui.screens.backups import BackupsScreen
+from vaylix_tui.screens.clients import ClientsScreen
+from vaylix_tui.screens.keys import KeysScreen
+from vaylix_tui.screens.locks import LocksScreen
+from vaylix_tui.screens.usage import UsageScreen
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_tui.screens.base import ConsoleScreen, ScreenContext
+
+_Screen = TypeVar("_Screen", bound="ConsoleScreen")
+
+_USAGES: Final = {
+    "keys": "keys [pattern]",
+    "watch": "watch [--prefix] <key>",
+    "usage": "usage [prefix]",
+    "holder": "holder [lock] | holder --prefix [prefix]",
+    "report": "report <clients|slow|backups>",
+}
+_SHELL_ONLY: Final = ("lock", "export", "import", "completion")
+
+
+def run_shell_command(
+    console: ScreenContext, line: str, switch: Callable[[ConsoleScreen], object]
+) -> bool:
+    """Run such a command, or show its help. Return false for any other line."""
+    try:
+        name, *words = tokenize(line.strip(), is_lenient=True) or [""]
+    except CommandError:
+        return False
+    name = name.lower()
+    if name in _SHELL_ONLY:
+        console.say(f"{name} runs only in the shell: vaylix-client help {name}", Grade.BAD)
+    elif name == "help" and (not words or words[0].lower() in _USAGES):
+        own = "\n  ".join(("These open a screen:", *_USAGES.values()))
+        console.read("Commands", own if words else f"{own}\n\n{help_text()}")
+    elif name not in _USAGES:
+        return False
+    elif screen := _screen_of(console, name, words):
+        console.say("")
+        switch(screen)
+    else:
+        console.say(f"usage: {_USAGES[name]}", Grade.BAD)
+    return True
+
+
+def _screen_of(console: ScreenContext, name: str, words: list[str]) -> ConsoleScreen | None:
+    is_prefix = "--prefix" in words
+    operands = [word for word in words if word != "--prefix"]
+    text = operands[0] if operands else ""
+    if len(operands) > 1:
+        return None
+    if name == "usage":
+        return UsageScreen(text or console.fleet.rights.first_prefix)
+    if name == "holder":
+        return LocksScreen(
+            text or console.fleet.rights.first_prefix, is_prefix=is_prefix or not text
+        )
+    if name != "report":
+        keys = _tab(console, KeysScreen)
+        keys.choose(text + "*" * is_prefix)
+        return keys
+    if text.lower() in {"clients", "slow"}:
+        clients = _tab(console, ClientsScreen)
+        clients.choose(shows_slow=text.lower() == "slow")
+        return clients
+    return _tab(console, BackupsScreen) if text.lower() == "backups" else None
+
+
+def _tab(console: ScreenContext, kind: type[_Screen]) -> _Screen:
+    return next(screen for screen in console.tabs.values() if isinstance(screen, kind))
