@@ -40,6 +40,7 @@ class PackedMap:
         self._pages: list[bytes | list[bytes]] = [[] if value is None else value]
         # An upper bound of the encoded size; 0 without fields.
         self.size = len(value or b"")
+        self._field_count: int | None = None
         if value is not None and value.startswith(b"\x92"):
             starts, pages = _DECODE_PAGED(value)
             bounds = [*starts, _CHECKSUM_END]
@@ -51,6 +52,7 @@ class PackedMap:
         """Return a map that shares the pages."""
         other = PackedMap()
         other._starts, other._pages, other.size = self._starts.copy(), self._pages.copy(), self.size
+        other._field_count = self._field_count
         return other
 
     def encode(self) -> bytes:
@@ -62,7 +64,10 @@ class PackedMap:
 
     def count(self) -> int:
         """Return the number of fields; only the headers of the pages are checked."""
-        return sum([_count(p) if isinstance(p, bytes) else len(p) // 2 for p in self._pages])
+        if self._field_count is None:
+            counts = [_count(p) if isinstance(p, bytes) else len(p) // 2 for p in self._pages]
+            self._field_count = sum(counts)
+        return self._field_count
 
     def words(self) -> tuple[bytes, ...]:
         """Return all names and values in turn."""
@@ -79,6 +84,8 @@ class PackedMap:
         field = [] if value is None else [name, value]
         self._pages[index] = page[:position] + field + page[position + 2 :]
         self.size += len(name) + len(value or b"") + _EDIT_BYTES_MAX
+        if self._field_count is not None:
+            self._field_count += bool(field) - (position < len(page))
         if position == len(page) >= 2 * _PAGE_FIELDS_MAX:
             self._split(index)
 
