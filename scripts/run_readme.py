@@ -22,11 +22,11 @@ DEFAULT_PORT = "9173"
 
 
 def python_example(readme: str) -> str:
-    """Return the text of the first fenced Python block."""
-    found = re.search(r"^```python\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL)
-    if found is None:
-        raise SystemExit("there is no Python example")
-    return found[1]
+    """Return the text of the first fenced Python block that is a program, and no plugin."""
+    for found in re.finditer(r"^```python\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL):
+        if "@hookimpl" not in found[1]:
+            return found[1]
+    raise SystemExit("there is no Python example")
 
 
 def start_server(command: str, directory: str) -> tuple[subprocess.Popen[str], str]:

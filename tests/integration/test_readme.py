@@ -11,12 +11,14 @@ import pytest
 
 from support.resp_process import program
 from vaylix_protocol.grammar import COMMANDS, command_phrase
+from vaylix_server.interfaces import Progress
 from vaylix_server.testing import ServerProcess, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 COMMANDS_PAGE = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
 PROMPT = "vaylix> "
+PLUGIN, EXAMPLE = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
 
 
 def steps_of(page: str) -> list[tuple[str, list[str]]]:
@@ -74,9 +76,15 @@ def test_every_command_has_an_example() -> None:
     assert {spec.name for spec in COMMANDS if spec.alias_of is None} <= shown
 
 
+def test_the_plugin_waits_for_its_node() -> None:
+    exec(PLUGIN, names := {})
+    (mode,) = names["vaylix_ack_modes"]()
+    assert f"`--write-ack-mode {mode.name}`" in README
+    assert mode.acknowledged(Progress(own_id="n1", match={"n1": 9, "n3": 4}, commit=9)) == 4
+
+
 @pytest.mark.medium
 def test_the_python_example_runs(tmp_path: Path) -> None:
-    (example,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     with ServerProcess(tmp_path / "data") as server:
         finished = subprocess.run(
             [
@@ -84,7 +92,7 @@ def test_the_python_example_runs(tmp_path: Path) -> None:
                 "-W",
                 "error",
                 "-c",
-                example.replace(":9173", f":{server.address[1]}"),
+                EXAMPLE.replace(":9173", f":{server.address[1]}"),
             ],
             capture_output=True,
             text=True,
@@ -98,8 +106,8 @@ def test_the_python_example_runs(tmp_path: Path) -> None:
 def test_redis_cli_prints_what_the_readme_promises(tmp_path: Path) -> None:
     cli = program("valkey-cli", "redis-cli")
     (port,) = free_ports(1)
-    page = README.replace("6379", str(port))
-    (listen,) = re.findall(r"-s serve -- (--listen [^`]+)`", page)
+    page = README.replace("6379", str(port)).replace(":8500", ":0")
+    (listen,) = re.findall(r"-s serve -- (--listen .+)", page)
     steps = re.findall(r"^\$ redis-cli (.*)\n(.*\n)", page, re.MULTILINE)
     assert steps
     with ServerProcess(tmp_path / "data", *listen.split()):
