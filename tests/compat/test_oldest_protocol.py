@@ -25,6 +25,7 @@ RELEASES = {
     "0.12.0": "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
     "0.13.0": "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
     "0.14.0": "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882",
+    "0.15.0": "66e35406176b6a485d0729cafb63efd58b9389ce",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
