@@ -30,7 +30,7 @@ from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 from vaylix_storage import Store, StoreDict, make_entry
 
-POSTGRES_FIXTURES = Path(__file__).parents[2] / "packages/vaylix-postgres/tests/conftest.py"
+POSTGRES_SUPPORT = Path(__file__).parents[1] / "support/postgres.py"
 COCKROACH_SUPPORT = Path(__file__).parents[1] / "support/cockroach.py"
 LOCAL_CLUSTER_SUPPORT = Path(__file__).parents[1] / "support/local_cluster.py"
 # The newest record whose tables need `vaylix engine upgrade`.
@@ -565,14 +565,9 @@ def diverged(root: Path) -> None:
 @contextmanager
 def postgres_server() -> Iterator[tuple[object, Path]]:
     """Yield a `Postgres` of the tests, and the program `pg_dump`."""
-    fixtures = runpy.run_path(str(POSTGRES_FIXTURES))
-    with tempfile.TemporaryDirectory(dir="/tmp") as home:
-        Path(home).chmod(0o777)  # Under root, the server runs as another user.
-        database = fixtures["Postgres"](Path(home))
-        try:
-            yield database, fixtures["BINARIES"][-1] / "pg_dump"
-        finally:
-            database.stop()
+    support = runpy.run_path(str(POSTGRES_SUPPORT))
+    with support["serve_postgres"]() as database:
+        yield database, support["BINARIES"][-1] / "pg_dump"
 
 
 def postgres(root: Path) -> None:

@@ -7,7 +7,6 @@ import contextlib
 import json
 import os
 import re
-import runpy
 import shutil
 import socket
 import subprocess
@@ -21,6 +20,7 @@ import trustme
 import yaml
 
 import vaylix_protocol as vtp
+from support.postgres import serve_postgres
 from support.processes import eventually
 from vaylix_server.testing import SocketClient, free_ports
 
@@ -257,7 +257,8 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
 
 @pytest.fixture
 def postgres():
-    yield from runpy.run_path(str(ROOT / "packages/vaylix-postgres/tests/conftest.py"))["_serve"]()
+    with serve_postgres() as server:
+        yield server
 
 
 def log_in(client, password):

@@ -18,7 +18,7 @@ from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Entry, position_of
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 ENTRY = Entry(b"v", 1, 0)
 LOCK = "SELECT key FROM vaylix_entries WHERE key = %s FOR UPDATE"

@@ -17,7 +17,7 @@ from vaylix_server import Settings
 from vaylix_server.app.server import compose
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 
 @asynccontextmanager

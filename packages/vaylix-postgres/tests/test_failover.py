@@ -26,7 +26,7 @@ from vaylix_storage import make_entry
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from conftest import Pair
+    from support.postgres import Pair
 
 pytestmark = pytest.mark.long
 

@@ -16,7 +16,7 @@ from vaylix_storage import Entry
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 ENTRIES = {b"a": Entry(b"v", 1, 0)}
 

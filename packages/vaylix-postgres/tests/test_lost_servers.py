@@ -22,7 +22,7 @@ from vaylix_storage import Entry
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 pytestmark = pytest.mark.medium
 

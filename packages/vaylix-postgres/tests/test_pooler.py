@@ -19,7 +19,7 @@ from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 SESSION_STATE = b"""
 SELECT name FROM pg_settings WHERE source = 'session'

@@ -26,7 +26,7 @@ from vaylix_server.testing import (
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 
 def settings_for(url: str, timeout_ms: int = 20_000) -> Settings:

@@ -15,7 +15,7 @@ from vaylix_server import Settings
 from vaylix_server.testing import serve_in_memory
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 ARCHIVES, DUMPS = archives("postgres"), archives("postgres_shared")
 RESTORE_PROGRAMS = list(Path("/usr/lib/postgresql").glob("*/bin/pg_restore"))

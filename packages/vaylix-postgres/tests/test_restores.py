@@ -20,7 +20,7 @@ from vaylix_server import Settings
 from vaylix_server.testing import serve_in_memory
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 pytestmark = pytest.mark.medium
 

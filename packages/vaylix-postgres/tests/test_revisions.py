@@ -23,7 +23,7 @@ from vaylix_server.write.engine import lifecycle
 from vaylix_storage import Entry, make_entry, position_of
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 KEY = b"key"
 HOUR_MS = 3_600_000

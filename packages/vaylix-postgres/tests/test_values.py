@@ -16,7 +16,7 @@ from vaylix_server.write.engine import path as engine_path
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:
-    from conftest import Postgres
+    from support.postgres import Postgres
 
 
 async def filled(url: str, entries: dict[bytes, Entry]) -> None:

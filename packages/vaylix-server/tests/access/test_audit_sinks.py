@@ -4,7 +4,6 @@ import asyncio
 import gzip
 import json
 import socket
-import socketserver
 import threading
 from dataclasses import replace
 
@@ -14,6 +13,7 @@ from click.testing import CliRunner
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from support.plugin_examples import example_with
+from support.syslog_receiver import receive_syslog
 from vaylix_audit import finished_logs, verify_copy
 from vaylix_server import PluginError, Settings, SettingsError, compose, hookimpl
 from vaylix_server.app.plugins import load_plugins
@@ -188,22 +188,8 @@ def test_a_sink_needs_a_log_and_synchronous_methods():
 
 @pytest.fixture
 def syslog():
-    """Yield the URL of a receiver, and its messages."""
-    messages = []
-
-    class Frames(socketserver.StreamRequestHandler):
-        def handle(self):
-            rest = self.rfile.read()
-            while rest:
-                size, rest = rest.split(b" ", 1)
-                messages.append(rest[: int(size)])
-                rest = rest[int(size) :]
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Frames) as receiver:
-        receiver.daemon_threads = True
-        threading.Thread(target=receiver.serve_forever, args=[0.01]).start()
-        yield f"syslog+tcp://127.0.0.1:{receiver.server_address[1]}", messages
-        receiver.shutdown()
+    with receive_syslog() as receiver:
+        yield receiver
 
 
 @pytest.mark.parametrize("check", AUDIT_SINK_CHECKS)
