@@ -54,6 +54,8 @@ class Target(NamedTuple):
     user: str
     password: str
     pid: int = 0
+    # The other nodes of its cluster, whose CPU time counts, too.
+    peer_pids: tuple[int, ...] = ()
 
 
 class Group(NamedTuple):
@@ -134,7 +136,8 @@ def put_load(
     command = [str(binary), *whom, *map(str, what)]
     variables = os.environ | {"PROGRAMS": str(program_file or "")}
     if target.pid:
-        variables["SERVER_PIDS"] = " ".join([str(target.pid), *_children_of(target.pid)])
+        pids = [target.pid, *target.peer_pids, *_children_of(target.pid)]
+        variables["SERVER_PIDS"] = " ".join(map(str, pids))
     finished = subprocess.run(command, env=variables, check=True, stdout=subprocess.PIPE, text=True)
     measured = json.loads(finished.stdout)
     return Figures(

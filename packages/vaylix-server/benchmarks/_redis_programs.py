@@ -37,7 +37,7 @@ BATCH_KEYS = 100
 
 
 class Request(NamedTuple):
-    """KEY, OTHER, TOKEN and SHA in `words` are filled in. A client waits after each step."""
+    """KEY, OTHER, TOKEN, FIELD, VALUE and SHA are filled in. A client waits after each step."""
 
     words: str
     # How the usual reply begins.
@@ -150,6 +150,20 @@ SESSIONS = {
         count=None,
         setup="HSET KEY" + "".join(f" field{number} {number:032}" for number in range(10)),
     ),
+    "large hash": Program(
+        (Request("HSET KEY FIELD VALUE", b":0\r\n"),),
+        count=None,
+        setup="HSET KEY" + "".join(f" {number:010} {number:020}" for number in range(1000)),
+    ),
+    "string session": Program(
+        (
+            Request("GET KEY", b"$32\r\n"),
+            Request("SET KEY TOKEN", b"+OK", ends_step=False),
+            Request(f"PEXPIRE KEY {1000 * HOUR}", b":1\r\n"),
+        ),
+        count=None,
+        setup=f"SET KEY {0:032}",
+    ),
     "limiter and session": Program(
         (
             *PROGRAMS["limits"].requests,
@@ -178,8 +192,11 @@ def _encode(program: Program, keys: list[str]) -> bytes:
     parts = [struct.pack(">II", PROGRAM_COUNT, len(program.requests))]
     parts += [struct.pack(">I", each.ends_step) + text(each.usual) for each in program.requests]
     for number in range(PROGRAM_COUNT):
+        # Five programs share a field, so most writes change the size of the hash.
+        length, field = divmod(number, PROGRAM_COUNT // 5)
+        own = {"TOKEN": f"{number:032}", "FIELD": f"{field:010}", "VALUE": "v" * (10 + 5 * length)}
         for request in program.requests:
-            words = _words(request.words, keys[number % len(keys)], TOKEN=f"{number:032}", SHA=sha)
+            words = _words(request.words, keys[number % len(keys)], SHA=sha, **own)
             bulks = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
             parts.append(text(f"*{len(words)}\r\n{bulks}".encode()))
     return b"".join(parts)

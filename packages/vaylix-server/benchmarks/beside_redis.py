@@ -4,6 +4,7 @@ Everything is at its default: writes synced, encryption, authentication and metr
 interleaved and their medians compared; on a shared machine only the ratio means something. 50x16 is
 50 connections with 16 steps in flight on each. kvload_requests.h and _redis_programs.py define
 the workloads. With `--resp`, the last rows compare a follower of three nodes with their leader.
+Their CPU times are those of all three nodes.
 """
 
 from __future__ import annotations
@@ -87,11 +88,13 @@ RESP_ROWS = (
     *(Row(f"{name}: script on many keys", name) for name in SCRIPTS),
     *(Row(f"{name}: script on one key", name, keys=1) for name in SCRIPTS),
     Row("session in a hash: HGETALL, HSET + PEXPIRE", "session"),
+    Row("HSET in a hash of 1 000 fields", "large hash", keys=100),
     Row("session and limiter: EVALSHA, GET, SETEX", "limiter and session"),
 )
 FOLLOWER_ROWS = (
     Row("INCR through a follower", "counter"),
     Row("MULTI through a follower", "transaction"),
+    Row("GET, SET + PEXPIRE through a follower", "string session"),
 )
 
 
@@ -143,8 +146,9 @@ def start_cluster(stack: ExitStack, directory: Path, programs: Path) -> list[Tar
     follower = next(name for name in cluster.nodes if name != leader)
     cluster.wait_until_current(follower)
     nodes = [cluster.nodes[follower], cluster.nodes[leader]]
+    pids = {node.pid for node in cluster.nodes.values()}
     return [
-        Target("resp", host, str(port), "vaylix", cluster.password, node.pid)
+        Target("resp", host, str(port), "vaylix", cluster.password, node.pid, (*pids - {node.pid},))
         for node in nodes
         for host, port in [node.address_of("resp")]
     ]
@@ -249,7 +253,7 @@ def compare_servers(rows: list[Row], options: argparse.Namespace) -> None:
                         run_once(binary, server, filling, "50x64" if is_large else "8x4", 0)
                 filled = row.fill
                 # A baseline may have no hashes.
-                able = servers[:2] if row.workload == "session" else servers
+                able = servers[:2] if row.workload in ("session", "large hash") else servers
                 shapes = [measure(binary, able, row, shape, options) for shape in options.shape]
                 ratios[row] = table.add(row.name, shapes)
     scripts = [row for row in rows if row.workload in SCRIPTS]
