@@ -4,7 +4,7 @@ import asyncio
 import shutil
 import subprocess
 import tempfile
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -126,6 +126,12 @@ async def serve_resp(directory, **settings):
         finally:
             for client in server.clients:
                 client.writer.close()
+
+
+async def connect_twice(stack, address):
+    """Return two clients of a TCP port, which an `ExitStack` closes."""
+    streams = [await asyncio.open_connection(*address) for _ in range(2)]
+    return [RespClient(reader, stack.enter_context(closing(writer))) for reader, writer in streams]
 
 
 async def login_with(server, **patterns):

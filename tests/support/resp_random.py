@@ -173,10 +173,11 @@ class Commands:
                 return make()
         return key()
 
+    def name(self):
+        return self.random.choice([*self.names, *[b"SET"] * (len(self.names) // 6), b"MSET"])
+
     def on_keys(self):
-        name = self.random.choice(
-            [*self.names, *[b"SET"] * (len(self.names) // 6), b"MSET"]
-        ).decode()
+        name = self.name().decode()
         operands = self.operands(name)
         fault = self.random.random() / self.rare_share
         if fault < 0.2:
@@ -300,6 +301,22 @@ class Commands:
         return split(stream, [self.random.randrange(len(stream)) for _ in range(count)])
 
 
+class HashCommands(Commands):
+    """Mostly commands on hashes, alone and in transactions and scripts."""
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        frequent = [b"HSET", b"HINCRBY", b"HDEL", b"HGET", b"HGETALL"]
+        self.mixes = [[*names, b"DEL", b"PEXPIRE"] for names in (frequent, frequent + ON_HASHES)]
+
+    def name(self):
+        return self.often(self.names, [b"SET", b"RENAME", b"COPY", b"DEL"])
+
+    def pipeline(self):
+        # No commands on all keys: a failover does not recover their replies.
+        return self.some(lambda: [self.on_keys()], 30)
+
+
 def _message(failure):
     """Leave out the code of Vaylix, which an error has only if its command was direct."""
     return re.sub(r" \[ENG-\d+\]$", "", failure.text)
@@ -340,12 +357,15 @@ async def _replies(client, chunks, count):
     return [await client.receive() for _ in range(count)]
 
 
-async def compare_servers(seed, count, reference, others, *, with_messages=False):
+async def compare_servers(
+    seed, count, reference, others, *, with_messages=False, mix=Commands, halfway=None
+):
     """Send `count` random exchanges to all servers, then compare all their keys.
 
     A server is a pair of connections. `others` has them by name. Odd seeds speak RESP3.
+    `halfway` is called before the exchange in the middle.
     """
-    commands, servers = Commands(seed), [reference, *others.values()]
+    commands, servers = mix(seed), [reference, *others.values()]
 
     async def exchange(number, sent):
         chunks = commands.chunks(sent)
@@ -366,7 +386,9 @@ async def compare_servers(seed, count, reference, others, *, with_messages=False
             opening = await client.ask_all(hello, "SELECT 0", "FLUSHALL")
             assert not isinstance(opening[0], Failure)
             assert opening[1:] == ["OK", "OK"]
-    for _ in range(count):
+    for done in range(count):
+        if halfway is not None and done == count // 2:
+            halfway()
         for number, sent in commands.exchanges():
             await exchange(number, sent)
     for database in DATABASES:
