@@ -51,14 +51,12 @@ def test_each_build_and_a_follower_reply_as_the_release(release, tmp_path):  # n
 def test_a_follower_of_another_release_replies_as_a_single_server(release, tmp_path, release_leads):  # noqa: F811
     old, new, _ = old_and_new(release, tmp_path, *FLAGS[:2])
     leading, following = (old, new) if release_leads else (new, old)
+    with old:
+        eventually(lambda: all(map(role_of, old.nodes.values())))
     with ExitStack() as stack:
         single = stack.enter_context(ServerProcess(tmp_path / "single", *FLAGS))
-        for name in ("n1", "n2"):
-            stack.enter_context(leading.start(name))
-        # The bootstrap needs all nodes, and this one must not stay the leader.
-        with following.start("n3") as third:
-            eventually(lambda: all(map(role_of, [third, *leading.nodes.values()])))
-        eventually(lambda: "leader" in {role_of(node) for node in leading.nodes.values()})
+        majority = [stack.enter_context(leading.start(name)) for name in ("n1", "n2")]
+        eventually(lambda: "leader" in map(role_of, majority))
         follower = stack.enter_context(following.start("n3"))
         eventually(lambda: role_of(follower) == "follower")
         asyncio.run(compare(3000, single, {"follower": follower}))

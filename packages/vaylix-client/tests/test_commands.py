@@ -36,6 +36,7 @@ from vaylix_protocol import (
     Scan,
     Set,
     SetCondition,
+    SetTyped,
     ShowAudit,
     TimeUnit,
 )
@@ -145,6 +146,7 @@ _OPTIONS: list[tuple[Callable[..., Call[object]], tuple[object, ...], str, objec
     (Client.set_and_get, ("k", "v"), "ex", 5, _set(expiration=_SECONDS, return_previous=True)),
     (Client.set_and_get, ("k", "v"), "px", 5, _set(expiration=_MILLISECONDS, return_previous=True)),
     (Client.set_and_get, ("k", "v"), "keep_ttl", True, _set(keep_ttl=True, return_previous=True)),
+    (Client.set_typed, ("k", b"v", 1), "keep_ttl", True, SetTyped(b"k", b"v", 1, None)),
     (Client.scan_page, (), "cursor", 5, Scan(5, None, None)),
     (Client.scan_page, (), "pattern", "a*", Scan(0, "a*", None)),
     (Client.scan_page, (), "count", 5, Scan(0, None, 5)),
