@@ -471,7 +471,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_before_what_fails_behind_
         assert codes == ["SRV-036", "ENG-002"]
 
 
-async def test_an_unsatisfied_ack_mode_times_out_and_is_reported(tmp_path: Path) -> None:
+async def test_a_slow_ack_mode_is_logged_and_its_writes_succeed(tmp_path: Path) -> None:
     is_satisfied = False
 
     class Stuck:
@@ -482,14 +482,13 @@ async def test_an_unsatisfied_ack_mode_times_out_and_is_reported(tmp_path: Path)
     settings = Settings(write_ack_mode="stuck", disable_auth=True, replication_ack_timeout_ms=1)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[Stuck()]) as server:
         client = await server.handshake()
-        assert (await client.ask(vtp.Set(b"k", b"v"))).code == "SRV-035"
-        assert "ack_timeout: --write-ack-mode stuck has not" in server.output.getvalue()
-        assert dict((await client.ask(vtp.Health())).pairs)[b"status"] == b"degraded"
-        assert await client.ask(vtp.Get(b"k")) == Value(b"v")
-        is_satisfied = True
-        assert await client.ask(vtp.Set(b"k", b"w")) == vtp.Ok()
-        while "ack_timeout: resolved" not in server.output.getvalue():
+        other = await server.handshake()
+        reply = asyncio.ensure_future(client.ask(vtp.Set(b"k", b"v")))
+        while "--write-ack-mode stuck has not" not in server.output.getvalue():
             await asyncio.sleep(0.01)
+        is_satisfied = True
+        assert await other.ask(vtp.Set(b"k", b"w")) == vtp.Ok()
+        assert await reply == vtp.Ok()
 
 
 async def test_backpressure_ends_when_the_ack_mode_releases_batches(tmp_path: Path) -> None:

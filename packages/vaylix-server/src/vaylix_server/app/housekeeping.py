@@ -21,6 +21,7 @@ BUSY_TICK_SECONDS = 0.005
 CLUSTER_TICK_SECONDS = 1.0
 # Removing so many takes about a millisecond.
 EXPIRED_KEYS_PER_TICK = 500
+ACK_WARNING_SECONDS = 60.0
 
 
 class Housekeeping:
@@ -33,8 +34,7 @@ class Housekeeping:
         self._next_sweep_at = services.loop.time() + (self._sweep_interval or 0)
         self._next_cluster_tick_at = self._next_sample_at = 0.0
         self._handle: asyncio.TimerHandle | None = None
-        # The last entry at the time when the ack mode let a write time out; else 0.
-        self._unacknowledged_index = 0
+        self._next_ack_warning_at = 0.0
         self._trimmer = Trimmer()
         self._histograms = services.metrics.histograms
 
@@ -74,21 +74,17 @@ class Housekeeping:
                 client.sample_rate(now)
 
     def _check_ack_mode(self) -> None:
-        """Time out the writes that a plugin's mode holds back, as a cluster's leader does."""
+        """Warn of writes that a plugin's mode holds back. It may be slow, so they keep waiting."""
         services, path = self._services, self._services.write_path
-        if path.unanswered_count:
-            now, timeout_ms = time.monotonic(), services.settings.replication_ack_timeout_ms
-            path.enforce_deadlines(now)
-            if path.time_out_unacknowledged(now - timeout_ms / 1000):
-                self._unacknowledged_index = path.commit_index
-                services.problems.report(
-                    "ack_timeout",
-                    f"--write-ack-mode {path.ack_mode.name} has not acknowledged a stored write "
-                    f"within {timeout_ms} ms; choose a mode that a standalone server can satisfy",
-                )
-        elif self._unacknowledged_index and path.is_acknowledged(self._unacknowledged_index):
-            self._unacknowledged_index = 0
-            services.problems.resolve("ack_timeout")
+        now, timeout_ms = time.monotonic(), services.settings.replication_ack_timeout_ms
+        if now >= self._next_ack_warning_at and path.has_unacknowledged(now - timeout_ms / 1000):
+            self._next_ack_warning_at = now + ACK_WARNING_SECONDS
+            services.log.warning(
+                "server.log",
+                f"--write-ack-mode {path.ack_mode.name} has not acknowledged a stored write "
+                f"within {timeout_ms} ms, and clients are waiting; check that a standalone server "
+                "can satisfy this mode",
+            )
 
     def _tick_cluster(self) -> None:
         """Once a second, tick the node, and have a leader log the time if keys have expired.

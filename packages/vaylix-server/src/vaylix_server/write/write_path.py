@@ -373,18 +373,9 @@ class WritePath(DirectPath):
             self._finish(len(runs))
         self._after_batch()
 
-    def time_out_unacknowledged(self, started_before: float) -> bool:
-        """Time out only runs that the ack mode holds back; return whether there were any."""
-        runs = self._applier.pop_unanswered(started_before)
-        if runs:
-            self._fail(runs, self._timeout())
-            self._applier.answer()
-            self._release_backpressure()
-        return bool(runs)
-
-    def is_acknowledged(self, index: int) -> bool:
-        """Return whether the ack mode is satisfied for this entry of the log."""
-        return self.ack_mode.acknowledged(self._persister.progress()) >= index
+    def has_unacknowledged(self, started_before: float) -> bool:
+        """Return whether the ack mode holds back a run that began before that time."""
+        return any(run.started < started_before for run in self._applier.unanswered_runs())
 
     def enforce_deadlines(self, now: float) -> None:
         """Time out the runs that have an earlier deadline of their own."""
