@@ -59,6 +59,45 @@ def test_the_correction_of_a_late_clock_expires_nothing(tmp_path):
 
 
 @pytest.mark.parametrize(
+    "days", [(0, -9000, -100, 0), (2, 0, -9000, 0)], ids=["in two steps", "after a lead"]
+)
+def test_a_correction_of_the_system_clock_between_runs_expires_nothing(tmp_path, monkeypatch, days):
+    for run, day in enumerate(days):
+        monkeypatch.setattr(time, "time_ns", lambda day=day: (NOW + day * DAY) * 10**6)
+        with Store.open(tmp_path) as store:
+            if run == 0:
+                store.set(b"k", b"v", ttl_ms=DAY)
+            assert store.get(b"k") == b"v"
+
+
+def test_a_pause_counts_while_the_system_clock_is_behind(tmp_path):
+    open_at(tmp_path, time.time_ns() // 10**6 + DAY).close()
+    with Store.open(tmp_path) as store:
+        store.set(b"k", b"v", ttl_ms=10)
+    time.sleep(0.02)
+    with Store.open(tmp_path) as store:
+        assert store.get(b"k") is None
+
+
+@pytest.mark.filterwarnings("ignore:unclosed store")
+@pytest.mark.parametrize(("is_closed", "last_step_ms"), [(True, 1), (False, 60_001)])
+def test_a_key_that_expired_in_a_long_run_of_reads_stays_expired(ahead, is_closed, last_step_ms):
+    now_ms = NOW
+    store = Store.open(ahead, now_ms=lambda: now_ms)
+    store.set(b"k", b"v", ttl_ms=DAY + 1)
+    for _ in range(4):
+        now_ms += DAY // 4
+        assert store.get(b"k") == b"v"
+    now_ms += last_step_ms
+    assert store.get(b"k") is None
+    if is_closed:
+        store.close()
+    del store
+    with open_at(ahead, NOW) as store:
+        assert store.get(b"k") is None
+
+
+@pytest.mark.parametrize(
     "damage", [lambda _: b"", lambda content: b"9" + content[1:]], ids=["empty", "digit"]
 )
 def test_a_damaged_offset_is_ignored(ahead, damage):

@@ -1,5 +1,6 @@
 """An iteration yields the keys of its beginning, each once."""
 
+import tracemalloc
 from itertools import chain
 
 import pytest
@@ -51,3 +52,19 @@ def test_restored_keys_are_left_out(data, tmp_path):
     keys = begun(iter(data))
     data.store.restore_backup(tmp_path / "dump.json")
     assert sorted(keys) == KEYS[:200]
+
+
+def test_a_loop_that_overwrites_or_clears_does_not_copy_all_keys(data):
+    data.clear()
+    data.update((key.ljust(1000), b"") for key in KEYS)
+    keys = data.store.scan(count=1)
+    tracemalloc.start()
+    try:
+        for _ in range(150):
+            data[next(keys)] = b"v"
+        data.clear()
+        before = tracemalloc.get_traced_memory()[0]
+        del keys
+        assert before - tracemalloc.get_traced_memory()[0] < 20_000
+    finally:
+        tracemalloc.stop()

@@ -1,5 +1,6 @@
 """Waiting for the directory of a store, and its release."""
 
+import gc
 import subprocess
 import sys
 import time
@@ -24,6 +25,30 @@ def test_a_dropped_store_releases_its_directory_and_warns(tmp_path, form):
         form.open(tmp_path).set(b"k", b"v")
     with form.open(tmp_path) as store:
         assert store.get(b"k") == b"v"
+
+
+def test_an_owner_in_a_reference_cycle_can_write_in_its_finalizer(tmp_path):
+    class Owner:
+        def __init__(self, store):
+            self.store, self.cycle = store, self
+
+        def __del__(self):
+            with self.store:
+                self.store.set(b"k", b"v")
+
+    Owner(Store.open(tmp_path))
+    gc.collect()
+    with Store.open(tmp_path) as store:
+        assert store.get(b"k") == b"v"
+
+
+def test_a_store_in_a_reference_cycle_is_released(tmp_path):
+    cycle = [Store.open(tmp_path)]
+    cycle.append(cycle)
+    with pytest.warns(ResourceWarning, match="unclosed store"):  # noqa: PT031
+        del cycle
+        gc.collect()
+    Store.open(tmp_path).close()
 
 
 def test_an_iterator_keeps_its_store_open(tmp_path):

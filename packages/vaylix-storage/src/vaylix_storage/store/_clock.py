@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 
 # A smaller change of the lead is not worth a sync.
-_UNSAVED_MS_MAX: Final = 1000
+_UNSAVED_LEAD_MS_MAX: Final = 1000
+# Reads log no time. After a crash, the time of a store with a lead goes back by at most this much.
+_UNSAVED_TIME_MS_MAX: Final = 60_000
 
 
 def system_clock_ms() -> int:
@@ -40,16 +42,15 @@ class StoreClock:
         self._wall = wall
         self._path, self._vfs = directory / CLOCK_OFFSET_NAME, vfs
         # The time, the wall clock and the steady clock; one value, since a call may be interrupted.
-        self._last: tuple[int, int, int | None] = (entry_ms, entry_ms, None)
-        # None while the file is that of an earlier run.
-        self._saved_lead_ms: int | None = 0
+        self._last = (entry_ms, entry_ms, 0)
+        self._is_first_reading = True
         with suppress(OSError, ValueError), closing(vfs.open(self._path)) as file:
-            self._saved_lead_ms = None
             content = file.read_at(0, file.size())
-            time_ms, lead_ms, _ = map(int, content.split())
-            if content == _encode(time_ms, lead_ms):
-                time_ms = max(time_ms, entry_ms)
-                self._last = (time_ms, time_ms - lead_ms, None)
+            time_ms, wall_ms, steady, _ = map(int, content.split())
+            if content == _encode(time_ms, wall_ms, steady):
+                later_ms = max(0, entry_ms - time_ms)
+                self._last = (time_ms + later_ms, wall_ms + later_ms, steady + later_ms)
+        self._saved = self._last
 
     def wall(self) -> int:
         """Return the wall clock; raises TypeError or ValueError if that is no Unix time in ms."""
@@ -61,32 +62,44 @@ class StoreClock:
         """Return the time in ms, at least as large as every earlier answer."""
         wall_ms = self.wall()
         time_ms, last_wall_ms, last_steady = self._last
-        if wall_ms == last_wall_ms:
+        if wall_ms == last_wall_ms and not self._is_first_reading:
             return time_ms
         # A clock of the caller is the only source of time, which keeps tests deterministic.
-        steady = steady_ms() if self._wall is system_clock_ms else None
+        steady = steady_ms() if self._wall is system_clock_ms else 0
         if wall_ms >= time_ms:
             time_ms = wall_ms
-        elif steady is not None and last_steady is not None:
+        elif steady and not self._is_first_reading:
             time_ms += steady - last_steady
         else:
             # A step that makes up most of the lead may be the correction of a clock that was late.
-            time_ms += max(0, min(wall_ms - last_wall_ms, time_ms - wall_ms))
+            pause_ms = min(wall_ms - last_wall_ms, time_ms - wall_ms)
+            if steady:
+                # At least this much time has passed, also if a reboot has reset the steady clock.
+                pause_ms = min(pause_ms, steady - last_steady)
+            time_ms += max(0, pause_ms)
         self._last = (time_ms, wall_ms, steady)
-        self._save(time_ms, time_ms - wall_ms)
+        self._is_first_reading = False
+        saved_ms, saved_wall_ms, _ = self._saved
+        if (
+            time_ms - saved_ms > _UNSAVED_TIME_MS_MAX
+            or abs((time_ms - wall_ms) - (saved_ms - saved_wall_ms)) > _UNSAVED_LEAD_MS_MAX
+        ):
+            self.save()
         return time_ms
 
-    def _save(self, time_ms: int, lead_ms: int) -> None:
-        if self._saved_lead_ms is None or abs(lead_ms - self._saved_lead_ms) > _UNSAVED_MS_MAX:
-            # A full disk must not fail a read.
-            with suppress(OSError):
-                if lead_ms:
-                    replace_file_durably(self._vfs, self._path, _encode(time_ms, lead_ms))
-                else:
-                    self._vfs.unlink(self._path)
-            self._saved_lead_ms = lead_ms
+    def save(self) -> None:
+        """Write the last reading to the file, or remove the file if the lead has ended."""
+        time_ms, wall_ms, _ = self._last
+        saved_ms, saved_wall_ms, _ = self._saved
+        # A full disk must not fail a read.
+        with suppress(OSError):
+            if time_ms > wall_ms:
+                replace_file_durably(self._vfs, self._path, _encode(*self._last))
+            elif saved_ms > saved_wall_ms:
+                self._vfs.unlink(self._path)
+        self._saved = self._last
 
 
-def _encode(time_ms: int, lead_ms: int) -> bytes:
-    numbers = b"%d %d" % (time_ms, lead_ms)
+def _encode(time_ms: int, wall_ms: int, steady: int) -> bytes:
+    numbers = b"%d %d %d" % (time_ms, wall_ms, steady)
     return b"%b %d\n" % (numbers, crc32(numbers))

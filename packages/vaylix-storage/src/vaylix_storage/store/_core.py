@@ -247,6 +247,7 @@ class Core:
             self._is_closed = True
             try:
                 if self._failure is None:
+                    self.clock.save()
                     self.engine.close()
             finally:
                 self.engine.abandon()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import time
 import warnings
-import weakref
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
@@ -81,6 +81,8 @@ class Store:
     where it should be, and ValueError for numbers that make no sense; nothing is changed then.
     """
 
+    _is_released_when_dropped = False
+
     def __init__(
         self, engine: Engine, keyspace: Keyspace, vfs: Vfs, now_ms: Callable[[], int], entry_ms: int
     ) -> None:
@@ -150,9 +152,7 @@ class Store:
             engine.abandon()
             raise
         # On a simulated disk, a dropped store stands for a process that has crashed.
-        if isinstance(vfs, RealVfs):
-            # Other exit handlers and threads may still use the store.
-            weakref.finalize(store, _release_unclosed, engine, store._lock).atexit = False
+        store._is_released_when_dropped = isinstance(vfs, RealVfs)
         return store
 
     # Reading
@@ -438,12 +438,18 @@ class Store:
     ) -> None:
         self.close()
 
+    def __del__(self) -> None:
+        # In a reference cycle, the finalizer of an owner may run later and still use the store.
+        # An object that is created now is freed only after all those finalizers.
+        if self._is_released_when_dropped and not sys.is_finalizing():
+            self._release = _Release(self._core.engine, self._lock)
+
     def _scan(self, pattern: bytes | None, count: int) -> Iterator[bytes]:
         cursor, initial = 0, self._lock.run(self._core.begin_scan)
 
         def next_page() -> ScanPage:
             page = self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
-            return ScanPage(page.cursor, initial.among(page.keys))
+            return ScanPage(page.cursor, initial.take(page.keys))
 
         while True:
             page = self._lock.run(next_page)
@@ -501,12 +507,18 @@ def _when_unlocked(open_engine: Callable[[], Engine], timeout_ms: int) -> Engine
         time.sleep(_LOCK_POLL_SECONDS)
 
 
-def _release_unclosed(engine: Engine, lock: CallLock) -> None:
-    """Close the files of a dropped store, as the end of its process would; no write is lost."""
-    was_open = not engine.log._is_closed  # noqa: SLF001
-    engine.abandon()
-    if was_open and not lock.is_inherited:
-        warnings.warn(f"unclosed store {engine.directory.path}", ResourceWarning, stacklevel=3)
+class _Release:
+    """Closes the files of a dropped store, as the end of its process would; no write is lost."""
+
+    def __init__(self, engine: Engine, lock: CallLock) -> None:
+        self._engine, self._lock = engine, lock
+
+    def __del__(self) -> None:
+        engine = self._engine
+        was_open = not engine.log._is_closed  # noqa: SLF001
+        engine.abandon()
+        if was_open and not self._lock.is_inherited:
+            warnings.warn(f"unclosed store {engine.directory.path}", ResourceWarning, stacklevel=2)
 
 
 def _answer(result: SimpleResult) -> SimpleResult | StoreSum:
