@@ -205,6 +205,9 @@ class Commands:
             return ("tonumber(ARGV[%d])" if is_number else "ARGV[%d]") % len(arguments)
 
         lines = [self.often(["local r = {}"], ["redis.setresp(3) local r = {}"])]
+        if any(name.upper() == b"HGETALL" for name, *_ in calls):
+            # With RESP3 its reply is a Lua table, which has no order.
+            lines = ["local r = {}"]
         for position, (name, *operands) in enumerate(calls, 1):
             words = ", ".join([repr(name.decode()), *map(in_lua, operands)])
             function = self.random.choice(["call", "pcall", "pcall"])
