@@ -3,8 +3,11 @@
 import asyncio
 import gzip
 import json
+import os
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stdout
 from dataclasses import replace
 
 import pytest
@@ -205,6 +208,17 @@ def test_the_checks_pass_syslog_and_fail_a_sink_that_loses_records(check, syslog
 def test_the_example_of_the_manual_passes_the_checks(check, tmp_path):
     sink = load_plugins(extra=[example_with("FileSink")]).audit_sink(f"file://{tmp_path}")
     check(sink, lambda: next(tmp_path.iterdir()).read_bytes().splitlines())
+
+
+def test_stdout_waits_for_a_full_pipe_that_is_non_blocking():
+    sink, lines = load_plugins().audit_sink("stdout"), [b"%500d" % n for n in range(4000)]
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    with os.fdopen(reading, "rb") as reader, ThreadPoolExecutor(1) as threads:
+        received = threads.submit(lambda: [line[:-1] for line in reader])
+        with os.fdopen(writing, "w") as stream, redirect_stdout(stream):
+            sink.send(lines, "log")
+    assert received.result() == lines
 
 
 def test_syslog_does_not_confirm_records_that_only_the_kernel_has(monkeypatch):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import enum
 import json
 import os
+import select
 import sys
 import threading
 import traceback
@@ -142,7 +143,11 @@ def write_lines(descriptor: int, lines: bytes) -> None:
     data = memoryview(lines)
     with _LOCK_OF_DESCRIPTOR.setdefault(descriptor, threading.Lock()):
         while data:
-            data = data[os.write(descriptor, data) :]
+            try:
+                data = data[os.write(descriptor, data) :]
+            except BlockingIOError:
+                # Any process that shares the pipe can make it non-blocking.
+                select.select((), (descriptor,), ())
 
 
 def _now() -> str:
