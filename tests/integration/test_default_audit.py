@@ -126,6 +126,13 @@ async def test_a_flood_of_refusals_is_counted_and_hides_no_other_command(tmp_pat
     ]
 
 
+async def test_successful_commands_have_no_rate_limit(tmp_path):
+    count = sampling.RECORDS_MAX + 1
+    async with serve_in_memory(tmp_path) as server:
+        await (await server.login()).ask_all([*[vtp.Clear()] * count, vtp.Backup(), vtp.Backup()])
+    assert commands(tmp_path / "data") == executed("CLEAR " * count + "BACKUP BACKUP")
+
+
 async def test_each_period_reports_its_count_and_begins_anew(tmp_path, monkeypatch):
     monkeypatch.setattr(trail, "SAMPLING_SECONDS", 0.0)
 
@@ -166,27 +173,40 @@ async def test_a_failing_log_refuses_no_backup_and_keeps_its_queue_for_logins(
         assert await admin.ask_all([vtp.Clear()] * 20) == [vtp.Ok()] * 20
         moved.rename(log)
     assert not events(log.parent, "audit_events_lost")
-    assert events(log.parent, "audit_events_suppressed")[-1]["details"]["count"] == "20"
+    (suppressed,) = events(log.parent, "audit_events_suppressed")
+    assert commands(log.parent)[:2] == executed("BACKUP CLEAR")
+    assert len(commands(log.parent)) + int(suppressed["details"]["count"]) == 21
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("secret", "password"), [("twelve-byte5", "vaylix"), ("token" * 99, "vaylix"), ("weak", "weak")]
 )
-async def test_a_secret_as_the_user_name_is_in_no_log_and_no_listing(tmp_path, secret, password):
+async def test_a_secret_as_the_user_name_is_in_no_log(tmp_path, secret, password):
     settings = Settings(password=password, audit_commands=True, log_requests=True)
     async with serve_in_memory(tmp_path, settings) as server:
         admin, client = await server.login(), await server.handshake()
         assert (await client.ask_all([vtp.Auth(secret, "vaylix")] * 6))[-1].code == "SRV-031"
-        ((lock, _),) = (await admin.ask(vtp.ShowLocks())).pairs
-        alias = lock.decode().split()[0]
+        (alias,) = re.findall(r"user (\S+) is locked out", server.output.getvalue())
         assert await admin.ask(vtp.UnlockUser(alias)) == vtp.CountReply(1)
         await admin.ask(vtp.UnlockUser(secret))
     output = server.output.getvalue().replace(str(tmp_path), "")
-    assert f"user {alias} is locked out" in output
     assert f"unlocked {alias}\n" * 2 == "".join(re.findall("unlocked .*\n", output))
     assert {e["details"]["username"] for e in events(tmp_path / "data", "auth")} == {
         "vaylix",
         alias,
     }
     assert secret[:12] not in output + (tmp_path / "data" / "audit.log").read_text()
+
+
+@pytest.mark.medium
+async def test_a_user_that_was_locked_before_its_creation_is_listed_and_unlocked(tmp_path):
+    name = "billing-service-eu"
+    async with serve_in_memory(tmp_path) as server:
+        admin, client = await server.login(), await server.handshake()
+        await client.ask_all([vtp.Auth(name, PASSWORD)] * 5)
+        ((lock, _),) = (await admin.ask(vtp.ShowLocks())).pairs
+        assert lock.decode() == f"{name} from memory"
+        await admin.ask(vtp.CreateUser(name, PASSWORD))
+        (alias,) = re.findall(r"unknown-\w+", server.output.getvalue())
+        assert await admin.ask(vtp.UnlockUser(alias)) == vtp.CountReply(1)

@@ -193,19 +193,18 @@ class Authenticator:
         return self._lockouts.active_count(self._now_ms())
 
     def shown_name(self, username: str) -> str:
-        """Return a name from a client as logs and listings may show it."""
+        """Return a name from a client as logs may show it."""
         return self._mask.apply(username) if self._access.user(username) is None else username
 
     def locks(self) -> list[tuple[str, str, int]]:
         """Return user name, address and seconds left of each lock; no address means any."""
-        locks = self._lockouts.locks(self._now_ms())
-        return [(self.shown_name(name), address, seconds) for name, address, seconds in locks]
+        return self._lockouts.locks(self._now_ms())
 
     def unlock(self, username: str) -> int:
-        """Forget all failures of a user; return how many locks that ended."""
+        """Forget all failures of a user, by name or alias; return how many locks that ended."""
         now_ms = self._now_ms()
         locked = {name for name, _, _ in self._lockouts.locks(now_ms)}
-        names = {username, *(name for name in locked if self.shown_name(name) == username)}
+        names = {username, *(name for name in locked if self._mask.apply(name) == username)}
         return sum(self._lockouts.unlock(name, now_ms) for name in names)
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Keeps a password or token that was sent as the user name out of logs and listings."""
+"""Keeps a password or token that was sent as the user name out of logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bounds the records of refusals and of commands on all keys, so that a loop cannot fill the disk.
+"""Bounds the records of refused and failed commands, so that a loop cannot fill the disk.
 
 Records are counted by user, command and error. The first of each kind in a period always passes,
 so a flood does not hide another user or command.

@@ -120,7 +120,9 @@ class AuditTrail:
             self._has_work.set()
 
     def sample(self, user: str | None, opcode: str, code: str | None) -> bool:
-        """Count an event of a bounded rate, and return whether to `add` it; see `sampling`."""
+        """Return whether to `add` an event, or else count it. Only errors have a rate limit."""
+        if code is None and len(self._waiting) < WAITING_EVENTS_MAX // 2:
+            return True
         if self._period is None:
             self._period = self._loop.call_later(SAMPLING_SECONDS, self._end_period)
         return self._sampler.admit(
