@@ -158,6 +158,11 @@ def test_the_server_is_named_once(words):
     assert bench(*words).exit_code == 2
 
 
+def test_a_token_file_is_refused_instead_of_trying_the_default_password(nodes):
+    result = bench(f"--url=vaylix://{address(nodes[0])}?token_file=token")
+    assert (result.exit_code, "token_file" in result.stderr) == (2, True)
+
+
 def test_a_url_that_asks_for_tls_sends_no_password_in_clear():
     with toy_server_thread() as server:
         result = bench(f"--url={server.url}?tls=true&x=y")
