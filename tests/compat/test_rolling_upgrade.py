@@ -23,6 +23,7 @@ from support.compared_nodes import wait_for_agreement
 from support.exhaustive import exhaustive
 from support.logins import NEW_USERS, Issuer
 from support.processes import logged
+from support.token_issuer import TokenIssuer
 from vaylix_client.blocking import connect
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
@@ -512,6 +513,9 @@ def test_a_release_never_takes_a_hash_for_a_string(
 @pytest.mark.parametrize("commit", ["66e35406176b6a485d0729cafb63efd58b9389ce"], ids=["66e3540"])
 def test_an_old_leader_keeps_users_without_passwords(release: Path, tmp_path: Path) -> None:
     issuer, ports = Issuer(tmp_path), dict(zip(NAMES, free_ports(3), strict=True))
+    tokens = TokenIssuer(tmp_path)
+    tokens.project(sub="pod")
+    logins = ("--tls-client-user=cn", f"--authenticator={tokens.url}")
     node, tls = issuer.certificate("db1"), issuer.context("db1")
     flags = ("--ssl", f"--tls-cert={node}", f"--tls-key={node}", f"--tls-client-ca={issuer.ca}")
     old = ClusterProcesses(tmp_path, *flags, ports=ports, tls=tls, wrapper=wrapper_of(release))
@@ -524,12 +528,15 @@ def test_an_old_leader_keeps_users_without_passwords(release: Path, tmp_path: Pa
         # The second round follows a rollback.
         for users in (NEW_USERS, []):
             assert old.nodes.pop(name).stop() == 0
-            new.start(name, "--tls-client-user=cn").wait_until_listening()
+            new.start(name, *logins).wait_until_listening()
             new.wait_until_current(name)
             with new.admin(name) as admin:
                 assert admin.ask_all(users) == [vtp.Ok()] * len(users)
             with SocketClient(new.nodes[name].address, tls=issuer.context("web")) as web:
                 assert web.ask(vtp.Set(b"shop/a", b"1")) == vtp.Ok()
+            address = f"127.0.0.1:{ports[name]}"
+            with connect(address, ssl=tls, token_file=tokens.token_file) as pod:
+                assert pod.incr("shop/a") == 2
             assert new.nodes.pop(name).stop() == 0
             old.start(name).wait_until_listening()
             old.wait_until_current(name)

@@ -6,6 +6,7 @@ import json
 import secrets
 import shutil
 import subprocess
+import time
 from contextlib import AsyncExitStack, suppress
 
 import pytest
@@ -17,7 +18,10 @@ from support.local_cluster import LocalCluster, until
 from support.logins import NEW_USERS, PASSWORD, PORTS, SPIFFE
 from support.logins import issuer as issuer  # noqa: PLC0414 - a fixture
 from support.plugin_examples import example_with
+from vaylix_client import blocking, connect
+from vaylix_client.errors import AuthenticationError
 from vaylix_server.access import tokens
+from vaylix_server.access.passwords import hash_password
 from vaylix_server.errors import PluginError, SettingsError
 from vaylix_server.interfaces import Identity
 from vaylix_server.testing import AUTHENTICATOR_CHECKS, AuthenticatorUnderTest
@@ -157,6 +161,89 @@ async def test_a_connection_ends_with_its_proof_unless_it_is_renewed(issuer):
         await own.receive()
         await asyncio.gather(own.closed.wait(), refused.closed.wait())
         assert await renewed.ask(SET) == await switched.ask(SET) == OK
+
+
+@pytest.mark.medium
+async def test_not_even_the_password_of_the_dummy_hash_replaces_a_proof(issuer, monkeypatch):
+    monkeypatch.setattr("vaylix_server.access.authenticator.DUMMY_HASH", hash_password("dummy"))
+    async with issuer.serve() as server:
+        for user in ("web", "pod"):
+            assert await server.writable(login=(user, "dummy")) == []
+
+
+@pytest.mark.medium
+async def test_the_clients_of_a_dropped_user_do_not_lock_the_administrator_out(issuer):
+    async with issuer.serve(auth_failure_limit=1) as server:
+        await server.change(vtp.DropUser("web"))
+        with pytest.raises(AuthenticationError):
+            await connect(f"127.0.0.1:{server.port('vtp2')}", ssl=issuer.context("web"))
+        admin = await server.login("vaylix", PASSWORD)
+        replies = await admin.ask_all([vtp.Auth("vaylix", "guess")] * 2)
+        assert replies[1].code == vtp.ErrorCode.LOCKED_OUT.code
+    assert "'web'" in server.audited_logins()[1]["reason"]
+
+
+def expire_newest_login(server):
+    *_, session = server.server.services.clients.values()
+    session._caller.expire_at(time.time())
+    return session
+
+
+@pytest.mark.medium
+async def test_unread_replies_do_not_keep_requests_alive_beyond_the_expiry(issuer, monkeypatch):
+    monkeypatch.setattr("vaylix_server.commands.caller.EXPIRY_GRACE_SECONDS", 0, raising=False)
+    async with issuer.serve() as server, asyncio.timeout(15):
+        await server.change(vtp.Set(b"shop/large", bytes(200_000)))
+        client = await server.connect("resp", issuer.context("web"))
+        client.writer.write(b"GET shop/large\r\n" * 500 + b"SET shop/late 1\r\n")
+        await client.reader.readline()
+        session = expire_newest_login(server)
+
+        async def is_closed():
+            return session.number not in server.server.services.clients
+
+        await until(is_closed)
+        assert await server.admin.ask(vtp.Get(b"shop/late")) == vtp.NotFound()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("bursts_before", [0, 1, 2], ids=["multi", "commands", "exec"])
+@pytest.mark.parametrize("is_blocking", [False, True])
+async def test_a_transaction_outlasts_an_expiry_during_a_renewal(
+    issuer, monkeypatch, is_blocking, bursts_before
+):
+    old, new = issuer.token(), issuer.token()
+    reads = iter([old] * (1 + bursts_before))
+    monkeypatch.setattr("vaylix_client._connection.renewal.CHECK_SECONDS", 0)
+    monkeypatch.setattr("vaylix_client._base.secret_files.secret_in", lambda *_: next(reads, new))
+    options = {"ssl": issuer.context("db1"), "token_file": "token"}
+    loop, verify = asyncio.get_running_loop(), issuer.verify
+
+    async def expire():
+        expire_newest_login(server)
+        await server.admin.ask(vtp.Ping())
+
+    def verify_late(token):
+        if token == new and new not in issuer.seen:
+            asyncio.run_coroutine_threadsafe(expire(), loop).result()
+        return verify(token)
+
+    def add_blocking():
+        with blocking.connect(address, **options) as client, client.transaction() as both:
+            both.incr("shop/n")
+            both.incr("shop/n")
+
+    async def add():
+        async with await connect(address, **options) as client, client.transaction() as both:
+            both.incr("shop/n")
+            both.incr("shop/n")
+
+    issuer.verify = verify_late
+    async with issuer.serve() as server:
+        address = f"127.0.0.1:{server.port('vtp2')}"
+        await (asyncio.to_thread(add_blocking) if is_blocking else add())
+        assert await server.admin.ask(vtp.Incr(b"shop/n")) == vtp.Integer(3)
+    assert issuer.seen == [old, new, new]
 
 
 async def check_renewals(server, issuer):

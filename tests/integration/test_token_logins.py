@@ -8,18 +8,21 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlencode
 
 import pytest
 import redis
 import trustme
 from click.testing import CliRunner
 
+from support.logins import Issuer
 from support.token_issuer import POD, TokenIssuer
 from vaylix_client import Pool, blocking, connect
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import AuthenticationError
 from vaylix_client.shell import main
 from vaylix_server.testing import ClusterProcesses, ServerProcess
+from vaylix_tui.nodes.access import Access, Login
 from vaylix_tui.settings import resolve
 from vaylix_tui.testing import open_console
 
@@ -191,9 +194,30 @@ def test_the_console_logs_in_once_a_refused_token_is_replaced(issuer, server):
             issuer.project()
             await driver.press("r")
             await driver.see(POD, seconds=60)
+            await driver.press("4")
+            await driver.see("● token", seconds=60)
 
     issuer.project(aud="other")
     asyncio.run(look())
+
+
+@pytest.mark.medium
+async def test_mutual_tls_with_the_default_password_counts_no_failure_per_connection(tmp_path):
+    issuer = Issuer(tmp_path)
+    pem = issuer.certificate("web")
+    files = {"ca_cert": issuer.ca, "client_cert": pem, "client_key": pem}
+    async with issuer.serve(tls_client_user=None, password="vaylix") as server:
+        address, metrics = f"127.0.0.1:{server.port('vtp2')}", server.server.services.metrics
+        url = f"vaylix://{address}?ssl=true&{urlencode(files)}"
+        await (await connect(url)).close()
+        (await asyncio.to_thread(blocking.connect, url)).close()
+        shell = await asyncio.to_thread(CliRunner().invoke, main, ["--url", url, "whoami"])
+        assert (shell.exit_code, metrics.auth_failures) == (0, 0)
+        console = Access(login=Login("vaylix", "vaylix"), options={"ssl": True, **files})
+        console.login.is_default = True
+        for _ in range(3):
+            await (await console.connect(address, call_timeout_seconds=None)).close()
+        assert metrics.auth_failures <= 1
 
 
 @pytest.mark.medium

@@ -113,7 +113,7 @@ class Issuer:
         server = compose(own, extra_plugins=[self], log=EventLog(output))
         async with server, AsyncExitStack() as connections:
             running = LoginServer(server, output, self.context("db1"), connections)
-            running.admin = await running.login("vaylix", PASSWORD)
+            running.admin = await running.login("vaylix", own.password)
             if creates_users:
                 await running.change(*NEW_USERS)
             yield running

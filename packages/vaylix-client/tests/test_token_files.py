@@ -9,7 +9,7 @@ from vaylix_client import blocking, connect
 from vaylix_client.errors import AuthenticationError, ConfigurationError
 from vaylix_client.shell import main
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
-from vaylix_protocol import Auth, Ping
+from vaylix_protocol import Auth
 
 
 @pytest.fixture
@@ -47,18 +47,15 @@ def test_a_new_token_is_sent_once_on_the_open_connection(server, file, url):
     assert (logins(server), server.connection_count) == (["first", "second"], 1)
 
 
-@pytest.mark.parametrize(("last", "count"), [(Auth, 1), (Ping, 2)])
 @pytest.mark.parametrize("is_blocking", [False, True])
-async def test_a_write_behind_a_late_renewal_is_applied_once(
-    server, file, url, is_blocking, last, count
-):
+async def test_a_write_behind_a_late_renewal_is_applied_once(server, file, url, is_blocking):
     with blocking.connect(url) as other:
         async with await connect(url) as client:
             rotate(server, file)
-            server.faults[last] = Fault.HOLD
+            server.faults[Auth] = Fault.HOLD
             write = asyncio.to_thread(other.incr, "n") if is_blocking else client.incr("n")
             task = asyncio.ensure_future(write)
-            await asyncio.to_thread(server.wait_for, server.arrival(len(server.received) + count))
+            await asyncio.to_thread(server.wait_for, server.arrival(len(server.received) + 1))
             server.on_its_loop(server.faults.clear)
             server.on_its_loop(server.disconnect)
             assert await task == 1

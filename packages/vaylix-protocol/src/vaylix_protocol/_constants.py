@@ -52,6 +52,8 @@ class Capabilities(enum.IntFlag):
     that complies ends the message of SRV-008 with "counted once".
 
     KINDS says that the client can read items that are no strings. Others get no such value.
+
+    CERTIFICATE_LOGIN asks whether the server takes users from client certificates.
     """
 
     NONE = 0x00
@@ -61,12 +63,13 @@ class Capabilities(enum.IntFlag):
     PIPELINING = 0x08
     TRACE_CONTEXT = 0x10
     ALL = 0x1F
-    # Unknown to version 0.9, so a server lists none of these as accepted, except for RECOVERY.
+    # Unknown to version 0.9, so a server lists only RECOVERY and CERTIFICATE_LOGIN as accepted.
     LEADER_READS = 0x20
     HIGHEST_LIMITS = 0x40
     RECOVERY = 0x80
     REPEATED_LOGIN = 0x100
     KINDS = 0x200
+    CERTIFICATE_LOGIN = 0x400
 
 
 class Status(enum.IntEnum):

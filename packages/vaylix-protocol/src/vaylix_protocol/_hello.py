@@ -33,6 +33,8 @@ _CLIENT_KIND: Final = 0xF0
 _SERVER_KIND: Final = 0xF1
 _CLIENT_TAIL_BYTES: Final = 8 + 1 + 4 + 1
 _SERVER_HELLO_BYTES_MIN: Final = 1 + 1 + 8 + 1 + 4 + 16 + 1
+# A server accepts these only if its settings have them.
+_OPTIONAL: Final = Capabilities.RECOVERY | Capabilities.CERTIFICATE_LOGIN
 
 
 class Negotiation(msgspec.Struct, frozen=True, gc=False):
@@ -45,7 +47,7 @@ class Negotiation(msgspec.Struct, frozen=True, gc=False):
 
 def negotiate(hello: ClientHello, settings: ConnectionSettings) -> Negotiation:
     """Decide as a server what a connection will use."""
-    accepted = Capabilities.ALL | (settings.capabilities & Capabilities.RECOVERY)
+    accepted = Capabilities.ALL | (settings.capabilities & _OPTIONAL)
     capabilities = Capabilities(hello.capabilities & accepted)
     compression = Compression.ZSTD
     if (
@@ -170,7 +172,7 @@ def decode_server_hello(body: bytes) -> ServerHello:
         )
     hello = ServerHello(
         reader.u8(),
-        Capabilities(reader.u64() & (Capabilities.ALL | Capabilities.RECOVERY)),
+        Capabilities(reader.u64() & (Capabilities.ALL | _OPTIONAL)),
         _compression(reader),
         reader.u32(),
         reader.read(REQUEST_ID_BYTES),

@@ -214,8 +214,10 @@ def _check(failure: Cause | None, settings: Settings) -> None:
 
 
 async def _log_in(link: Link, login: Credentials) -> None:
-    if login[1] is None and is_logged_in(login[0], await link.exchange(WhoAmI(), reads_only=True)):
-        return
+    if link.tries_certificate(login):
+        identity = await link.exchange(WhoAmI(), reads_only=True)
+        if is_logged_in(login[0], identity):
+            return
     auth = auth_of(login)
     outcome = await link.exchange(auth, reads_only=False)
     failure = login_failure(outcome)

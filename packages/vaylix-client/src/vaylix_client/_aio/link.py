@@ -94,6 +94,7 @@ class Link(asyncio.Protocol):
         self.address = settings.address
         self.note_health = self._session.note_health
         self.keep_logged_in = self._session.keep_logged_in
+        self.tries_certificate = self._session.tries_certificate
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         # The latest requests of the transaction that has the connection.
         self._burst: list[Ticket[_Waiter]] = []

@@ -5,8 +5,7 @@ A server closes a connection when its token expires, unless another AUTH has com
 * The AUTH goes ahead of the next request, so no thread or timer is needed. An idle connection
   expires, and the next call replaces it.
 * Requests wait for the reply. If the AUTH comes too late, they were not sent and can be repeated.
-* If the old token expires during the AUTH, the server accepts that and still closes. So a PING
-  follows, except in a transaction, which would queue it.
+* If the old token expires during the AUTH, the server answers SRV-007 and closes.
 * After a refusal the old login holds until it expires. The AUTH is repeated with backoff.
 """
 
@@ -15,13 +14,10 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import Auth, Discard, ErrorCode, ErrorReply, Exec, Multi, Ok, Ping
+from vaylix_protocol import Auth
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from vaylix_client._call import Outcome
-    from vaylix_protocol import Command
 
 
 # The least time between two reads of the token. Not Final: tests lower it.
@@ -42,32 +38,17 @@ class Renewal:
         self._check_at = -inf
         self._retry_at = inf
         self._retry_seconds = _RETRY_SECONDS_MIN
-        self._needs_ping = self._is_in_transaction = False
 
-    def question(self) -> Auth | Ping | None:
+    def question(self) -> Auth | None:
         """Return the request that has to be answered before the next one is sent, if any."""
-        if self._needs_ping:
-            self._needs_ping = False
-            return Ping()
         if (now := self._now()) < self._check_at:
             return None
         self._check_at = now + CHECK_SECONDS
         auth = Auth(self._latest.username, self._read_token())
         return auth if auth != self._latest or now >= self._retry_at else None
 
-    def on_outcome(self, command: Command, outcome: Outcome) -> None:
-        """Follow the renewals, and whether a transaction may be open."""
-        if isinstance(command, Auth):
-            self._on_login(command, is_accepted=isinstance(outcome, Ok))
-        elif isinstance(command, Multi):
-            self._is_in_transaction |= isinstance(outcome, Ok)
-        elif isinstance(command, Exec | Discard):
-            self._is_in_transaction &= (
-                isinstance(outcome, ErrorReply) and outcome.code != ErrorCode.NO_TRANSACTION.code
-            )
-
-    def _on_login(self, auth: Auth, *, is_accepted: bool) -> None:
-        self._needs_ping = not self._is_in_transaction
+    def on_login(self, auth: Auth, *, is_accepted: bool) -> None:
+        """Record the outcome of a renewal."""
         if auth != self._latest:
             self._latest, self._retry_seconds = auth, _RETRY_SECONDS_MIN
         self._retry_at = inf if is_accepted else self._now() + self._retry_seconds

@@ -106,6 +106,8 @@ def new_connection(settings: Settings) -> Connection:
         capabilities |= Capabilities.KINDS
     if settings.repeats_login:
         capabilities |= Capabilities.REPEATED_LOGIN
+    if settings.password is None:
+        capabilities |= Capabilities.CERTIFICATE_LOGIN
     return Connection(
         Role.CLIENT,
         ConnectionSettings(

@@ -100,6 +100,7 @@ class SocketLink:
         self.address = settings.address
         self.note_health = self._session.note_health
         self.keep_logged_in = self._session.keep_logged_in
+        self.tries_certificate = self._session.tries_certificate
 
     @property
     def recovers(self) -> bool:

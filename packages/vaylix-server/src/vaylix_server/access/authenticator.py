@@ -73,6 +73,7 @@ class _Check(NamedTuple):
     client: LoginClient
     done: Callable[[ErrorReply | None], None]
     counts_repeats: bool
+    may_lock: bool
 
 
 class Authenticator:
@@ -119,11 +120,12 @@ class Authenticator:
         done: Callable[[ErrorReply | None], None],
         *,
         counts_repeats: bool = True,
+        may_lock: bool = True,
     ) -> None:
         """Call `done` later, on the loop: with None on success, else with the refusal.
 
         It is not called for a client that has gone. Without `counts_repeats`, one wrong password
-        counts once towards a lockout, however often it is sent.
+        counts once towards a lockout, however often it is sent. Without `may_lock` it never does.
         """
         if (refusal := self.find_refusal()) is not None:
             self._loop.call_soon(done, refusal)
@@ -140,7 +142,7 @@ class Authenticator:
             refusal = error_reply(ErrorCode.LOCKED_OUT, username=username)
             self._loop.call_soon(done, refusal)
             return
-        self._waiting.append(_Check(username, password, client, done, counts_repeats))
+        self._waiting.append(_Check(username, password, client, done, counts_repeats, may_lock))
         self._start_checks()
 
     def method_for(self, username: str) -> str | None:
@@ -269,7 +271,7 @@ class Authenticator:
         self._running -= 1
         if future.cancelled():
             return
-        matches = future.exception() is None and future.result()
+        matches = proofs.method_in(phc) is None and future.exception() is None and future.result()
         if matches:
             self._verified.remember(check.username, check.password, phc)
         self._finish(check, phc, matches=matches)
@@ -296,6 +298,8 @@ class Authenticator:
             self._metrics.auth_successes += 1
             return None
         self._metrics.auth_failures += 1
+        if not check.may_lock:
+            return error_reply(ErrorCode.AUTH_FAILED)
         guess = self._verified.digest(check.password, phc)
         locked = self._lockouts.record_failure(
             username, address, self._now_ms(), guess, counts_repeats=check.counts_repeats

@@ -69,6 +69,9 @@ class OpenConnection(Protocol):
     def stop(self) -> None:
         """Read no further request; close when all that were read are answered."""
 
+    def abort(self) -> None:
+        """Close at once."""
+
     def resume(self) -> None:
         """Process the input that waits in its codec, unless it is held."""
 

@@ -41,7 +41,8 @@ class Login:
 
     async def is_in_effect(self, client: Client) -> bool:
         """Whether no password was given, and the client's certificate has logged the user in."""
-        if self.is_default or not self._password:
+        # A server counts a refused WHOAMI as a failed login, so none follows an accepted password.
+        if not self._is_accepted and (self.is_default or not self._password):
             with suppress(ServerError):
                 if (await client.whoami()).get("username") == self.user or self.is_default:
                     return True

@@ -43,7 +43,7 @@ class UsersScreen(TableScreen):
         Action("u", "", "Unlock the user", "unlock", "admin", changes=True),
         Action("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
     )
-    columns: ClassVar = (Column("NAME", 20), Column("STATE", 14), Column("ROLES OR GRANTS"))
+    columns: ClassVar = (Column("NAME", 20), Column("LOGIN", 14), Column("ROLES OR GRANTS"))
 
     def __init__(self) -> None:
         super().__init__()
@@ -162,6 +162,9 @@ def _user_row(name: str, text: str, locked: set[str]) -> Row:
     grade, state = Grade.GOOD, "enabled"
     if "disabled=true" in text:
         grade, state = Grade.WARNING, "disabled"
+    elif text.startswith("login="):
+        # No lockout stops a valid certificate or token.
+        state = text.removeprefix("login=").partition(" ")[0]
     elif name in locked:
         grade, state = Grade.WARNING, "locked"
     return Row(name, (name, (f"{grade.sign} {state}", GRADES[grade]), roles))
