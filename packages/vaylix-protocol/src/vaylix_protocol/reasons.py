@@ -11,10 +11,22 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["BACKUP_FAILED", "BACKUP_HISTORY_LOST", "describe", "join", "split"]
+__all__ = [
+    "BACKUP_FAILED",
+    "BACKUP_HISTORY_LOST",
+    "MEMORY_LOW",
+    "describe",
+    "explain_memory",
+    "first",
+    "join",
+    "memory_use",
+    "split",
+]
 
 BACKUP_FAILED: Final = "backup_failed"
 BACKUP_HISTORY_LOST: Final = "backup_history_lost"
+MEMORY_LOW: Final = "memory_low"
+_MEMORY_USE: Final = re.compile(r"the process holds (\d+) of (\d+) bytes")
 # An explanation may contain semicolons, so only one before the next name ends a problem.
 _BOUNDARY: Final = re.compile(r"; (?=\w+_\w+(?::|;|$))")
 
@@ -33,3 +45,23 @@ def split(reason: str) -> dict[str, str]:
     """Return the whole text of each problem by its name, in the order of the reason."""
     problems = [] if reason in {"", "none"} else _BOUNDARY.split(reason)
     return {problem.partition(":")[0]: problem for problem in problems}
+
+
+def first(reason: str) -> tuple[str, str]:
+    """Return the name of the first problem, and all text after it, with any further problems."""
+    name = next(iter(split(reason)), "")
+    return name, reason.removeprefix(name).lstrip(":; ") if name else ""
+
+
+def explain_memory(held_bytes: int, limit_bytes: int) -> str:
+    """Return the explanation of `MEMORY_LOW`."""
+    return (
+        f"the process holds {held_bytes} of {limit_bytes} bytes; at the limit no key is added; "
+        "remove keys, or raise --max-memory-bytes"
+    )
+
+
+def memory_use(reason: str) -> tuple[int, int] | None:
+    """Return the bytes held and their limit, if the reason includes `MEMORY_LOW`."""
+    found = _MEMORY_USE.search(split(reason).get(MEMORY_LOW, ""))
+    return (int(found[1]), int(found[2])) if found else None

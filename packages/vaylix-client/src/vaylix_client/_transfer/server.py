@@ -7,7 +7,6 @@ expiry to the second only.
 
 from __future__ import annotations
 
-import re
 import time
 from contextlib import suppress
 from math import inf
@@ -26,6 +25,7 @@ from vaylix_client.errors import (
     PermissionDeniedError,
     QuotaExceededError,
 )
+from vaylix_protocol import reasons
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -46,7 +46,6 @@ _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
 # So many changes fit the default limits. A refused batch is split.
 _CHANGES_MAX: Final = 64
-_MEMORY_LOW: Final = re.compile(rb"memory_low: the process holds (\d+) of (\d+) bytes")
 
 
 class Server:
@@ -81,8 +80,7 @@ class Server:
             return 0, inf
         if (limit := facts.get(b"usage.memory_limit_bytes", b"")).isdigit():
             return int(facts[b"usage.memory_bytes"]), int(limit)
-        found = _MEMORY_LOW.search(facts.get(b"reason", b""))
-        return (int(found[1]), int(found[2])) if found else (0, inf)
+        return reasons.memory_use(facts.get(b"reason", b"").decode(errors="replace")) or (0, inf)
 
     def scan(self, prefix: bytes) -> Iterator[list[bytes]]:
         """Yield the keys below a literal prefix, in pages."""

@@ -17,7 +17,7 @@ from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply, reasons
 from vaylix_protocol.refusals import memory_limit
 from vaylix_server.system.platform import resident_bytes
 from vaylix_storage import ENTRY_OVERHEAD_BYTES, INDEX_BYTES_PER_KEY
@@ -41,7 +41,7 @@ _RETRY_SHARE: Final = 0.75
 # A full server passes its limit between two polls, and its data must fit an empty one. This share
 # of the limit stays below the rest of a container's memory.
 _OVERSHOOT_SHARE: Final = 0.08
-_PROBLEM: Final = "memory_low"
+_PROBLEM: Final = reasons.MEMORY_LOW
 
 
 class MemoryLimit:
@@ -79,11 +79,7 @@ class MemoryLimit:
         self.is_full = self._is_full(self._limit_bytes, held, data_bytes)
         self.is_low = held >= _WARNING_SHARE * self._limit_bytes
         if self.is_low:
-            self._problems.report(
-                _PROBLEM,
-                f"the process holds {held} of {self._limit_bytes} bytes; at the limit no key is "
-                f"added; remove keys, or raise --max-memory-bytes",
-            )
+            self._problems.report(_PROBLEM, reasons.explain_memory(held, self._limit_bytes))
         elif held < _RECOVERED_SHARE * self._limit_bytes:
             self._problems.resolve(_PROBLEM)
 

@@ -6,6 +6,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol import reasons
 from vaylix_tui.facts.cluster import Handover
 from vaylix_tui.facts.node import BEHIND_ENTRIES, INFO
 from vaylix_tui.facts.text import Grade, duration, number
@@ -173,7 +174,7 @@ class Journal:
             self.note(wall, Grade.NOTE, f"maintenance on {name} {'began' if is_on else 'ended'}")
 
     def _observe_problem(self, seen: _NodeState, node: NodeFacts, wall: float) -> None:
-        name = None if node.problem is None else node.problem.partition(":")[0]
+        name = None if node.problem is None else reasons.first(node.problem)[0]
         if name == seen.problem:
             return
         if name is None:
