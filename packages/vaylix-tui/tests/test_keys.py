@@ -308,3 +308,36 @@ async def test_locks_clients_and_backups_refresh_themselves_and_keep_the_selecti
         url = f"vaylix://{driver.console.settings.addresses[0]}"
         async with await connect(url, authenticate=False, client_name="latecomer"):
             await driver.see("latecomer")
+
+
+@pytest.mark.parametrize(("count", "shown"), [(4, ":aaaab"), (5, ":b"), (7, ":b")])
+async def test_input_beyond_the_bound_is_discarded_up_to_the_next_pause(
+    tmp_path, monkeypatch, count, shown
+):
+    monkeypatch.setattr("vaylix_tui.widgets.type_ahead._PENDING_MAX", 4)
+    async with keys_of(tmp_path, {"k": "1"}) as (driver, _):
+        await driver.press("colon")
+        console, later = driver.console, events.Key("b", "b")
+        for _ in range(count):
+            key = events.Key("a", "a")
+            key.time = later.time - 2
+            await console.on_event(key)
+        await console.last_input
+        await console.on_event(later)
+        await driver.see(shown)
+
+
+async def test_a_connection_that_a_refresh_has_selected_is_not_closed_at_once(tmp_path):
+    async with keys_of(tmp_path, {"a": "1"}) as (driver, _):
+        driver.console.fleet.interval_seconds = 0.1
+        url = f"vaylix://{driver.console.settings.addresses[0]}"
+        async with await connect(url, authenticate=False, client_name="job-old"):
+            await driver.press("0", "slash", *"job-", "enter")
+            await driver.see("job-old")
+            await driver.press("down")
+        async with await connect(url, authenticate=False, client_name="job-new"):
+            await driver.see("job-new")
+            await driver.press("d")
+            await driver.see("A refresh has selected another row")
+            await driver.press("d")
+            await driver.see("Close connection")

@@ -666,3 +666,15 @@ async def test_a_refresh_repeats_no_denied_request():
         await driver.see("new.json")
         assert vtp.ShowBackups() not in denying.received
         assert "SRV-017" in driver.screen
+
+
+async def test_a_dump_that_a_refresh_has_selected_is_not_restored_at_once():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        await driver.press("3", "slash", *"dump-", "enter")
+        for name in ("dump-old", "dump-new"):
+            listed = entries({name: "bytes=1 manifest=missing"})
+            toys.nodes["node-1"].replies[vtp.ShowBackups] = listed
+            await driver.see(name)
+        await driver.press("enter")
+        await driver.see("A refresh has selected another row")
+        assert vtp.RestoreCheckFrom("dump-new") not in toys.nodes["node-1"].received

@@ -143,7 +143,7 @@ class BackupsScreen(TableScreen):
 
     def do_restore(self) -> None:
         """Restore the selected backup."""
-        if self._chosen is not None:
+        if self._chosen is not None and self._may_act_on_selection():
             self.console.work(self._restore(*self._chosen))
 
     async def _restore(self, node: NodeFacts, name: str) -> None:

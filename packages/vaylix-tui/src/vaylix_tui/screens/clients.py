@@ -90,6 +90,8 @@ class ClientsScreen(TableScreen):
 
     def do_close(self) -> None:
         """Close the selected connection at its node, after a confirmation."""
+        if not self._may_act_on_selection():
+            return
         row = self._listed.get(self.rows.selected or "")
         if isinstance(row, ClientRow) and (node := self.console.fleet.cluster.find(row.node)):
             title = f"Close connection {row.id} at {node.name}"

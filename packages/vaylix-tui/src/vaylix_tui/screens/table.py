@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 from vaylix_client.errors import ClientError, PermissionDeniedError, ServerError
 from vaylix_client.reports import NodeReply
+from vaylix_tui.facts.text import Grade
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.widgets.cluster_view import alert_lines, clock
 from vaylix_tui.widgets.lines import DIM, HEAD, Lines, Paragraphs, line
@@ -110,6 +111,14 @@ class TableScreen(ConsoleScreen):
         else:
             self._denials = {}
             self._start_load()
+
+    def _may_act_on_selection(self) -> bool:
+        """Refuse a destructive key once if it may have been meant for another row."""
+        is_known = self.rows.accept_selection()
+        warning = "A refresh has selected another row. Check it, and press the key again."
+        if not is_known:
+            self.console.say(warning, Grade.WARNING)
+        return is_known
 
     def caption(self, text: str, more: str = "") -> None:
         """Set the title and the lines below it."""

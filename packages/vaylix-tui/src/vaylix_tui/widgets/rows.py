@@ -59,6 +59,8 @@ class Rows(Lines):
         self._cursor = 0
         self._top = 0
         self._is_chosen = False
+        # The selected row that the user knows of. `fill` may put another one under the cursor.
+        self._known: str | None = None
         self._empty_text = ""
         self.has_cursor = True
 
@@ -120,17 +122,27 @@ class Rows(Lines):
         if new != self._all:
             self._all = new
             self._apply_filter()
+            if self._known is None or not new:
+                self._known = self.selected
 
     def sift(self, words: str) -> None:
         """Show only the rows that contain this text; a leading `!` inverts the filter."""
         self.filter = words
         self._apply_filter()
+        self._known = self.selected
 
     def move(self, by: int) -> None:
         """Move the cursor."""
         self._is_chosen = True
         self._cursor = max(0, min(self._cursor + by, len(self._rows) - 1))
+        self._known = self.selected
         self._scroll()
+
+    def accept_selection(self) -> bool:
+        """Return false, once, if `fill` has put another row under the cursor; stay on that row."""
+        known = self._known
+        self.move(0)
+        return known == self.selected
 
     @property
     def page(self) -> int:
