@@ -5,7 +5,7 @@ import io
 import pytest
 
 from vaylix_client.shell._screen import Screen
-from vaylix_protocol import Entries, Health, ShowClients, ShowCluster
+from vaylix_protocol import Entries, Health, ShowClients, ShowCluster, ShowLocks
 from vaylix_protocol.grammar import OutputMode, format_reply
 
 CLUSTER = {
@@ -103,3 +103,9 @@ def test_clients_are_a_table_unless_they_have_unknown_fields():
 def test_a_pipe_and_a_chosen_output_get_keys_and_values(kind, output):
     expected = format_reply(entries(CLUSTER), output or OutputMode.PLAIN)
     assert shown(ShowCluster(), CLUSTER, kind, output) == expected.splitlines()
+
+
+@pytest.mark.parametrize("kind", [Terminal, io.StringIO])
+def test_show_locks_points_to_the_held_locks_only_on_a_terminal(kind, capsys):
+    text = "".join(shown(ShowLocks(), {}, kind)) + capsys.readouterr().err
+    assert ('"holder --prefix" lists held locks' in text) == (kind is Terminal)

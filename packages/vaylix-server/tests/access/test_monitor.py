@@ -1,5 +1,7 @@
 """The permission `monitor`: the state of the server, without keys, users or audit records."""
 
+import asyncio
+import json
 from contextlib import asynccontextmanager
 
 import vaylix_protocol as vtp
@@ -65,3 +67,14 @@ async def test_servers_that_share_their_users_share_monitor(tmp_path):
     async with serve_in_memory(tmp_path / "b", settings, extra_plugins=plugins) as second:
         replies = await (await second.login("ann", PASSWORD)).ask_all(STATUS)
         assert set(map(type, replies)) == {vtp.Entries}
+
+
+async def test_audit_records_call_the_grant_monitor(tmp_path):
+    async with clients(tmp_path) as (admin, _):
+        await admin.ask(vtp.GrantPermission("monitor", "*", "ops"))
+        await admin.ask(vtp.RevokePermission("monitor", "*", "ops"))
+        while "rbac_revoke_permission" not in str(reply := await admin.ask(vtp.ShowAudit())):
+            await asyncio.sleep(0.01)
+    details = [json.loads(text)["details"] for _, text in reply.pairs]
+    grants = [(each["permission"], each["pattern"]) for each in details if "permission" in each]
+    assert grants == [("monitor", "*")] * 2
