@@ -134,7 +134,8 @@ async def main():
         blocks = [b"x" * size for _ in range(2000) for size in (60_000, 1000)]
         del blocks[::2]
         server.server.services.memory.poll()
-        assert (await client.ask(vtp.Set(b"k", b"v"))).code == "SRV-013"
+        # The server may free the memory before a request arrives.
+        assert server.server.services.memory.is_full
         async with asyncio.timeout(30):
             while await client.ask(vtp.Set(b"k", b"v")) != vtp.Ok():
                 await asyncio.sleep(0.01)
