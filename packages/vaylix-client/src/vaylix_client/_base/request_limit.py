@@ -13,18 +13,16 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import (
     COMMAND_TYPES,
     EXTENSION_OPCODE_MIN,
-    Atomic,
     Command,
     Entries,
     ErrorCode,
     ErrorReply,
     Multi,
     Opcode,
-    SetTyped,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
@@ -77,15 +75,6 @@ def depends_on_server(commands: Iterable[Command]) -> bool:
         elif bytes_of(command) > _LARGE_BYTES:
             return True
     return False
-
-
-def has_unlisted_part(command: Command, listed: Container[int]) -> bool:
-    """Whether an ATOMIC has a part that the server lacks. The codec checks only the request."""
-    return (
-        type(command) is Atomic
-        and Opcode.SET_TYPED not in listed
-        and SetTyped in map(type, command.commands)
-    )
 
 
 def request_limit(info: Reply | ClientError) -> int | None:
