@@ -12,7 +12,7 @@ from support.resp import RespClient, RespServer, serve_resp
 from support.whole_engine import WholeEngine
 from vaylix_resp._direct import hash_costs
 from vaylix_server import Settings
-from vaylix_server.state.machine import StateMachine
+from vaylix_server.ports.server_status import LiveStatus
 from vaylix_server.testing import free_ports, serve_in_memory
 from vaylix_server.write.engine.data_key import DataKey
 from vaylix_storage import FileKeyProvider, RealVfs
@@ -22,27 +22,20 @@ FILL = ["HSET", "h", *range(4000)]
 EDITS = ("HSET h f 1", "HMSET h f 2 g 3", "HSETNX h n 1", "HINCRBY h f 9", "HDEL h g n")
 
 
-@pytest.fixture
-def batches(monkeypatch):
-    """The batches that any server of the test has applied."""
-    applied, advance = [], StateMachine.advance
-    monkeypatch.setattr(
-        StateMachine, "advance", lambda self, batch: applied.append(batch) or advance(self, batch)
-    )
-    return applied
+def log_bytes(directory):
+    """Return the size of the log without its preallocated space."""
+    return sum(len(file.read_bytes().rstrip(b"\0")) for file in directory.rglob("wal/*"))
 
 
-async def test_a_write_logs_its_fields_also_in_a_transaction_and_among_evaluated_commands(
-    tmp_path, batches
-):
+async def test_a_write_logs_its_fields_also_in_a_transaction_and_among_evaluated_commands(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         await client.ask(FILL)
-        batches.clear()
+        before = log_bytes(tmp_path)
         await client.ask_all(*EDITS)
         await client.ask_all("MULTI", *EDITS, "EXEC")
         await client.ask_all("HSET h f 1", "HSTRLEN h f", *EDITS, "HSCAN h 0")
-        assert 0 < max(len(batch.payload) for batch in batches) < 200
+        assert 0 < log_bytes(tmp_path) - before < 200 * 16
     async with serve_resp(tmp_path) as server:
         assert await (await server.login()).ask_all("HLEN h", "HGET h f") == [2001, b"11"]
 
@@ -186,3 +179,15 @@ async def test_two_servers_of_a_data_engine_edit_a_hash_without_a_conflict(tmp_p
         serve_in_memory(tmp_path / "b", settings, extra_plugins=[engine]) as other,
     ):
         assert await asyncio.gather(count(one), count(other)) == [0, 0]
+
+
+async def test_the_server_logs_no_edit_before_version_10_whatever_a_port_sends(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(LiveStatus, "state_machine_version", lambda _status: 10)
+    async with serve_resp(tmp_path, state_machine_version_max=9) as server:
+        client = await server.login()
+        assert "needs state machine version 10" in (await client.ask("HSET h f 1")).text
+        # The port evaluates a transaction that the server refuses.
+        assert (await client.ask_all("MULTI", "HSET h f 1", "HSET h f 2", "EXEC"))[-1] == [1, 0]
+        assert server.memory.server.services.keyspace.table.edited_bytes == 0
