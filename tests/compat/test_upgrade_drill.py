@@ -1,6 +1,8 @@
 """The upgrade to a new state machine version, as an operator would do it in production.
 
 The cluster has a history of many log segments, a continuous backup, and clients on all ports.
+The upgrade adds an audit sink, and logins by certificate and token. Then the data move to an
+encrypted PostgreSQL, which fails over.
 """
 
 import http.client
@@ -10,9 +12,11 @@ import secrets
 import subprocess
 import sys
 import threading
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -30,8 +34,13 @@ from compat.test_rolling_upgrade import (
     wait_until,
     wrapper_of,
 )
+from support.logins import Issuer
+from support.postgres import Pair, serve_postgres
 from support.processes import logged
-from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
+from support.syslog_receiver import receive_syslog
+from support.token_issuer import POD, TokenIssuer
+from vaylix_audit import finished_logs, read_records
+from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive, pytest.mark.usefixtures("compared_nodes")]
 
@@ -42,90 +51,200 @@ SETTINGS = {b"app/setting%d" % number: b"%d" % number for number in range(200)}
 SESSIONS = {
     b"app/session%d" % number: {b"id": b"%d" % number, b"\xff": b""} for number in range(20)
 }
+# Above 128 fields, a hash has pages.
+EDITS_PER_HASH = 150
+RELEASED_HASHES = {b"paged": SETTINGS, b"small": {b"\xff": b"", b"name": b"value"}}
+PROTOCOLS = ("vtp2", "resp", "consul")
+USERS = {"certificate": "web", "token": POD}
+
+
+class Login:
+    """The credentials of a client. Without a secret, its certificate names the user."""
+
+    def __init__(self, issuer, name, user=None, secret=None):
+        self.user, self.secret = user, secret
+        self.ca, self.certificate = issuer.ca, issuer.certificate(name)
+        self.tls = issuer.context(name)
+
+    def redis(self, port):
+        tls = {"ssl": True, "ssl_ca_certs": self.ca, "ssl_certfile": self.certificate}
+        login = {"username": self.user, "password": self.secret}
+        return redis.Redis("127.0.0.1", port, socket_timeout=30, retry=None, **tls, **login)
+
+
+class Site:
+    """The ports, credentials and flags that all servers of the drill share."""
+
+    def __init__(self, directory, sink):
+        self.directory = directory
+        free = iter(free_ports(len(PROTOCOLS) * len(NAMES)))
+        self.ports = {protocol: {name: next(free) for name in NAMES} for protocol in PROTOCOLS}
+        issuer, tokens = Issuer(directory), TokenIssuer(directory)
+        self.admin = Login(issuer, "nobody", "vaylix", PASSWORD)
+        self.logins = {
+            "password": self.admin,
+            "certificate": Login(issuer, USERS["certificate"]),
+            "token": Login(issuer, "nobody", POD, tokens.token()),
+        }
+        node = issuer.certificate("db1")
+        self.released_flags = (
+            *("--ssl", f"--tls-cert={node}", f"--tls-key={node}", f"--tls-client-ca={issuer.ca}"),
+            "--audit-rotate-bytes=8192",
+        )
+        self.flags = (
+            *self.released_flags,
+            *(f"--audit-sink={sink}", "--tls-client-user=cn", f"--authenticator={tokens.url}"),
+        )
+
+    def listeners(self, name, *protocols):
+        return [f"--listen={each}=127.0.0.1:{self.ports[each][name]}" for each in protocols]
+
+    def redis(self, name):
+        return self.admin.redis(self.ports["resp"][name])
+
+    def shell(self, server, *words, stdin=b""):
+        own = self.admin.certificate
+        tls = f"ssl=true&ca_cert={self.admin.ca}&client_cert={own}&client_key={own}"
+        url = f"--url=vaylix://vaylix:{PASSWORD}@127.0.0.1:{server.address[1]}?{tls}"
+        return run("vaylix-client", url, *words, stdin=stdin)
+
+    def server(self, directory, *flags, ports_of=None):
+        """Start a server outside the cluster. The load reaches it only on the ports of a node."""
+        if ports_of is not None:
+            flags += (f"--port={self.ports['vtp2'][ports_of]}", *self.listeners(ports_of, "resp"))
+        return ServerProcess(
+            self.directory / directory, f"--password={PASSWORD}", *self.flags, *flags
+        )
 
 
 class Cluster(ClusterProcesses):
-    """Nodes that listen on all ports. `ports` has the port of each protocol and node."""
+    """Nodes that listen on all ports."""
 
-    def __init__(self, directory, *flags, ports, wrapper=()):
-        super().__init__(directory, *flags, ports=ports["vtp2"], wrapper=wrapper)
-        self.directory, self.ports = directory, ports
+    def __init__(self, site, *flags, wrapper=()):
+        ports, tls = site.ports["vtp2"], site.admin.tls
+        super().__init__(site.directory, *flags, ports=ports, tls=tls, wrapper=wrapper)
+        self.site = site
 
     def start(self, name, *flags):
-        listeners = [
-            f"--listen={protocol}=127.0.0.1:{self.ports[protocol][name]}"
-            for protocol in ("resp", "consul")
-        ]
-        return super().start(name, *listeners, *flags)
-
-    def redis(self, name):
-        return redis_at(self.ports["resp"][name])
-
-
-def redis_at(port):
-    return redis.Redis("127.0.0.1", port, password=PASSWORD, socket_timeout=30, retry=None)
+        return super().start(name, *self.site.listeners(name, "resp", "consul"), *flags)
 
 
 @contextmanager
-def vtp2_setter(port):
-    with SocketClient(("127.0.0.1", port)) as client:
-        client.ask(vtp.Auth("vaylix", PASSWORD))
+def vtp2_setter(port, login):
+    with SocketClient(("127.0.0.1", port), tls=login.tls) as client:
+        if login.secret:
+            client.ask(vtp.Auth(login.user, login.secret))
         yield lambda key: client.ask(vtp.Set(key, key)) == vtp.Ok()
 
 
 @contextmanager
-def resp_setter(port):
-    with redis_at(port) as client:
+def resp_setter(port, login):
+    with login.redis(port) as client:
         # Unlike a SET, an APPEND shows when it was applied twice.
         yield lambda key: client.append(key, key)
 
 
+def place_of(key):
+    """Return the hash of an edit, and the fields that it increments, sets and deletes."""
+    prefix, _, number = key.rpartition(b"/")
+    name = b"%b/%d" % (prefix, int(number) // EDITS_PER_HASH)
+    return name, *(letter + number for letter in (b"i", b"s", b"d"))
+
+
 @contextmanager
-def consul_setter(port):
+def hash_editor(port, login):
+    def edit(key):
+        name, counted, kept, deleted = place_of(key)
+        with client.pipeline(transaction=next(is_transaction)) as pipeline:
+            pipeline.hincrby(name, counted).hset(name, mapping={kept: b"x", deleted: b"x"})
+            assert pipeline.hdel(name, deleted).execute() == [1, 2, 1]
+        return True
+
+    is_transaction = itertools.cycle((False, True))
+    with login.redis(port) as client:
+        yield edit
+
+
+@contextmanager
+def consul_setter(port, login):
     def put(key):
-        headers = {"X-Consul-Token": f"vaylix:{PASSWORD}"}
         connection.request("PUT", f"/v1/kv/{key.decode()}", key, headers)
         return connection.getresponse().read().strip() == b"true"
 
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+    token = f"vaylix:{PASSWORD}" if login.user == "vaylix" else login.secret
+    headers = {"X-Consul-Token": token} if token else {}
+    connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=30, context=login.tls)
+    with closing(connection):
         yield put
 
 
-SETTERS = {"vtp2": vtp2_setter, "resp": resp_setter, "consul": consul_setter}
+# The protocol and the client of each kind of write.
+WRITERS = {
+    "vtp2": ("vtp2", vtp2_setter),
+    "resp": ("resp", resp_setter),
+    "hash": ("resp", hash_editor),
+    "consul": ("consul", consul_setter),
+}
+# A data engine has no HTTP port.
+ENGINE_WRITERS = ("vtp2", "resp", "hash")
 FAILURES = (OSError, redis.RedisError, http.client.HTTPException)
 
 
 class Load:
-    """Sets new keys on each port, and goes to the next node after a failure."""
+    """Writes new keys and fields, and goes to the next node after a failure."""
 
-    def __init__(self, ports):
-        self.acknowledged = {protocol: [] for protocol in ports}
-        self._stopping = threading.Event()
-        self._pool = ThreadPoolExecutor(len(ports))
-        self._writers = [self._pool.submit(self._write, *each) for each in ports.items()]
+    def __init__(self, site):
+        # By the kind of write and the login method.
+        self.acknowledged = defaultdict(list)
+        self._numbers = defaultdict(itertools.count)
+        self._site, self._running = site, {}
 
-    def _write(self, protocol, ports):
-        keys = (f"{protocol}/{number}".encode() for number in itertools.count())
-        for port in itertools.cycle(ports.values()):
-            if self._stopping.wait(0.02):
+    @contextmanager
+    def running(self, *methods, kinds=tuple(WRITERS)):
+        """Add writers with these login methods. Each must succeed before and after the block."""
+        stopping, writers = threading.Event(), list(itertools.product(kinds, methods))
+        with ThreadPoolExecutor(len(writers)) as pool:
+            self._running |= {each: pool.submit(self._write, *each, stopping) for each in writers}
+            try:
+                self.wait_for_more_writes()
+                yield
+                self.wait_for_more_writes()
+            finally:
+                stopping.set()
+                for each in writers:
+                    self._running.pop(each).result()
+
+    def _write(self, kind, method, stopping):
+        protocol, connect = WRITERS[kind]
+        keys = (f"load/{kind}/{method}/{number}".encode() for number in self._numbers[kind, method])
+        for port in itertools.cycle(self._site.ports[protocol].values()):
+            if stopping.wait(0.1):
                 return
-            with suppress(*FAILURES), SETTERS[protocol](port) as set_key:
-                while not self._stopping.wait(0.01) and set_key(key := next(keys)):
-                    self.acknowledged[protocol].append(key)
+            with suppress(*FAILURES), connect(port, self._site.logins[method]) as write:
+                while not stopping.wait(0.02) and write(key := next(keys)):
+                    self.acknowledged[kind, method].append(key)
 
     def wait_for_more_writes(self):
-        goals = [(keys, len(keys) + WRITES_PER_STEP) for keys in self.acknowledged.values()]
-        wait_until(lambda: all(len(keys) >= goal for keys, goal in goals))
+        goals = {each: len(self.acknowledged[each]) + WRITES_PER_STEP for each in self._running}
+        wait_until(lambda: all(len(self.acknowledged[each]) >= goals[each] for each in goals))
 
-    def close(self):
-        self._stopping.set()
-        self._pool.shutdown()
-        for writer in self._writers:
-            writer.result()
+    def expected(self):
+        """Return the strings and hashes that it has written. A deleted field is None."""
+        strings, hashes = {}, defaultdict(dict)
+        for (kind, _), keys in self.acknowledged.items():
+            if kind == "hash":
+                for name, counted, kept, deleted in map(place_of, keys):
+                    hashes[name] |= {counted: b"1", kept: b"x", deleted: None}
+            else:
+                strings |= {key: key for key in keys}
+        return strings, hashes
 
 
 def write_history(cluster):
-    """Return the keys that it leaves, with their values."""
+    """Return the strings that it leaves, with their values."""
+    with cluster.site.redis(cluster.wait_for_leader()) as client:
+        for key, fields in RELEASED_HASHES.items():
+            assert client.hset(key, mapping=fields) == len(fields)
     with cluster.admin(cluster.wait_for_leader()) as client:
         assert client.ask(vtp.MSet(tuple(SETTINGS.items()))) == vtp.Ok()
         for _ in range(SEGMENTS):
@@ -134,8 +253,17 @@ def write_history(cluster):
     for name in NAMES:
         with cluster.admin(name) as client:
             assert client.ask(vtp.Save()) == vtp.Ok()
-        assert len(list(cluster.directory.glob(f"{name}/wal/*.wal"))) >= SEGMENTS // 2
+        assert len(list(cluster.site.directory.glob(f"{name}/wal/*.wal"))) >= SEGMENTS // 2
     return SETTINGS | {b"history": value}
+
+
+def create_users(cluster):
+    commands = [vtp.CreateRole("load")]
+    commands += [vtp.GrantPermission(each, "load/*", "load") for each in ("read", "write")]
+    for method, user in USERS.items():
+        commands += [vtp.CreateUser(user, method), vtp.GrantRole("load", user)]
+    with cluster.admin(cluster.wait_for_leader()) as client:
+        assert client.ask_all(commands) == [vtp.Ok()] * len(commands)
 
 
 def restart_all(source, target, load):
@@ -205,71 +333,166 @@ def back_up_stage(cluster, backup, stage):
 
 
 def delete_and_bring_back(cluster, backup):
-    leader = cluster.wait_for_leader()
-    url = f"--url=vaylix://vaylix:{PASSWORD}@127.0.0.1:{cluster.ports['vtp2'][leader]}"
+    shell = partial(cluster.site.shell, cluster.nodes[cluster.wait_for_leader()])
     before = time_of(cluster)
-    run("vaylix-client", url, "del", "--prefix", "app/", "--yes")
-    assert run("vaylix-client", url, "export", "--prefix", "app/") == b""
+    shell("del", "--prefix", "app/", "--yes")
+    assert shell("export", "--prefix", "app/") == b""
     wait_for_agreement(cluster)
     wait_until(lambda: b" deleted;" in run("vaylix", "backup", "history", "app/session0", *backup))
     lines = run("vaylix", "backup", "export", *backup, f"--to-time={before}", "--prefix=app/")
-    run("vaylix-client", url, "import", "-", stdin=lines)
+    shell("import", "-", stdin=lines)
 
 
-def check_contents(cluster, load, history, hashes):
-    strings = history | {key: key for keys in load.acknowledged.values() for key in keys}
-    for name in NAMES:
-        with cluster.redis(name) as client, client.pipeline(transaction=False) as pipeline:
+def check_contents(site, load, history, hashes, names=NAMES):
+    strings, edited = load.expected()
+    strings |= history
+    for name in names:
+        with site.redis(name) as client, client.pipeline(transaction=False) as pipeline:
             assert {key: client.hgetall(key) for key in hashes} == hashes
+            for key, fields in edited.items():
+                found = client.hgetall(key)
+                assert {field: found.get(field) for field in fields} == fields
             for key in strings:
                 pipeline.get(key)
             assert dict(zip(strings, pipeline.execute(), strict=True)) == strings
 
 
-# Twelve restarts, which are slow on a busy machine.
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
-def test_upgrade_rollback_activation_and_undo_lose_nothing(release, tmp_path):  # noqa: F811
-    (key := tmp_path / "backup.key").touch(0o600)
+def upgrade(site, release, load):  # noqa: F811
+    """Upgrade, roll back, upgrade and activate; then make a standalone server of the leader.
+
+    Return its name, and the strings and hashes that it has besides those of the load.
+    """
+    (key := site.directory / "backup.key").touch(0o600)
     key.write_text(secrets.token_hex(32))
-    backup = (f"--backup-url={tmp_path / 'backup'}", f"--backup-key-file={key}")
+    backup = (f"--backup-url={site.directory / 'backup'}", f"--backup-key-file={key}")
     flags = (*backup, "--backup-interval-seconds=1", f"--wal-segment-size-bytes={SEGMENT_BYTES}")
-    free = iter(free_ports(len(SETTERS) * len(NAMES)))
-    ports = {protocol: {name: next(free) for name in NAMES} for protocol in SETTERS}
     hold = ("env", f"VAYLIX_STATE_MACHINE_VERSION_MAX={RELEASED_VERSION}")
-    old = Cluster(tmp_path, *flags, ports=ports, wrapper=(*hold, *wrapper_of(release)))
-    held = Cluster(tmp_path, *flags, ports=ports, wrapper=hold)
-    new = Cluster(tmp_path, *flags, ports=ports)
+    old = Cluster(site, *flags, *site.released_flags, wrapper=(*hold, *wrapper_of(release)))
+    held = Cluster(site, *flags, *site.flags, wrapper=hold)
+    new = Cluster(site, *flags, *site.flags)
     with old, ExitStack() as stack:
         stack.push(held)
         stack.push(new)
         history = write_history(old)
         stages = {"released": back_up_stage(old, backup, "released")}
-        with closing(Load(ports)) as load:
-            load.wait_for_more_writes()
+        with load.running("password"):
             restart_all(old, held, load)
-            check_held(held)
+            create_users(held)
+            with load.running(*USERS):
+                check_held(held)
+            hashes = count_in(site, RELEASED_HASHES, b"held")
             for name in NAMES:
-                with held.redis(name) as client:
-                    client.hincrby("early", "count")
                 with held.admin(name) as client:
                     assert client.ask(vtp.Save()) == vtp.Ok()
             restart_all(held, old, load)
             stages["rolled back"] = back_up_stage(old, backup, "rolled back")
-            check_contents(old, load, history, {"early": {b"count": b"3"}})
+            check_contents(site, load, history, hashes)
             restart_all(old, held, load)
             check_held(held)
             check_sources(release)
-            restart_all(held, new, load)
-            logged(next(iter(new.nodes.values())), f"version {NEW_VERSION} is active now")
+            with load.running(*USERS):
+                restart_all(held, new, load)
+                logged(next(iter(new.nodes.values())), f"version {NEW_VERSION} is active now")
             wait_for_agreement(new)
+            hashes = count_in(site, hashes, b"active") | SESSIONS
             for (session, fields), name in zip(SESSIONS.items(), itertools.cycle(NAMES)):
-                with new.redis(name) as client:
+                with site.redis(name) as client:
                     assert client.hset(session, mapping=fields) == len(fields)
             wait_for_agreement(new)
             delete_and_bring_back(new, backup)
-            load.wait_for_more_writes()
-        check_contents(new, load, history, SESSIONS)
+        check_contents(site, load, history, hashes)
         for stage, time in stages.items():
             assert exported_stage(backup, f"--to-time={time}") == [stage]
         run("vaylix", "backup", "verify", *backup)
+        wait_for_agreement(new)
+        return make_standalone(new), history, hashes
+
+
+def count_in(site, hashes, field):
+    """Increment a new field of each hash through each node, and return the new contents."""
+    for name in NAMES:
+        with site.redis(name) as client:
+            for key in hashes:
+                client.hincrby(key, field)
+    return {key: fields | {field: b"%d" % len(NAMES)} for key, fields in hashes.items()}
+
+
+def make_standalone(cluster):
+    """Follow docs/guide/cluster.md, and return the name of the remaining node, which is stopped."""
+    site, leader = cluster.site, cluster.wait_for_leader()
+    for name in sorted(set(NAMES) - {leader}):
+        site.shell(cluster.nodes[leader], "cluster", "remove", name)
+    for name in NAMES:
+        assert cluster.nodes.pop(name).stop() == 0
+    data = f"--data-dir={site.directory / leader}"
+    run("vaylix", "cluster", "recover", data, "--standalone", "--yes")
+    return leader
+
+
+def move_to_engine(site, name, standalone, engine):
+    """Follow docs/guide/scaling.md up to its last restart."""
+    site.shell(standalone, "maintenance", "on")
+    dump, exported = site.shell(standalone, "backup"), site.shell(standalone, "export")
+    assert standalone.stop() == 0
+    with site.server(name, *engine) as server:
+        site.shell(server, "maintenance", "off")
+        site.shell(server, "restore", stdin=dump)
+        assert set(site.shell(server, "export").splitlines()) == set(exported.splitlines())
+
+
+def check_audit_copy(site, messages, directories):
+    """Check that the receiver has the whole log of each server, also the records of the release."""
+    (copy := site.directory / "syslog").write_bytes(b"\n".join(messages))
+    report = run("vaylix", "audit", "verify", copy).decode()
+    logs, expected = [site.directory / name / "audit.log" for name in directories], []
+    for log in logs:
+        (last,) = read_records(log, count=1)
+        ends = f"first_sequence=1 last_sequence={last.sequence} last_hash={last.event_hash}"
+        expected.append(f"records={last.sequence} {ends}")
+    assert sorted(line.partition(" ")[2] for line in report.splitlines()) == sorted(expected)
+    assert any(map(finished_logs, logs))
+    records = [json.loads(message.split(b" ", 7)[7]) for message in messages]
+    assert {record["username"] for record in records} >= set(USERS.values())
+    assert {record["opcode"] for record in records} >= {"BACKUP", "RESTORE"}
+    assert site.logins["token"].secret not in copy.read_text()
+
+
+@pytest.fixture
+def pair():
+    with serve_postgres() as primary, serve_postgres(primary) as standby:
+        (pair := Pair(primary, standby)).make_synchronous()
+        yield pair
+
+
+# Nineteen starts, which are slow on a busy machine.
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
+def test_upgrade_rollback_undo_and_move_to_an_engine_lose_nothing(release, pair, tmp_path):  # noqa: F811
+    engine = (
+        *("--data-engine=postgres", f"--data-engine-url={pair.url}", "--share-users"),
+        f"--data-engine-key-file={tmp_path / 'engine.key'}",
+        # Also the time limit of the engine, and the machine may be busy.
+        "--replication-ack-timeout-ms=20000",
+    )
+    with receive_syslog() as (sink, messages), ExitStack() as servers:
+        site = Site(tmp_path, sink)
+        load = Load(site)
+        name, history, hashes = upgrade(site, release, load)
+        other = min(set(NAMES) - {name})
+        run("vaylix", *engine, "engine", "encrypt")
+        standalone = servers.enter_context(site.server(name, ports_of=name))
+        with load.running(*site.logins, kinds=ENGINE_WRITERS):
+            move_to_engine(site, name, standalone, engine)
+            # This server has a new directory, so its users come from the database.
+            servers.enter_context(site.server("added", *engine, ports_of=other))
+            load.wait_for_more_writes()
+            servers.enter_context(site.server(name, *engine, ports_of=name))
+            pair.fail_over()
+            load.wait_for_more_writes()
+            pair.rebuild_standby()
+        check_contents(site, load, history, hashes, (name, other))
+        tables = pair.primary.dump(pair.url).decode()
+        assert b"history".hex() in tables
+        assert history[b"history"][:32].hex() not in tables
+        servers.close()
+        check_audit_copy(site, messages, (*NAMES, "added"))
