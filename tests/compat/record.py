@@ -13,7 +13,7 @@ PARTS = (
     *("api", "snapshot_and_log", "log_only", "stopped", "cluster"),
     *("postgres", "cockroach", "export", "store", "nodes"),
     *("ports", "backups", "continuous", "restored", "diverged"),
-    *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend"),
+    *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend", "postgres_encrypted"),
 )
 # With only loopback, no node of CockroachDB can report to anybody.
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import vaylix_protocol as vtp
 from compat.write_data import MAINTENANCE_REASON, ONCE_REQUESTS
-from vaylix_protocol.hashes import KIND, decode_hash, encode_hash
+from vaylix_protocol.hashes import KIND, decode_hash
 from vaylix_server import Settings
 from vaylix_server.testing import MemoryServer, WireClient, serve_in_memory
 
@@ -116,11 +116,12 @@ class Contents:
     async def check_versions(self, client: WireClient) -> None:
         """Write each value again on the condition of its version, so this works once."""
         for key, entry in self._keys.items():
+            (stored,) = (await client.ask(vtp.Read((key,)))).items
             value = self.values.get(key, b"")
             write = vtp.Set(key, value, keep_ttl=True, if_version=entry["version"])
             assert await client.ask(write) == vtp.Bool(value=True), key
             if key in self.hashes:
-                write = vtp.SetTyped(key, encode_hash(self.hashes[key]), KIND, None)
+                write = vtp.SetTyped(key, stored.value, KIND, None)
                 assert await client.ask(write) == vtp.Ok(), key
             (item,) = (await client.ask(vtp.Read((key,)))).items
             assert item.revision > self.revisions[key], key
@@ -135,6 +136,8 @@ class Contents:
 async def check_shared_tables(archive: Path, root: Path, settings: Settings) -> None:
     """Check tables with shared users. `root` has the archive, and `settings` name the database."""
     contents, new_password = Contents(archive), "changed-after-the-upgrade-4"
+    if (key_file := root / "engine.key").exists():
+        settings = replace(settings, data_engine_key_file=key_file)
     # A server with an empty directory and the default password knows only the database.
     async with serve_in_memory(root / "new", settings) as server:
         anonymous = await server.handshake()

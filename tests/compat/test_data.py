@@ -13,7 +13,15 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.released_data import WITH_KINDS, Contents, admin_of, archives, decode_fields, unpack
-from compat.write_data import ADMIN_PASSWORD, Journal, ask_http, run_client, run_tool
+from compat.write_data import (
+    ADMIN_PASSWORD,
+    SET_BACK_TO_MS,
+    SET_BACK_TTL_MS,
+    Journal,
+    ask_http,
+    run_client,
+    run_tool,
+)
 from support.resp import serve_resp
 from vaylix_example import sqlite
 from vaylix_node import Node, NodeStoppedError
@@ -99,15 +107,19 @@ async def test_the_directory_of_a_plugin_is_served_only_by_its_backend(
 
 @pytest.mark.medium
 @each_archive("stopped")
-async def test_an_audit_log_is_continued_and_verifies(archive: Path, tmp_path: Path) -> None:
+async def test_an_audit_log_is_continued_and_verifies(
+    archive: Path, tmp_path: Path, capfdbinary
+) -> None:
     unpack(archive, tmp_path)
     log = tmp_path / "data" / "audit.log"
     released = log.read_bytes()
-    settings = Settings(password=Contents(archive).admin_password)
+    confirmed = released if log.with_name("audit.log.cursor").exists() else b""
+    settings = Settings(password=Contents(archive).admin_password, audit_sink="stdout")
     async with serve_in_memory(tmp_path, settings) as server:
         await server.login()
     assert log.read_bytes().startswith(released)
     assert log.stat().st_size > len(released)
+    assert confirmed + capfdbinary.readouterr().out == log.read_bytes()
     verify = [sys.executable, "-m", "vaylix_server", "audit", "verify", f"--data-dir={log.parent}"]
     await asyncio.to_thread(subprocess.run, verify, check=True)
 
@@ -136,6 +148,10 @@ def test_a_store_has_every_key_and_its_revisions_grow(archive: Path, tmp_path: P
         assert {item.key.decode(): [item.value.hex(), item.revision] for item in items} == recorded
         store.set(b"upgraded", b"yes")
         assert store.read(b"upgraded").revision > max(item.revision for item in items)
+    # Records up to 66e3540 lack this store.
+    if (set_back := tmp_path / "set_back").exists():
+        with Store.open(set_back, now_ms=lambda: SET_BACK_TO_MS + 1000) as store:
+            assert store.ttl(b"expiring") == SET_BACK_TTL_MS - 1000
 
 
 @each_archive("store_dict")

@@ -55,6 +55,8 @@ ACCESS_QUERIES = (
     "show grants for user žofie",
     "show grants for role reader",
     "show grants for role writer",
+    "show grants for role early_monitor",
+    "show grants for role late_monitor",
 )
 # The tests repeat these, and a record matches only the same request: never change one.
 ONCE_REQUESTS = {
@@ -67,6 +69,18 @@ ONCE_REQUESTS = {
 
 SMALL_HASH = encode_hash({b"b": b"first", b"a": b""})
 IN_A_CENTURY_MS = time.time_ns() // 1_000_000 + CENTURY_MS
+# The wall clock of the store whose time is ahead, and the lifetime of its key.
+SET_BACK_TO_MS, SET_BACK_TTL_MS = 1_700_000_000_000, 5000
+
+
+def monitors_without_passwords(prefix: str) -> Iterator[vtp.Command]:
+    role = f"{prefix}_monitor"
+    yield vtp.CreateRole(role)
+    yield vtp.GrantPermission("monitor", "*", role)
+    for method in ("certificate", "token"):
+        yield vtp.CreateUser(f"{prefix}:{method}", method)
+        yield vtp.GrantRole(role, f"{prefix}:{method}")
+
 
 # Where there is a snapshot, it holds these.
 EARLY_WRITES = [
@@ -91,6 +105,7 @@ EARLY_WRITES = [
     vtp.GrantPermission("read", "app:*", "reader"),
     vtp.GrantPermission("write", "*", "reader"),
     vtp.GrantRole("reader", "ann"),
+    *monitors_without_passwords("early"),
 ]
 # These are in the log behind it.
 LATE_WRITES = [
@@ -127,6 +142,7 @@ LATE_WRITES = [
     vtp.GrantRole("reader", "žofie"),
     vtp.DropUser("dropped"),
     vtp.DropRole("dropped"),
+    *monitors_without_passwords("late"),
     vtp.Set(b"last", b"write"),
 ]
 EARLY_REDIS_WRITES = (
@@ -137,9 +153,12 @@ EARLY_REDIS_WRITES = (
 LATE_REDIS_WRITES = (
     *("HINCRBY hash:text visits 2", "HDEL hash:text removed", f"EXPIRE hash:text {CENTURY.amount}"),
     "HSET hash:paged f0 changed",
+    *("HSETNX hash:text name ignored", "HSETNX hash:text added once", "HDEL hash:paged f1 f139"),
+    # The replay of this edit splits pages.
+    "HSET hash:paged " + " ".join(f"g{number} {number}" for number in range(140)),
     *("HSET hash:emptied f v", "HDEL hash:emptied f"),
 )
-# The log commands of state machine versions 8 and 9, with their replies.
+# The log commands of state machine versions 8 to 10, with their replies.
 REDIS_COMMANDS = (
     ("APPEND edited abc", ":3"),
     ("SETRANGE edited 5 xy", ":7"),
@@ -153,6 +172,10 @@ REDIS_COMMANDS = (
     *((command, "+QUEUED") for command in ("HINCRBY hash a 3", "APPEND edited h")),
     ("EXEC", "*2\r\n:5\r\n:9"),
     ("""EVAL "return redis.call('HSET', KEYS[1], 'c', 'script')" 1 hash""", ":1"),
+    ("MULTI", "+OK"),
+    *((command, "+QUEUED") for command in ("HSETNX hash d 4", "HGET hash d", "HLEN hash")),
+    *((command, "+QUEUED") for command in ("HDEL hash d", "HGETALL missing")),
+    ("EXEC", "*5\r\n:1\r\n$1\r\n4\r\n:4\r\n:1\r\n*0"),
 )
 # The answers of the HTTP port to these are recorded. No key that they show changes with time.
 HTTP_QUERIES = ("kv/http/?recurse", "session/list")
@@ -282,12 +305,17 @@ def write_and_kill(root: Path, *, has_snapshot: bool) -> None:
         server.kill()
 
 
-def write_to_engine(root: Path, url: str, *, is_shared: bool = False) -> None:
+def write_to_engine(
+    root: Path, url: str, *, is_shared: bool = False, is_encrypted: bool = False
+) -> None:
     """With `is_shared`, upgrade the tables, share the users, and leave cluster maintenance on."""
     flags = ["--data-engine=postgres", f"--data-engine-url={url}"]
     if is_shared:
         run_tool(*flags, "engine", "upgrade")
         flags.append("--share-users")
+    if is_encrypted:
+        flags.append(f"--data-engine-key-file={root / 'engine.key'}")
+        run_tool(*flags, "engine", "encrypt")
     # Also the time limit of the engine, and the machine may be busy.
     timeout_flag = "--replication-ack-timeout-ms=20000"
     with ServerProcess(root / "data", *FLAGS, *flags, timeout_flag) as server:
@@ -315,11 +343,12 @@ def log_only(root: Path) -> None:
 
 
 def stopped(root: Path) -> None:
-    """Also make a logical backup, which lies in the data directory."""
-    with ServerProcess(root / "data", *FLAGS, "--audit-commands") as server:
+    """Also leave a logical backup and the cursor of an audit sink in the data directory."""
+    with ServerProcess(root / "data", *FLAGS, "--audit-commands", "--audit-sink=stdout") as server:
         write(server, root, has_snapshot=True)
         with admin_of(server) as client:
             ask(client, vtp.BackupTo("backup.json"))
+    assert (root / "data/audit.log.cursor").exists()
 
 
 def plugin_backend(root: Path) -> None:
@@ -580,12 +609,17 @@ def postgres(root: Path) -> None:
     (root / "table.sql").write_text("".join(lines))
 
 
-def postgres_shared(root: Path) -> None:
+def postgres_shared(root: Path, *, is_encrypted: bool = False) -> None:
     """Leave an unedited `pg_dump` of upgraded tables with shared users."""
     with postgres_server() as (database, pg_dump):
         database.execute(tables_before_upgrades("postgres"), url=(url := database.new_database()))
-        write_to_engine(root, url, is_shared=True)
+        write_to_engine(root, url, is_shared=True, is_encrypted=is_encrypted)
         subprocess.run([pg_dump, "--format=custom", f"--file={root / 'pg_dump'}", url], check=True)
+
+
+def postgres_encrypted(root: Path) -> None:
+    """As `postgres_shared`, with encrypted tables and their key file."""
+    postgres_shared(root, is_encrypted=True)
 
 
 def sql_literal(value: bytes | int | None) -> str:
@@ -633,7 +667,10 @@ def export(root: Path) -> None:
 
 
 def store(root: Path) -> None:
-    """Leave a `Store` whose snapshot has a lead, with a write in the log behind it."""
+    """Leave a `Store` whose snapshot has a lead, with a write in the log behind it.
+
+    `set_back` is a second store, whose wall clock was set back.
+    """
     (dump := root / "dump.json").write_text(dump_ahead())
     with Store.open(root / "data") as opened:
         opened.restore_backup(dump)
@@ -644,6 +681,10 @@ def store(root: Path) -> None:
     dump.unlink()
     noted = {item.key.decode(): [item.value.hex(), item.revision] for item in items}
     (root / "items.json").write_text(json.dumps(noted))
+    Store.open(root / "set_back").close()
+    with Store.open(root / "set_back", now_ms=lambda: SET_BACK_TO_MS) as opened:
+        opened.set(b"expiring", b"", ttl_ms=SET_BACK_TTL_MS)
+    assert (root / "set_back/clock-offset").exists()
 
 
 def store_dict(root: Path) -> None:
@@ -738,7 +779,7 @@ PARTS = {
         *(snapshot_and_log, log_only, stopped, cluster),
         *(postgres, cockroach, export, store, nodes),
         *(ports, backups, continuous, restored, diverged),
-        *(postgres_shared, cockroach_shared, store_dict, plugin_backend),
+        *(postgres_shared, cockroach_shared, store_dict, plugin_backend, postgres_encrypted),
     )
 }
 

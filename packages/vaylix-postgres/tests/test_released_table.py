@@ -17,7 +17,7 @@ from vaylix_server.testing import serve_in_memory
 if TYPE_CHECKING:
     from support.postgres import Postgres
 
-ARCHIVES, DUMPS = archives("postgres"), archives("postgres_shared")
+ARCHIVES, DUMPS = archives("postgres"), archives("postgres_shared", "postgres_encrypted")
 RESTORE_PROGRAMS = list(Path("/usr/lib/postgresql").glob("*/bin/pg_restore"))
 
 
