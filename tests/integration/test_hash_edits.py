@@ -43,6 +43,14 @@ def fields_of(item):
     return {name.decode(): value.decode() for name, value in fields.items()}
 
 
+def cluster_with_redis(directory):
+    cluster = LocalCluster(directory, 2)
+    ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
+    for node, port in ports.items():
+        node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
+    return cluster, ports
+
+
 async def stored_fields(directory):
     async with serve_resp(directory) as server:
         words = [word.decode() for word in await (await server.login()).ask("HGETALL p/h")]
@@ -146,10 +154,7 @@ async def test_reads_among_edits_stay_bytes_and_can_be_recovered(tmp_path, monke
         "HGET h a": b"1",
         "HDEL h a": 1,
     }
-    cluster = LocalCluster(tmp_path, 2)
-    ports = dict(zip(cluster.nodes, free_ports(2), strict=True))
-    for node, port in ports.items():
-        node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
+    cluster, ports = cluster_with_redis(tmp_path)
     async with cluster:
         _, follower = await cluster.roles()
         results = forwarded_results(monkeypatch, follower, are_lost=are_lost)
@@ -157,6 +162,18 @@ async def test_reads_among_edits_stay_bytes_and_can_be_recovered(tmp_path, monke
             client, _ = await connect_twice(stack, ("127.0.0.1", ports[follower]))
             assert await client.ask_all(*replies) == list(replies.values())
         assert {each.native is not None for each in results} == {IS_NATIVE}
+
+
+@pytest.mark.medium
+async def test_a_follower_forwards_an_hmget_of_up_to_16_mebibytes(tmp_path):
+    cluster, ports = cluster_with_redis(tmp_path)
+    async with cluster:
+        _, follower = await cluster.roles()
+        with ExitStack() as stack:
+            client, _ = await connect_twice(stack, ("127.0.0.1", ports[follower]))
+            await client.ask(["HSET", "h", "f", bytes(2**20)])
+            _, values = await client.ask_all("INCR n", ["HMGET", "h", *"f" * 15])
+            assert values == [bytes(2**20)] * 15
 
 
 @pytest.mark.long

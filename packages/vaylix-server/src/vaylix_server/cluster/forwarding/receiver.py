@@ -27,6 +27,7 @@ from vaylix_server.cluster.forwarding.codec import (
 from vaylix_server.cluster.messages import ForwardReply, RunResults
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, CommandFailure, ExecResult, FailureCode, reply_bytes
+from vaylix_storage.commands import Command, MapGet
 from vaylix_storage.encoded import decode_results
 from vaylix_storage.operations import is_write
 
@@ -59,11 +60,21 @@ _RESULT_LOST: Final = ErrorCode.ACK_TIMEOUT.reply(
 class _Accepted:
     """A run of a stream, until its results are sent."""
 
-    __slots__ = ("answered_at", "number", "outcome", "refusals", "sent_count", "size_bytes")
+    __slots__ = (
+        "answered_at",
+        "commands",
+        "number",
+        "outcome",
+        "refusals",
+        "sent_count",
+        "size_bytes",
+    )
 
     def __init__(self, number: int, size_bytes: int) -> None:
         self.number = number
         self.size_bytes = size_bytes
+        # None on the native path, which limits each result itself.
+        self.commands: list[Command] | None = None
         # Commands that were not submitted, by their position in the run.
         self.refusals: dict[int, ErrorReply] = {}
         # Bytes are the results of the native path.
@@ -221,6 +232,7 @@ class Receiver:
         if refusal is not None:
             accepted.outcome = [refusal] * (len(commands) or 1)
             return None
+        accepted.commands = commands if span is None else None
         if not admits_all:
             checked = enumerate(map(self._admission.refuse, commands))
             refusals = accepted.refusals = {at: why for at, why in checked if why is not None}
@@ -283,7 +295,7 @@ class Receiver:
             elif outcome.count(Answer.OK) == len(outcome):
                 parts.append(RunResults(number))
             else:
-                encoded = _encode_from(outcome, accepted.sent_count, free_bytes)
+                encoded = _encode_from(outcome, accepted, free_bytes)
                 parts.append(RunResults(number, accepted.sent_count, encoded))
                 free_bytes -= sum(map(len, encoded))
                 end = accepted.sent_count + len(encoded)
@@ -313,8 +325,9 @@ class Receiver:
         self._pending_count -= 1
 
 
-def _encode_from(results: Sequence[Outcome], first: int, free_bytes: int) -> list[bytes]:
-    """Encode results from `first` on, up to the one that exceeds `free_bytes`."""
+def _encode_from(results: Sequence[Outcome], accepted: _Accepted, free_bytes: int) -> list[bytes]:
+    """Encode the unsent results, up to the one that exceeds `free_bytes`."""
+    first, commands = accepted.sent_count, accepted.commands
     encoded: list[bytes] = []
     while first + len(encoded) < len(results) and free_bytes > 0:
         result = results[first + len(encoded)]
@@ -322,14 +335,18 @@ def _encode_from(results: Sequence[Outcome], first: int, free_bytes: int) -> lis
         # A frame between nodes holds the largest result only as the first of its reply.
         if size_bytes > FRAME_BYTES_MAX and free_bytes < _REPLY_BYTES:
             break
-        encoded.append(_encode(result, size_bytes))
+        is_raised = type(result) is ExecResult or (
+            type(result) is tuple
+            and (not commands or type(commands[first + len(encoded)]) is MapGet)
+        )
+        bytes_max = EXEC_EACH_REPLY_BYTES_MAX if is_raised else FRAME_BYTES_MAX
+        encoded.append(_encode(result, size_bytes, bytes_max))
         free_bytes -= len(encoded[-1])
     return encoded
 
 
-def _encode(result: Outcome, size_bytes: int) -> bytes:
+def _encode(result: Outcome, size_bytes: int, bytes_max: int) -> bytes:
     """Encode a result; one that no client could receive becomes the failure that says so."""
-    bytes_max = EXEC_EACH_REPLY_BYTES_MAX if type(result) is ExecResult else FRAME_BYTES_MAX
     if size_bytes <= bytes_max:
         encoded = encode_result(result)
         return encoded if len(encoded) <= _RESULT_BYTES_MAX else encode_result(_RESULT_LOST)
