@@ -4,17 +4,23 @@ import asyncio
 import json
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from support.local_cluster import LocalCluster, until
 from support.resp import RespClient, RespServer, serve_resp
 from support.whole_engine import WholeEngine
+from vaylix_resp._commands import COMMANDS
 from vaylix_resp._direct import hash_costs
+from vaylix_resp._jobs import edit_gate
+from vaylix_resp._jobs.job import Call, Job
+from vaylix_resp._jobs.pending import Pending
 from vaylix_server import Settings
 from vaylix_server.ports.server_status import LiveStatus
 from vaylix_server.testing import free_ports, serve_in_memory
 from vaylix_server.write.engine.data_key import DataKey
+from vaylix_server.write.reservations import Reservations
 from vaylix_storage import FileKeyProvider, RealVfs
 
 MIB = 1024 * 1024
@@ -99,6 +105,45 @@ async def test_the_reply_of_an_hmget_that_repeats_a_large_field_is_bounded(tmp_p
         await client.ask(["HSET", "h", "f", bytes(MIB)])
         assert await client.ask(["HMGET", "h", *"f" * 15]) == [bytes(MIB)] * 15
         assert "ask for less" in (await client.ask(["HMGET", "h", *"f" * 128])).text
+
+
+SLOW_SCRIPT = ["EVAL", "for i = 1, 8e6 do end return redis.call('hset', KEYS[1], 'f', 1)", 1, "h"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("edit", [["HINCRBY h n 1"], ["MULTI", "HINCRBY h n 1", "EXEC"]])
+async def test_edits_do_not_starve_an_evaluation_that_outlasts_its_reservation(
+    tmp_path, monkeypatch, edit
+):
+    monkeypatch.setattr(Reservations, "_writes_reserved_key", lambda *_: False)
+    monkeypatch.setattr(edit_gate, "SLOW_ATTEMPT_MS", 0)
+
+    async def count(client):
+        total = 0
+        while not evaluation.done():
+            await client.ask_all(*edit * 2)
+            total += 2
+        return total
+
+    async with serve_resp(tmp_path) as server:
+        clients = [await server.login() for _ in range(4)]
+        for client in clients:
+            await client.ask("SELECT 1")
+        evaluation = asyncio.create_task(clients[0].ask(SLOW_SCRIPT))
+        counts = await asyncio.gather(*map(count, clients[1:]))
+        assert evaluation.result() == 1
+        assert await clients[0].ask("HGET h n") == b"%d" % sum(counts)
+
+
+def test_edits_stop_waiting_for_a_job_that_other_writers_starve():
+    gate, resumed = edit_gate.EditGate(), []
+    job = Job([Call(COMMANDS[b"HINCRBYFLOAT"], [b"HINCRBYFLOAT", b"h", b"f", b"1"])])
+    pending = Pending(SimpleNamespace(username=None), job, resumed.append)
+    for attempt_ms, resumed_count in ((49, 1), (50, 1), (50, 1), (50, 1), (50, 5), (50, 6)):
+        gate.note_conflict(pending, attempt_ms)
+        gate.wait(lambda: resumed.append(None))
+        assert len(resumed) == resumed_count
+    assert not gate.keys
 
 
 async def check_batches_of_edits(clients, metrics):

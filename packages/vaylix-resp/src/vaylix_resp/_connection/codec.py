@@ -51,7 +51,9 @@ class RespService:
         self.settings = context.settings
         self.status = context.status
         status = self.status if self.settings.audit_commands else None
-        self.jobs: Jobs = JobService(Limits.of(self.settings), context.budget, context.warn, status)
+        jobs = JobService(Limits.of(self.settings), context.budget, context.warn, status)
+        self.jobs: Jobs = jobs
+        self.edit_gate = jobs.edit_gate
         self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
 
     async def start(self) -> None:
@@ -81,8 +83,11 @@ class RespCodec:
         # The decoder while no input waits, and frequent commands may become runs; otherwise None.
         self._idle_decoder: Decoder | None = None
         self._version = 0
+        self._edit_gate = service.edit_gate
+        self._gated_keys: set[bytes] = service.edit_gate.keys
+        self._has_waited = False
         self._is_audited = bool(service.settings.audit_commands)
-        # The command behind a `Pause`, if it was decoded to see whether it joins the pipeline.
+        # The command behind a `Pause`, if it waits at the gate or could not join the pipeline.
         self._next_command: list[bytes] | None = None
         self._next_bytes = 0
         self._is_paused = False
@@ -106,7 +111,7 @@ class RespCodec:
         """See `Codec`. Input that is exactly one run does not reach the parser."""
         decoder, offset = self._idle_decoder, 0
         events: list[CodecEvent] = []
-        if decoder is not None and not self.one_at_a_time:
+        if decoder is not None and not self.one_at_a_time and not self._gated_keys:
             run: object = decoder.take(data, 0)
             if run is not None:
                 end: int = decoder.end
@@ -214,10 +219,19 @@ class RespCodec:
         self, arguments: list[bytes], events: list[CodecEvent], decoder: Decoder | None
     ) -> bool:
         """Add the events of a command; return whether they must be the last."""
+        has_waited, self._has_waited = self._has_waited, False
+        if self._gated_keys and not has_waited and self._router.edits(arguments, self._gated_keys):
+            self._next_command, self._next_bytes = arguments, payload_bytes(arguments)
+            events += self._noted([Pause(self._wait_at_gate)])
+            return True
         events += self._events_of(arguments)
         if self._is_paused:
             self._fill_pipeline(decoder)
         return self.one_at_a_time or self._has_stopped() or type(events[-1]) is Answer
+
+    def _wait_at_gate(self, resume: Resume) -> None:
+        self._has_waited = True
+        self._edit_gate.wait(partial(resume, [Answer(b"")]))
 
     def _fill_pipeline(self, decoder: Decoder | None) -> None:
         """Let the commands that have arrived behind an evaluated one share its `Pause`."""
@@ -242,6 +256,9 @@ class RespCodec:
         if self._version < MAP_VERSION:
             self._version = self._connection.status.state_machine_version()
             decoder.machine_version = self._version
+        if self._gated_keys:
+            # The decoder does not know the gate, so it must leave hash commands to the router.
+            self._version = decoder.machine_version = min(self._version, MAP_VERSION - 1)
         # With an audit of all commands, the server would hand each transaction back.
         decoder.takes_transactions = self._router.transaction.is_idle and not self._is_audited
         return decoder if self._client.accepts_runs else None

@@ -19,6 +19,7 @@ from vaylix_resp._connection.pipeline import Pipeline
 from vaylix_resp._connection.transaction import Transaction
 from vaylix_resp._direct.hash_costs import direct_now, edits_large_hash
 from vaylix_resp._direct.outstanding import commands_in
+from vaylix_resp._direct.translation import MAP_VERSION
 from vaylix_resp._jobs.job import Call, Fixed
 from vaylix_resp._jobs.pending import audited
 from vaylix_resp._keyless import (
@@ -33,7 +34,7 @@ from vaylix_server.wire_protocols import Answer, Pause
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from vaylix_resp._commands import Direct
+    from vaylix_resp._commands import DataCommand, Direct
     from vaylix_resp._connection.transaction import Deferred
     from vaylix_resp._direct.outstanding import Outstanding
     from vaylix_resp._jobs.job import Step
@@ -94,6 +95,24 @@ class Router:
         router = Router(connection, self._outstanding, self._jobs, self._scripts)
         return _route_all(router, iter(commands_in(message)))
 
+    def edits(self, words: list[bytes], keys: set[bytes]) -> bool:
+        """Return whether a command or EXEC may edit the hash of one of these keys directly."""
+        connection = self._connection
+        has_edits = connection.status.state_machine_version() >= MAP_VERSION
+        if not has_edits or not self._client.is_authenticated:
+            return False
+        if self.transaction.is_open:
+            job = self.transaction.unconditional_job if words[0].upper() == b"EXEC" else None
+            calls = [] if job is None else job.calls
+            return any(_is_edit(call.command) and call.arguments[1] in keys for call in calls)
+        try:
+            command = find_command(words)
+            if command is None or not _is_edit(command):
+                return False
+            return with_stored_keys(connection.database, words)[1] in keys
+        except Error:
+            return False
+
     def join(self, words: list[bytes]) -> bool:
         """Add a command to the open pipeline. If that returns False, `route` it after the `Pause`.
 
@@ -126,8 +145,7 @@ class Router:
         command = find_command(arguments)
         if command is None:
             return self._script_step(arguments) if words[0].upper() in EVALS else None
-        is_edit = command.group == "hash" and command.is_write
-        if is_edit and edits_large_hash(arguments, self._connection.status):
+        if _is_edit(command) and edits_large_hash(arguments, self._connection.status):
             return None
         # The server's refusal of a large value differs from that of an evaluated command.
         may_be_refused = command.direct is not None and size > self._value_bytes_max
@@ -255,6 +273,10 @@ class Router:
 
     def _answer(self, value: Value) -> Answer:
         return Answer(encode(value, self._connection.version))
+
+
+def _is_edit(command: DataCommand) -> bool:
+    return command.group == "hash" and command.is_write and command.direct is not None
 
 
 def _route_all(router: Router, commands: Iterator[list[bytes]]) -> list[CodecEvent]:

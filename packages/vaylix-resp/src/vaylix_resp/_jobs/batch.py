@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_resp._direct.translation import DirectPart
+    from vaylix_resp._jobs.edit_gate import EditGate
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._wire.values import Value
     from vaylix_server.settings import Settings
@@ -104,12 +105,14 @@ def take_jobs(queue: deque[Pending], steps_max: int, keys_max: int) -> list[Pend
     return jobs
 
 
-async def carry_out(jobs: list[Pending], limits: Limits, allowance: Allowance) -> Replies:
+async def carry_out(
+    jobs: list[Pending], limits: Limits, allowance: Allowance, gate: EditGate
+) -> Replies:
     """Return the replies to jobs of one user once they have taken effect, for `send`.
 
     Refused jobs are answered at once. Some jobs may be left; a lone job only after a conflict.
     """
-    return await _Attempts(jobs, limits, allowance).run()
+    return await _Attempts(jobs, limits, allowance, gate).run()
 
 
 async def send(replies: Replies, on_defect: Callable[[Exception], None]) -> None:
@@ -129,10 +132,13 @@ async def send(replies: Replies, on_defect: Callable[[Exception], None]) -> None
 class _Attempts:
     """The attempts of one batch. Only the items of a conflict outlive an attempt."""
 
-    def __init__(self, jobs: list[Pending], limits: Limits, allowance: Allowance) -> None:
+    def __init__(
+        self, jobs: list[Pending], limits: Limits, allowance: Allowance, gate: EditGate
+    ) -> None:
         self._jobs = jobs
         self._limits = limits
         self._allowance = allowance
+        self._gate = gate
         self._turn = Turn()
         is_large = sum([len(pending.job.keys) for pending in jobs]) > _SMALL_BATCH_KEYS_MAX
         self._returned_bytes_max = _RETURNED_BYTES_FIRST * (
@@ -312,6 +318,7 @@ class _Attempts:
         for pending in contended or self._jobs:
             pending.deadline = pending.deadline or now + self._limits.timeout_seconds
             if self._conflict is not None:
+                self._gate.note_conflict(pending, self._attempt_ms)
                 is_overdue = now >= pending.deadline
                 yield from pending.isolate(changed, is_starving=is_starving or is_overdue)
             if 0 < pending.deadline <= now and not pending.is_answered:

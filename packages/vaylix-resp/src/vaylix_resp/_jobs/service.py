@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from vaylix_protocol import GUARDS_MAX, ErrorCode, error_reply
 from vaylix_resp._jobs.batch import SENT_STEPS_PER_TURN, carry_out, send, take_jobs
+from vaylix_resp._jobs.edit_gate import EditGate
 from vaylix_resp._jobs.job import ABANDONED, Fixed
 from vaylix_resp._jobs.pending import Pending, allows_all
 from vaylix_resp._wire.values import error_of
@@ -75,6 +76,7 @@ class JobService:
         self._status = status
         # How many keys jobs may name together, or a connection may watch.
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
+        self.edit_gate = EditGate()
         # A queue exists while a task serves it.
         self._queues: dict[_Kind, deque[Pending]] = {}
         # Jobs with scripts that a batch has left after a conflict, their keys, and who waits.
@@ -148,6 +150,7 @@ class JobService:
             self._favored_keys = {key for pending in self._favored for key in pending.job.keys}
         while answered and self._held:
             self._enqueue(self._held.popleft())
+        self.edit_gate.release_answered()
 
     def _start(self, kind: _Kind, *, gathers: bool) -> None:
         if not self._is_stopped:
@@ -181,7 +184,7 @@ class JobService:
 
     async def _carry_out(self, jobs: list[Pending], allowance: Allowance) -> Replies:
         try:
-            return await carry_out(jobs, self.limits, allowance)
+            return await carry_out(jobs, self.limits, allowance, self.edit_gate)
         except Exception as error:  # noqa: BLE001 - a defect must not leave clients unanswered.
             self._report(error)
         for pending in jobs:
