@@ -18,6 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from support.processes import eventually
+from vaylix_protocol import reasons
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import ClusterProcesses
 
@@ -201,8 +202,11 @@ async def test_the_read_index_lag_counts_the_entries_that_wait_to_be_applied(tmp
 
 
 def test_the_page_lists_exactly_the_reasons_of_health():
+    def with_literals(text):
+        return re.sub(r"\breasons\.([A-Z_]+)", lambda name: f'"{getattr(reasons, name[1])}"', text)
+
     sources = {
-        path: path.read_text(encoding="utf-8")
+        path: with_literals(path.read_text(encoding="utf-8"))
         for package in ("server", "node")
         for path in ROOT.glob(f"packages/vaylix-{package}/src/**/*.py")
     }

@@ -65,7 +65,8 @@ async def test_a_get_counts_once_whatever_its_outcome(tmp_path, audits):
         statuses = [(await ann.ask(f"GET kv/{key}")).status for key in keys]
         assert statuses == [404, 200, 200, 404, 403, 404]
         assert sum(server.services.metrics.histograms.requests["kv_get"].counts) == len(keys)
-    assert (tmp_path / "data" / "audit.log").read_text().count('"KV_GET"') == len(keys) * audits
+    recorded = (tmp_path / "data" / "audit.log").read_text().count('"KV_GET"')
+    assert recorded == (len(keys) if audits else statuses.count(403))
 
 
 async def test_large_values_wait_for_memory_and_only_the_first_is_read_twice(tmp_path):
