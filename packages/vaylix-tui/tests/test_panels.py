@@ -108,6 +108,24 @@ async def test_a_panel_that_fails_is_named_and_ends_nothing(tmp_path, monkeypatc
             await driver.see("All 3 nodes are healthy")
 
 
+class WithOwnState(Broken):
+    _loaded_at, _denials = "never", 3
+
+    async def load(self):
+        self.caption(f"loaded {self._loaded_at}, {self._denials} denials")
+
+
+async def test_a_load_leaves_the_attributes_of_a_panel_alone():
+    panels = Panels(panels=(Panel(name="own", screen=WithOwnState),))
+    async with ToyCluster() as toys:
+        console = Console(settings_for(toys), panels)
+        async with console.run_test() as pilot:
+            driver = ConsoleDriver(console, pilot)
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("7")
+            await driver.see("loaded never, 3 denials")
+
+
 class WithAliases(TableScreen):
     title_text = "Aliases"
     acts = (Act("u", "Users", "Open the users", "users"),)

@@ -45,9 +45,10 @@ class TableScreen(ConsoleScreen):
     read_at: float | None = None
     # Whether the table is also loaded at each polling interval.
     _is_polled = False
-    _loaded_at = 0.0
+    # Name mangling keeps these apart from the attributes of existing panels.
+    __loaded_at = 0.0
     # By address. A poll repeats no denied request, since the server audits each one.
-    _denials: Mapping[str, str] = MappingProxyType({})
+    __denials: Mapping[str, str] = MappingProxyType({})
     _loader: Worker[None] | None = None
     _loaded_from: tuple[str, ...] | None = None
 
@@ -80,19 +81,19 @@ class TableScreen(ConsoleScreen):
             if self._loader is not None:
                 self._loader.cancel()
             self.do_now()
-        elif self._is_poll_due:
-            self._start_load()
+        elif self.__is_poll_due:
+            self.__start_load()
 
     @property
-    def _is_poll_due(self) -> bool:
+    def __is_poll_due(self) -> bool:
         fleet = self.console.fleet
         if not (self._is_polled and self._loader and self._loader.is_finished and self.has_parts):
             return False
-        is_old = time.monotonic() - self._loaded_at >= fleet.interval_seconds
+        is_old = time.monotonic() - self.__loaded_at >= fleet.interval_seconds
         return is_old and self.is_active and bool(fleet.cluster.answering) and not fleet.paused_at
 
-    def _start_load(self) -> None:
-        self._loader, self._loaded_at = self.console.work(self.load()), time.monotonic()
+    def __start_load(self) -> None:
+        self._loader, self.__loaded_at = self.console.work(self.load()), time.monotonic()
 
     @property
     def _sources(self) -> tuple[str, ...]:
@@ -109,8 +110,8 @@ class TableScreen(ConsoleScreen):
             self.console.fleet.wake()
             self.caption("No node answers", "This list is loaded as soon as one does.")
         else:
-            self._denials = {}
-            self._start_load()
+            self.__denials = {}
+            self.__start_load()
 
     def _may_act_on_selection(self) -> bool:
         """Refuse a destructive key once if it may have been meant for another row."""
@@ -153,14 +154,14 @@ class TableScreen(ConsoleScreen):
         async def ask(node: NodeFacts) -> NodeReply:
             if not node.answers:
                 return NodeReply(node.name, {}, {}, node.failure or "no answer")
-            if denial := self._denials.get(node.address):
+            if denial := self.__denials.get(node.address):
                 return NodeReply(node.name, node.health, {}, denial)
             try:
                 entries = await self.console.runner.ask(node.address, call)
             except ClientError as error:
                 why = f"{error.message} ({error.code})"
                 if isinstance(error, PermissionDeniedError):
-                    self._denials = {**self._denials, node.address: why}
+                    self.__denials = {**self.__denials, node.address: why}
                 return NodeReply(node.name, node.health, {}, why)
             return NodeReply(node.name, node.health, entries)
 
