@@ -301,7 +301,20 @@ def test_holder_reports_a_redis_lock_with_its_time_left(client, shell):
     holder = json.loads(shell("--output", "jsonl", "holder", "job")[1])
     assert (holder["value"], holder["is_plain_key"]) == ("token", True)
     assert 300 < holder["ttl"] <= 600
-    assert shell("holder", "cart")[:2] == (0, "Redis lock or other key, no expiry\n")
+    assert "Redis lock or other key, no expiry\n" in shell("holder", "cart")[2]
+
+
+def test_holder_exits_with_5_for_a_key_that_was_never_locked(client, shell):
+    client.set("service/leader", "")
+    assert shell("holder", "service/leader")[0] == 5
+
+
+def test_holder_needs_no_grant_on_the_flags_of_a_key(client, shell):
+    client.create_user("cron", PASSWORD)
+    client.create_role("locks")
+    client.grant_permission("read", "locks", pattern="*lock")
+    client.grant_role("locks", "cron")
+    assert shell("holder", "job.lock", login=f"cron:{PASSWORD}")[0] == 5
 
 
 def test_holder_lists_up_to_1000_locks_and_plain_keys_only_below_a_prefix(client, shell):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client._commands.read_commands import ReadCommands
 from vaylix_client._locks.holder import Holder, find_holder
-from vaylix_client.errors import QuotaExceededError
+from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
 from vaylix_client.tools._requests import retried
 from vaylix_protocol.consul_keys import LOCK, META, meta_of
 
@@ -53,8 +53,8 @@ def find_lock(name: str) -> Steps[HeldLock | None]:
     item = yield from retried(ReadCommands.read(name))
     if holder := (yield from find_holder(item)):
         return HeldLock(name, holder)
-    # A name without room for the suffix is no key of the HTTP port.
-    with suppress(QuotaExceededError):
+    # A name without room for the suffix is no key of the HTTP port. A grant may omit it.
+    with suppress(PermissionDeniedError, QuotaExceededError):
         if _marks_http_lock((yield from retried(ReadCommands.read(name + _META)))):
             return None
     return _plain_key(item) if item.revision else None

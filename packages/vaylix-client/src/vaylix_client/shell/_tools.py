@@ -48,12 +48,16 @@ def delete_prefix(
     screen.show(CountReply(deletion.deleted))
 
 
-def show_holder(client: Client, name: str, screen: Screen) -> bool:
-    """Show the holder of a lock; return false if there is none."""
+def show_holder(client: Client, name: str, screen: Screen) -> str | None:
+    """Show the holder of a lock, or return why none is known."""
     lock = _run(client, find_lock(name))
-    if lock is not None:
-        screen.show_document({"type": "holder", **_lock_document(lock)}, str(lock))
-    return lock is not None
+    if lock is None:
+        return "nobody holds this lock"
+    if lock.is_plain_key and lock.holder.ttl is None:
+        # It may be a free lock of the HTTP port, which a script waits for.
+        return f"the key exists, but names no holder: {lock}"
+    screen.show_document({"type": "holder", **_lock_document(lock)}, str(lock))
+    return None
 
 
 def show_holders(client: Client, prefix: str, screen: Screen) -> None:
