@@ -678,3 +678,12 @@ async def test_a_dump_that_a_refresh_has_selected_is_not_restored_at_once():
         await driver.press("enter")
         await driver.see("A refresh has selected another row")
         assert vtp.RestoreCheckFrom("dump-new") not in toys.nodes["node-1"].received
+
+
+async def test_a_screen_is_not_drawn_while_the_container_of_its_prompt_is_empty():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        screen = driver.console.screen
+        # A poll can find a screen in this state while its widgets are mounted.
+        await screen.prompt.remove()
+        screen.refresh_all()
+        assert not screen.has_parts

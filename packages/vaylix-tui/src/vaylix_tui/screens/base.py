@@ -97,7 +97,7 @@ class ConsoleScreen(Screen[None]):
     @property
     def has_parts(self) -> bool:
         """Whether the widgets are mounted: not before startup, nor during shutdown."""
-        return self.app.is_running and bool(self.query("#prompt"))
+        return self.app.is_running and bool(self.query(Prompt))
 
     @property
     def is_typing(self) -> bool:
