@@ -143,7 +143,7 @@ async def test_each_way_ends_the_report_of_lost_history(site, way) -> None:
         await site.uploaded(0)
         time = time_text(await site.write(client, b"1"))
         await site.write(client, b"2")
-        (chain,) = site.store.glob("*/*")
+        (chain,) = site.store.glob("server-*/*")
         copy = chain.rename(site.path / "copy")
         await wait_for_reason(client, way)
         if way == "put them back":
