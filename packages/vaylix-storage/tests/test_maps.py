@@ -116,6 +116,17 @@ def test_a_transaction_keeps_one_copy_of_a_hash_however_often_it_edits_it(keyspa
     assert (result.code, state_of(keyspace)) == (FailureCode.REPLY_TOO_LARGE, before)
 
 
+def test_a_rollback_restores_a_hash_that_was_copied_patched_and_shrunk(keyspace):
+    # The session `sanitized` reports a write beyond the shrunk entry.
+    apply(keyspace, put(b"large", bytes(2**18)), put(b"last", b"a" * 500))
+    before = state_of(keyspace)
+    # The iteration makes EXPIRE copy the entry, with its old revision.
+    keyspace.begin_iteration()
+    edits = (c.Expire(b"h", 9000), put(b"last", b"b" * 500), c.MapDel(b"h", (b"large",)))
+    (result,) = apply(keyspace, c.Bounded(c.ExecEach((*edits, c.MapGet(b"h", ()))), 400))
+    assert (result.code, state_of(keyspace)) == (FailureCode.REPLY_TOO_LARGE, before)
+
+
 def test_an_edit_does_not_reach_an_open_iteration(keyspace):
     apply(keyspace, put(b"f", b"1"))
     iterator = keyspace.begin_iteration()
