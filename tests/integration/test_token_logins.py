@@ -202,7 +202,7 @@ def test_the_console_logs_in_once_a_refused_token_is_replaced(issuer, server):
 
 
 @pytest.mark.medium
-async def test_mutual_tls_with_the_default_password_counts_no_failure_per_connection(tmp_path):
+async def test_mutual_tls_with_the_default_password_counts_no_failure(tmp_path):
     issuer = Issuer(tmp_path)
     pem = issuer.certificate("web")
     files = {"ca_cert": issuer.ca, "client_cert": pem, "client_key": pem}
@@ -215,9 +215,11 @@ async def test_mutual_tls_with_the_default_password_counts_no_failure_per_connec
         assert (shell.exit_code, metrics.auth_failures) == (0, 0)
         console = Access(login=Login("vaylix", "vaylix"), options={"ssl": True, **files})
         console.login.is_default = True
-        for _ in range(3):
-            await (await console.connect(address, call_timeout_seconds=None)).close()
-        assert metrics.auth_failures <= 1
+        await (await console.connect(address, call_timeout_seconds=None)).close()
+        console = Access(login=Login("ann", ""), options={"ssl": True, **files})
+        with pytest.raises(AuthenticationError, match="no password was given"):
+            await console.connect(address, call_timeout_seconds=None)
+        assert metrics.auth_failures == 0
 
 
 @pytest.mark.medium

@@ -11,6 +11,7 @@ from urllib.parse import quote
 from vaylix_client import ConnectOptions, connect
 from vaylix_client.errors import AuthenticationError, ServerError
 from vaylix_client.hints import login_hint
+from vaylix_client.internal.logins import offers_certificate_login
 from vaylix_client.url import DEFAULT_PORT
 
 if TYPE_CHECKING:
@@ -41,8 +42,9 @@ class Login:
 
     async def is_in_effect(self, client: Client) -> bool:
         """Whether no password was given, and the client's certificate has logged the user in."""
-        # A server counts a refused WHOAMI as a failed login, so none follows an accepted password.
-        if not self._is_accepted and (self.is_default or not self._password):
+        has_password = self._is_accepted or (self._password and not self.is_default)
+        # A server without logins by certificate would count the WHOAMI as a failed login.
+        if not has_password and offers_certificate_login(client):
             with suppress(ServerError):
                 if (await client.whoami()).get("username") == self.user or self.is_default:
                     return True
