@@ -12,7 +12,6 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.http_port import serve_http
 from support.resp import serve_resp
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.exported_keys import LEASE_MS_MAX
 
 pytestmark = pytest.mark.medium
 
@@ -52,8 +51,7 @@ async def test_an_export_has_no_holder_of_a_lock_and_nothing_that_ends_with_one(
     expiring = {
         b"client": (owner, 86_400),
         b"shell": (owner + "␛pid=1 host=h".encode(), 86_400),
-        b"leader": (owner + b"10.0.0.1", LEASE_MS_MAX // 1000),
-        b"token": (owner + b"salt", LEASE_MS_MAX // 1000 + 100),
+        b"token": (owner + b"salt", 300),
     }
     async with serve_http(site.path, **site.settings) as server:
         await site.uploaded(0)
@@ -69,7 +67,7 @@ async def test_an_export_has_no_holder_of_a_lock_and_nothing_that_ends_with_one(
             ),
             vtp.MSet(((b"data", owner), ("data␛lock".encode(), b"junk"))),
         ]
-        assert await server.admin.ask_all(writes) == [vtp.Ok()] * 5
+        assert await server.admin.ask_all(writes) == [vtp.Ok()] * 4
         stored = await server.expiries()
         time = "--to-time", time_text(server.services.write_path.read_time_ms())
         await until_uploaded(site, server.services)

@@ -15,10 +15,10 @@ import re
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.files import DamagedFileError, StoreError
 from vaylix_server.backups.continuous.restore import apply_batch, read_batches
 from vaylix_server.state.keyspace_payload import decode_payload
 from vaylix_storage import BatchKind
+from vaylix_storage.errors import StorageError
 from vaylix_storage.operations import keys_of
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class Deletions:
             each for each in restored.used.items() if each[0].last_index > machine.last_applied
         )
         # The state itself does not need these files.
-        with suppress(DamagedFileError, StoreError), closing(read_batches(files, later)) as batches:
+        with suppress(StorageError), closing(read_batches(files, later)) as batches:
             for batch in batches:
                 self.apply(machine, batch)
                 if (found := scope.deletion) != so_far:

@@ -20,10 +20,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Entry, Keyspace
 
 
-# Ordinary data can look like a client's lock with a value. A key that outlives this is kept.
-LEASE_MS_MAX: Final = 600_000
-
-
 class _Session(msgspec.Struct):
     deletes_keys: bool
 
@@ -49,8 +45,8 @@ def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int
         return True
     if entry.expires_at_ms and (owner := CLIENT_LOCK_OWNER.match(entry.value)):
         value = entry.value[owner.end() :]
-        is_bare = not value or value.startswith("␛pid=".encode())
-        if is_bare or entry.expires_at_ms - time_ms <= LEASE_MS_MAX:
+        # With any other value, the key may be ordinary data.
+        if not value or value.startswith("␛pid=".encode()):
             return True
     if lock := keyspace.table.value(key.removesuffix(META) + LOCK, time_ms):
         # Other ports can write any value into these keys.
