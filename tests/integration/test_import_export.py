@@ -644,6 +644,19 @@ def test_the_last_memory_is_used_only_if_all_hashes_then_fit(
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("percent", [90, 96, 101])
+def test_hashes_reuse_the_memory_that_removed_keys_have_left(
+    shell, client, valkey, monkeypatch, percent
+):
+    monkeypatch.setattr(Server, "memory_bytes", lambda _: (percent * 20_000, 2_000_000))
+    with redis_at(valkey) as source:
+        for number in range(20):
+            source.hset(f"h{number}", "body", bytes(19_850))
+    ended = shell("import", f"redis://127.0.0.1:{valkey}")
+    assert (ended.code, client.dbsize(), "memory" in ended.out) == (0, 20, False)
+
+
+@pytest.mark.medium
 def test_a_hash_that_a_full_server_refuses_is_counted(shell, valkey, tmp_path, monkeypatch):
     monkeypatch.setattr(Server, "memory_bytes", lambda _: (0, 2**30))
     with redis_at(valkey) as source:

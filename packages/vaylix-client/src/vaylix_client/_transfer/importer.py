@@ -43,6 +43,7 @@ _EXPIRY_TOLERANCE_MS: Final = 2000
 # About what a server needs for each key beside its name and its value.
 _ENTRY_BYTES: Final = 100
 # Unless all hashes fit, the rest of the memory limit stays free for the writes of applications.
+# A server keeps the memory of removed keys and reuses it, so `_ceiling_for` can allow more.
 _MEMORY_SHARE: Final = 0.95
 _HASH_TOO_LARGE: Final = "left out, of type hash and too large"
 _HASH_DENIED: Final = "left out, of type hash, since the user may not read or write their keys"
@@ -94,8 +95,9 @@ class Importer:
         self._first_conflict: ConflictError | None = None
         # Of the entries that are accepted and not yet written, and of those that do not fit.
         self._reserved_bytes = self._missing_bytes = 0
-        self._memory_share = _MEMORY_SHARE
-        # The keys of the hashes that do not fit into that share; None once they exceed the limit.
+        # The memory of the server up to which hashes are written; set at the first hash.
+        self._ceiling_bytes: float | None = None
+        # The keys of the hashes that do not fit below it; None once they exceed the limit.
         self._postponed: set[bytes] | None = set()
         self.tally = Tally()
 
@@ -140,7 +142,7 @@ class Importer:
         used, limit = self._server.memory_bytes()
         if used + self._reserved_bytes + self._missing_bytes <= limit:
             self._source.remarks[_HASH_NO_MEMORY] -= len(keys)
-            self._memory_share, self._missing_bytes, self._postponed = 1, 0, None
+            self._ceiling_bytes, self._missing_bytes, self._postponed = limit, 0, None
             for window in _windows(read(keys)):
                 self._store(self._fitting(window))
 
@@ -171,21 +173,29 @@ class Importer:
         self._source.remarks[_HASH_DENIED if is_denied else _HASH_NO_MEMORY] += 1
         return True
 
-    def _reserve(self, entry: Entry, item: Item, used: int, limit: float) -> bool:
+    def _added_bytes(self, entry: Entry, item: Item) -> int:
+        if item.value is None:
+            return len(entry.key) + len(entry.value) + _ENTRY_BYTES
+        return len(entry.value) - len(item.value) if self._on_conflict == "replace" else 0
+
+    def _reserve(self, entry: Entry, size: int, used: int, limit: float) -> bool:
         """Count the memory that an entry adds; return false if it is optional and does not fit."""
-        size = len(entry.key) + len(entry.value) + _ENTRY_BYTES
-        if item.value is not None:
-            size = len(entry.value) - len(item.value) if self._on_conflict == "replace" else 0
-        used += self._reserved_bytes
-        if size > max(0, self._memory_share * limit - used) and not self._is_required(entry):
-            self._missing_bytes += size
-            if self._postponed is not None and used + self._missing_bytes <= limit:
-                self._postponed.add(entry.key)
-            else:
-                self._postponed = None
-            return False
+        if not self._is_required(entry):
+            if self._ceiling_bytes is None:
+                self._ceiling_bytes = _ceiling_for(used, limit)
+            if size > max(0, self._ceiling_bytes - used - self._reserved_bytes):
+                return False
         self._reserved_bytes += size
         return True
+
+    def _leave_out(self, entry: Entry, size: int, used: int, limit: float) -> None:
+        self._source.remarks[_HASH_NO_MEMORY] += 1
+        self._missing_bytes += size
+        all_fit = used + self._reserved_bytes + self._missing_bytes <= limit
+        if self._postponed is not None and all_fit:
+            self._postponed.add(entry.key)
+        else:
+            self._postponed = None
 
     def _compacted(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries, with fewer pages in each hash that fits only then.
@@ -241,47 +251,59 @@ class Importer:
 
     def _store(self, entries: list[Entry]) -> None:
         overwrites = self._on_conflict == "replace"
-        while entries := self._to_write(entries):
-            if self._is_dry:
-                self.tally.written += len(entries)
+        while entries:
+            wanted, entries = self._to_write(entries)
+            if self._is_dry or not wanted:
+                self.tally.written += len(wanted)
                 return
-            rejected: list[Entry] = []
             self.tally.is_exact = False
-            for batch, is_written in self._server.write(
-                entries, self._skips, overwrites=overwrites
-            ):
+            for batch, is_written in self._server.write(wanted, self._skips, overwrites=overwrites):
                 if is_written:
                     self.tally.written += len(batch)
                 else:
-                    rejected += batch
-            entries, self.tally.is_exact, self._reserved_bytes = rejected, True, 0
+                    entries += batch
+            self.tally.is_exact, self._reserved_bytes = True, 0
 
-    def _to_write(self, entries: list[Entry]) -> list[Entry]:
-        """Return the entries that must be written, and count the others."""
-        server, tally, wanted = self._server, self.tally, []
+    def _to_write(self, entries: list[Entry]) -> tuple[list[Entry], list[Entry]]:
+        """Return the entries to write now and those to try after them, and count the others."""
+        server = self._server
+        wanted: list[Entry] = []
+        later: list[Entry] = []
         by_key = {entry.key: entry for entry in entries}
         memory = (0, inf) if all(map(self._is_required, entries)) else server.memory_bytes()
         for item in server.read(list(by_key), lambda key, error: self._skips(by_key[key], error)):
             entry = by_key[item.key]
+            size = self._added_bytes(entry, item)
             if 0 < entry.expires_at_ms <= server.now_ms:
-                tally.expired += 1
-            elif not self._reserve(entry, item, *memory):
-                self._source.remarks[_HASH_NO_MEMORY] += 1
-            elif item.value is None:
+                self.tally.expired += 1
+            elif not self._reserve(entry, size, *memory):
+                # Only their write shows how much new memory the wanted entries take.
+                if wanted and not self._is_dry:
+                    later.append(entry)
+                else:
+                    self._leave_out(entry, size, *memory)
+            elif self._needs_write(entry, item):
                 wanted.append(entry)
-            elif not _has_value(item, entry):
-                tally.conflicts += self._on_conflict != "fail"
-                if self._on_conflict == "replace":
-                    wanted.append(entry)
-                elif self._on_conflict == "fail":
-                    self._fail(entry)
-            elif self._on_conflict == "replace" and item.expires_at_ms != entry.expires_at_ms:
-                wanted.append(entry)
-            elif abs(item.expires_at_ms - entry.expires_at_ms) > _EXPIRY_TOLERANCE_MS:
-                tally.other_expiry += 1
+        return wanted, later
+
+    def _needs_write(self, entry: Entry, item: Item) -> bool:
+        """Compare an entry with the stored item, and count it unless it is simply written."""
+        replaces = self._on_conflict == "replace"
+        if item.value is None:
+            return True
+        if not _has_value(item, entry):
+            if self._on_conflict == "fail":
+                self._fail(entry)
             else:
-                tally.unchanged += 1
-        return wanted
+                self.tally.conflicts += 1
+            return replaces
+        if replaces and item.expires_at_ms != entry.expires_at_ms:
+            return True
+        if abs(item.expires_at_ms - entry.expires_at_ms) > _EXPIRY_TOLERANCE_MS:
+            self.tally.other_expiry += 1
+        else:
+            self.tally.unchanged += 1
+        return False
 
     def _fail(self, entry: Entry) -> None:
         if not self._is_required(entry):
@@ -299,6 +321,11 @@ class Importer:
     def _place(self, entry: Entry) -> str:
         line = f", line {entry.line}" if entry.line else ""
         return f"{self._source.name}{line}, key {shown_key(entry.key)}"
+
+
+def _ceiling_for(used: int, limit: float) -> float:
+    """Allow at least half of the free memory. Beyond its limit, the server knows what fits."""
+    return inf if used >= limit else max(_MEMORY_SHARE * limit, (used + limit) / 2)
 
 
 def _has_value(item: Item, entry: Entry) -> bool:
