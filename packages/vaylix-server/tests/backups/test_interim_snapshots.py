@@ -243,15 +243,16 @@ async def test_a_copy_knows_its_interim_snapshot(tmp_path):
         assert len(indexes(server.data)) == 1
 
 
-async def test_a_tool_opens_more_segments_than_its_soft_limit_allows(tmp_path, monkeypatch):
+async def test_a_tool_reads_more_segments_than_it_may_open(tmp_path, monkeypatch):
     monkeypatch.setattr(snapshotter, "_REPLAY_BYTES", 1024)
     async with running(tmp_path, snapshot_wal_bytes=8 * 1024) as server:
         await server.write(70)
         assert await server.info("persistence.wal_segment_count") > 64
-        limited = ["sh", "-c", 'ulimit -Sn 64 && exec "$@"', "sh", sys.executable, "-m"]
-        words = ["vaylix_server", "storage", "verify", "--live", f"--data-dir={server.data}"]
-        tool = await asyncio.create_subprocess_exec(*limited, *words)
-        assert await tool.wait() == 0
+        limited = ["sh", "-c", 'ulimit -n 64 && exec "$@"', "sh", sys.executable, "-m"]
+        for verb in (["verify", "--live"], ["copy", f"--target-dir={tmp_path / 'copy'}"]):
+            words = ["vaylix_server", "storage", *verb, f"--data-dir={server.data}"]
+            tool = await asyncio.create_subprocess_exec(*limited, *words)
+            assert await tool.wait() == 0
 
 
 @pytest.mark.skipif(sys.platform == "darwin", reason="its hard limit cannot be reached")

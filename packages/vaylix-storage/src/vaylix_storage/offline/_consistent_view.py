@@ -7,11 +7,16 @@ opened belongs together. From then on it may be renamed or removed: what is open
 newest segment is limited to the bytes that were there when it was opened. A write fills a file from
 its beginning to its end, so all of them have been written, and a frame that was under way is a torn
 tail at worst: it is never seen partial in one read and complete in the next.
+
+A log can have more segments than the process may open. Then only the oldest and the newest stay
+open, since retention removes the former and the log renames the latter. The others are opened for
+each read, which fails if retention has reached them.
 """
 
 from __future__ import annotations
 
 import errno
+import os
 import weakref
 from contextlib import ExitStack
 from pathlib import Path
@@ -31,7 +36,7 @@ from vaylix_storage.errors import FileSystemError
 from vaylix_storage.log._catalog import NameKind, parse_segment_name
 from vaylix_storage.log._tail import written_end
 from vaylix_storage.offline._layout import read_small
-from vaylix_storage.offline._read_only import ContentFile, CutFile, ReadOnlyVfs
+from vaylix_storage.offline._read_only import ContentFile, CutFile, ReadOnlyVfs, ReopenedFile
 from vaylix_storage.offline._segments import is_unreadable
 from vaylix_storage.snapshot._manifest import parse_snapshot_name
 
@@ -79,7 +84,7 @@ def _open_parts(path: Path, vfs: Vfs, opened: ExitStack) -> _Parts:
         with ExitStack() as files:
             before = _small_files(path, vfs), _segment_names(path, vfs)
             try:
-                parts = [_open_segment(path, name, vfs, files) for name in before[1]]
+                parts = _open_segments(path, before[1], vfs, files)
                 parts += [
                     _open(path, Path(SNAPSHOTS_NAME, name), vfs, files)
                     for name in _snapshot_names(path, vfs)
@@ -113,6 +118,20 @@ def _open(path: Path, name: Path, vfs: Vfs, files: ExitStack) -> Part:
     file = vfs.open(path / name)
     files.callback(file.close)
     return Part(name, file, file.size())
+
+
+def _open_segments(path: Path, names: list[str], vfs: Vfs, files: ExitStack) -> list[Part]:
+    # Half of the descriptors stay free. A limit of -1 means none.
+    limit = os.sysconf("SC_OPEN_MAX")
+    held = limit // 4 if limit > 0 else len(names)
+    parts = []
+    for position, name in enumerate(names):
+        if held <= position < len(names) - held:
+            file = ReopenedFile(vfs, path / WAL_NAME / name)
+            parts.append(Part(Path(WAL_NAME, name), file, file.size()))
+        else:
+            parts.append(_open_segment(path, name, vfs, files))
+    return parts
 
 
 def _open_segment(path: Path, name: str, vfs: Vfs, files: ExitStack) -> Part:

@@ -8,6 +8,7 @@ change that was not made yet.
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_storage.offline.progress import no_progress
@@ -190,6 +191,27 @@ class ContentFile(_Unwritable):
 
     def size(self) -> int:
         return len(self._content)
+
+    def close(self) -> None:
+        pass
+
+
+class ReopenedFile(_Unwritable):
+    """A file that no longer changes, and holds a descriptor only during a call."""
+
+    __slots__ = ("_path", "_vfs")
+
+    def __init__(self, vfs: Vfs, path: Path) -> None:
+        self._vfs = vfs
+        self._path = path
+
+    def read_at(self, offset: int, size: int) -> bytes:
+        with closing(self._vfs.open(self._path)) as file:
+            return file.read_at(offset, size)
+
+    def size(self) -> int:
+        with closing(self._vfs.open(self._path)) as file:
+            return file.size()
 
     def close(self) -> None:
         pass
