@@ -17,6 +17,7 @@ from vaylix_postgres._postgres import locks
 from vaylix_server import Settings
 from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_server.testing import serve_in_memory
+from vaylix_server.write.engine import lifecycle, roster
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:
@@ -28,6 +29,10 @@ pytestmark = pytest.mark.medium
 
 KEY, LARGE = b"page", Entry(bytes(4_000_000), 1, 0)
 WRITERS = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xid <> '0'"
+LATER_CALLS = """
+SELECT FROM pg_stat_activity AS writer JOIN pg_stat_activity AS other USING (datname)
+WHERE datname = current_database() AND writer.backend_xid <> '0' AND other.pid <> writer.pid
+    AND other.query ~ '^/[*] vaylix' AND other.query_start > writer.xact_start + '1s'"""
 
 
 @asynccontextmanager
@@ -132,6 +137,41 @@ async def test_a_raised_timeout_gives_a_slow_transfer_that_much_more_time(
     await other.close()
 
 
+async def test_a_live_server_keeps_its_slow_transfer(
+    postgres: Postgres, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 0)
+    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 3600)
+    monkeypatch.setattr(locks, "STALLED_SECONDS_IF_ALIVE", 3600)
+    # The timeout of 12 s extends no limit, and only the slow write starts a maintenance.
+    monkeypatch.setattr(locks, "_USUAL_TIMEOUT_SECONDS", 12)
+    monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 3600)
+    monkeypatch.setattr(roster, "REPORT_SECONDS", 3600)
+    url = postgres.new_database()
+    other = PostgresStore(url + "&options=-clock_timeout%3D1")
+    async with stalling_relay(postgres, url, "request") as (relayed, is_cut, is_resumed):
+        settings = Settings(
+            data_engine="postgres",
+            data_engine_url=relayed,
+            disable_auth=True,
+            replication_ack_timeout_ms=12_000,
+        )
+        async with serve_in_memory(tmp_path, settings) as server:
+            client = await server.handshake()
+            slow = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
+            await is_cut.wait()
+            try:
+                while not postgres.query(LATER_CALLS, url):
+                    assert not slow.done()
+                    await asyncio.sleep(0.05)
+                with pytest.raises(EngineUnavailableError, match="lock timeout"):
+                    await other.transact([KEY], lambda _: {KEY: None})
+            finally:
+                is_resumed.set()
+            assert await slow == vtp.Ok()
+    await other.close()
+
+
 async def test_the_sweep_ends_a_lost_server_but_no_slow_one_and_no_other_program(
     postgres: Postgres, monkeypatch
 ) -> None:
@@ -161,12 +201,14 @@ async def test_a_configured_lock_timeout_still_ends_a_write(postgres: Postgres) 
             await store.transact([KEY], lambda _: {KEY: None})
 
 
-async def test_a_role_that_may_end_no_session_still_writes(postgres: Postgres) -> None:
+async def test_a_role_of_a_hardened_database_still_writes(postgres: Postgres) -> None:
     url = postgres.new_database()
     postgres.execute(
         "CREATE ROLE modest LOGIN",
         "GRANT ALL ON SCHEMA public TO modest",
         "REVOKE ALL ON FUNCTION pg_terminate_backend FROM PUBLIC",
+        "REVOKE ALL ON FUNCTION pg_try_advisory_xact_lock_shared(bigint) FROM PUBLIC",
+        "REVOKE ALL ON pg_proc, pg_sequence, pg_stat_activity FROM PUBLIC",
         url=url,
     )
     store = PostgresStore(url.replace("user=vaylix", "user=modest"))

@@ -118,6 +118,19 @@ async def test_the_tables_of_an_upgrade_take_a_dump_of_only_data(
     assert await kind_in(new) == hashes.KIND
 
 
+async def test_an_upgrade_publishes_no_table_that_a_subscriber_lacks(postgres: Postgres) -> None:
+    url, published = postgres.new_database(), "SELECT tablename FROM pg_publication_tables"
+    first, second = PostgresStore(url), PostgresStore(url)
+    await apply(first, WRITE_HASH)
+    await first.close()
+    postgres.execute("DROP TABLE vaylix_servers", "CREATE PUBLICATION p FOR ALL TABLES", url=url)
+    before = postgres.query(published, url)
+    await second.upgrade(lambda _: None)
+    assert await second.servers(1) == []
+    await second.close()
+    assert sorted(postgres.query(published, url)) == sorted(before)
+
+
 async def test_a_table_without_kinds_takes_rows_with_revisions(
     postgres: Postgres, tmp_path
 ) -> None:

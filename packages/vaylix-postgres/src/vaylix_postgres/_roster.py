@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _FEATURE: Final = "list of servers"
 _KEPT_MS: Final = 3_600_000
 _CREATE: Final = b"""
-CREATE TABLE IF NOT EXISTS vaylix_servers (
+CREATE %b IF NOT EXISTS vaylix_servers (
     name bytea PRIMARY KEY, content bytea NOT NULL, seen_at_ms int8 NOT NULL)"""
 _REPORT: Final = b"""
 INSERT INTO vaylix_servers VALUES ($1, $2, (%b))
@@ -28,9 +28,9 @@ SELECT name, content, greatest(0, (%b) - seen_at_ms) FROM vaylix_servers
 ORDER BY seen_at_ms DESC LIMIT %d"""
 
 
-def roster_upgrade(is_readable: bytes) -> Upgrade:
+def roster_upgrade(is_readable: bytes, kind: bytes = b"TABLE") -> Upgrade:
     """Return the step that adds the table."""
-    return Upgrade(_FEATURE, is_readable, (_CREATE,), new_table=b"vaylix_servers")
+    return Upgrade(_FEATURE, is_readable, (_CREATE % kind,), new_table=b"vaylix_servers")
 
 
 async def report_server(

@@ -11,7 +11,7 @@ from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_server.settings import Settings
 from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write.engine import roster
+from vaylix_server.write.engine import lifecycle, roster
 
 
 @pytest.fixture
@@ -82,3 +82,26 @@ async def test_show_cluster_says_why_it_has_no_list(serve, monkeypatch):
         monkeypatch.setattr(WholeStore, "servers", fail)
         fields = await fields_with(server, "servers_unknown")
     assert (fields["servers_unknown"], states(fields)) == ("no route", {})
+
+
+async def test_the_list_needs_no_connection_beside_that_of_maintenance(serve, monkeypatch):
+    running, counts, is_done = [], [], asyncio.Event()
+
+    def counted(call):
+        async def run(*arguments):
+            running.append(call)
+            counts.append((call.__name__, len(running)))
+            await asyncio.sleep(0.005)
+            running.remove(call)
+            if sum(name == "servers" for name, _ in counts) == 5:
+                is_done.set()
+            return await call(*arguments)
+
+        return run
+
+    monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 0)
+    for name in ("tend", "servers"):
+        monkeypatch.setattr(WholeStore, name, counted(getattr(WholeStore, name)))
+    async with serve():
+        await is_done.wait()
+    assert set(counts) == {("tend", 1), ("servers", 1)}

@@ -258,6 +258,13 @@ async def test_a_stateless_server_logs_no_false_warnings_before_the_row_was_read
     assert "memory only" not in log
 
 
+async def test_the_row_is_created_whatever_content_a_store_gives_revision_0(serve, engine):
+    engine.shared_row = SharedRow(0, b"{}")
+    engine.read_shared = lambda _: asyncio.sleep(0, engine.shared_row)
+    async with serve("a"):
+        assert engine.shared_row.revision
+
+
 HIDDEN = SharedRow(missing_grant="GRANT it")
 
 

@@ -8,23 +8,28 @@ for one that is stalled in the middle of a request or a reply. The other servers
 Its `transaction_timeout` would also end the wait for a synchronous standby.
 
 The database does not show whether a transfer is slow or has stopped. So a server with a raised
-timeout states in each statement how much longer its transfers may take.
+timeout states in each statement how much longer its transfers may take. Each statement also names
+its server. A server runs its maintenance early during a slow write, on another connection. That
+shows that it is alive, and its transfer then gets its whole timeout.
 """
 
 from __future__ import annotations
 
 import math
+import secrets
 from contextlib import suppress
 from typing import Final
 
 from vaylix_postgres._connection import Connection, Statement, StatementError
 
-# Not Final: tests change these two. The first is for a write that waits for a lock, which then
+# Not Final: tests change these three. The first is for a write that waits for a lock, which then
 # succeeds before the default timeouts of the ports, as do the writes that queue behind it.
 STALLED_SECONDS_FOR_WRITE = 2.5
 # A slow transfer that delays no write gets more time.
 STALLED_SECONDS_FOR_SWEEP = 8.0
-# The timeout of a server that these two suit.
+# A live server ends the transfer by itself after this time.
+STALLED_SECONDS_IF_ALIVE = 5.0
+# The timeout of a server that these limits suit.
 _USUAL_TIMEOUT_SECONDS: Final = 5.0
 LIMITS: Final = (
     Statement(b"SET LOCAL lock_timeout = '500ms'"),
@@ -37,20 +42,26 @@ CONFIGURED_TIMEOUT: Final = Statement(
 )
 # The statements of other programs have no mark, so the last condition is NULL for them.
 _END_STALLED: Final = b"""
-SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity AS stalled
 WHERE datname = current_database() AND backend_xid IS NOT NULL
     AND state = 'active' AND wait_event IN ('ClientRead', 'ClientWrite')
     AND extract(epoch FROM now() - state_change)
-        > %g + substring(query FROM '^/[*] vaylix [+]([0-9]+)s ')::numeric"""
+        > substring(query FROM '^/[*] vaylix [+]([0-9]+)s ')::numeric + CASE WHEN EXISTS (
+            SELECT FROM pg_stat_activity AS other
+            WHERE other.pid <> stalled.pid AND other.query_start > stalled.xact_start + '0.5s'
+                AND split_part(other.query, '*/', 1) = split_part(stalled.query, '*/', 1)
+        ) THEN %g ELSE %g END"""
 
 
 def mark_for(timeout_seconds: float = _USUAL_TIMEOUT_SECONDS) -> bytes:
-    """Return the `Connection.mark` of a server that waits so long for a call."""
-    return b"/* vaylix +%ds */ " % math.ceil(max(0, timeout_seconds - _USUAL_TIMEOUT_SECONDS))
+    """Return a new `Connection.mark`, for one server that waits so long for a call."""
+    further_seconds = math.ceil(max(0, timeout_seconds - _USUAL_TIMEOUT_SECONDS))
+    return b"/* vaylix +%ds %b */ " % (further_seconds, secrets.token_hex(4).encode())
 
 
 async def end_stalled_sessions(connection: Connection, seconds: float) -> None:
     """End the write transactions that have waited so long for the rest of a transfer."""
+    limits = max(seconds, STALLED_SECONDS_IF_ALIVE), seconds
     # The role may lack the privilege.
     with suppress(StatementError):
-        await connection.run(Statement(_END_STALLED % seconds))
+        await connection.run(Statement(_END_STALLED % limits))

@@ -92,10 +92,11 @@ USE_SCHEMA_OF_TABLE: Final = b"""
 set_config('search_path', relnamespace::regnamespace::text, true)
 FROM pg_class WHERE oid = '{table}'::regclass"""
 
+# Without `pg_proc`, which some administrators hide.
 TRIGGER_KEEPS_KINDS: Final = b"""
-NOT EXISTS (SELECT FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+NOT EXISTS (SELECT FROM pg_trigger
             WHERE tgrelid = to_regclass('{table}') AND tgname = 'vaylix_revision'
-                AND strpos(prosrc, 'kind_revision') = 0)"""
+                AND strpos(pg_get_functiondef(tgfoid), 'kind_revision') = 0)"""
 REPLACE_FUNCTION: Final = b"DO $$ BEGIN PERFORM %b; %b; END $$" % (USE_SCHEMA_OF_TABLE, _FUNCTION)
 
 # One statement, so that the exclusive lock is never held while the database waits for this server.

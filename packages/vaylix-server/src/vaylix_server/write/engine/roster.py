@@ -16,6 +16,7 @@ from vaylix_server.write.engine.path import reason_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractAsyncContextManager
 
     from vaylix_server.interfaces import RosterStore
     from vaylix_server.write.engine.path import EnginePath
@@ -45,9 +46,15 @@ _DECODE_REPORT: Final = msgspec.json.Decoder(ServerReport).decode
 class Roster:
     """For the loop's thread. The engine's maintenance reports failures of the database."""
 
-    def __init__(self, store: RosterStore, path: EnginePath) -> None:
+    def __init__(
+        self,
+        store: RosterStore,
+        path: EnginePath,
+        turn: Callable[[], AbstractAsyncContextManager[object]],
+    ) -> None:
         self._store = store
         self._path = path
+        self._turn = turn
         # The name, the report and the age in ms of each server, as of `_read_at`.
         self._servers: list[tuple[str, ServerReport, int]] = []
         self._read_at = 0.0
@@ -57,11 +64,12 @@ class Roster:
         """Refresh this server's row and the list until cancelled; then remove the row."""
         try:
             while True:
-                content = msgspec.json.encode(describe())
-                # A read-only database still has the list.
-                with suppress(Exception):
-                    await self._path.in_time(self._store.report_server(name, content))
-                await self._read()
+                async with self._turn():
+                    content = msgspec.json.encode(describe())
+                    # A read-only database still has the list.
+                    with suppress(Exception):
+                        await self._path.in_time(self._store.report_server(name, content))
+                    await self._read()
                 await asyncio.sleep(REPORT_SECONDS)
         finally:
             with suppress(Exception):
