@@ -652,6 +652,7 @@ def test_hashes_reuse_the_memory_that_removed_keys_have_left(
     with redis_at(valkey) as source:
         for number in range(20):
             source.hset(f"h{number}", "body", bytes(19_850))
+    assert "do not fit" in shell("import", "--dry-run", f"redis://127.0.0.1:{valkey}").out
     ended = shell("import", f"redis://127.0.0.1:{valkey}")
     assert (ended.code, client.dbsize(), "memory" in ended.out) == (0, 20, False)
 
@@ -666,6 +667,7 @@ def test_a_hash_that_a_full_server_refuses_is_counted(shell, valkey, tmp_path, m
             eventually(lambda: "memory_low" in client.health()["reason"])
         ended = shell("import", f"redis://127.0.0.1:{valkey}", url=url_of(full))
     assert (ended.code, "lacks the memory: 1" in ended.out) == (0, True)
+    assert "raise the server's --max-memory-bytes" in ended.out
 
 
 @pytest.mark.medium

@@ -43,7 +43,7 @@ _EXPIRY_TOLERANCE_MS: Final = 2000
 # About what a server needs for each key beside its name and its value.
 _ENTRY_BYTES: Final = 100
 # Unless all hashes fit, the rest of the memory limit stays free for the writes of applications.
-# A server keeps the memory of removed keys and reuses it, so `_ceiling_for` can allow more.
+# A server keeps the memory of removed keys and reuses it, so `_share_for` can allow more.
 _MEMORY_SHARE: Final = 0.95
 _HASH_TOO_LARGE: Final = "left out, of type hash and too large"
 _HASH_DENIED: Final = "left out, of type hash, since the user may not read or write their keys"
@@ -95,9 +95,9 @@ class Importer:
         self._first_conflict: ConflictError | None = None
         # Of the entries that are accepted and not yet written, and of those that do not fit.
         self._reserved_bytes = self._missing_bytes = 0
-        # The memory of the server up to which hashes are written; set at the first hash.
-        self._ceiling_bytes: float | None = None
-        # The keys of the hashes that do not fit below it; None once they exceed the limit.
+        # The share of the memory limit up to which hashes are written; set at the first hash.
+        self._memory_share: float | None = None
+        # The keys of the hashes that do not fit into that share; None once they exceed the limit.
         self._postponed: set[bytes] | None = set()
         self.tally = Tally()
 
@@ -142,7 +142,7 @@ class Importer:
         used, limit = self._server.memory_bytes()
         if used + self._reserved_bytes + self._missing_bytes <= limit:
             self._source.remarks[_HASH_NO_MEMORY] -= len(keys)
-            self._ceiling_bytes, self._missing_bytes, self._postponed = limit, 0, None
+            self._memory_share, self._missing_bytes, self._postponed = 1, 0, None
             for window in _windows(read(keys)):
                 self._store(self._fitting(window))
 
@@ -171,22 +171,29 @@ class Importer:
         if self._is_required(entry) or not (is_denied or is_memory_limit(error.message)):
             return False
         self._source.remarks[_HASH_DENIED if is_denied else _HASH_NO_MEMORY] += 1
+        self._missing_bytes += 0 if is_denied else _size_of(entry)
         return True
 
     def _added_bytes(self, entry: Entry, item: Item) -> int:
         if item.value is None:
-            return len(entry.key) + len(entry.value) + _ENTRY_BYTES
+            return _size_of(entry)
         return len(entry.value) - len(item.value) if self._on_conflict == "replace" else 0
 
     def _reserve(self, entry: Entry, size: int, used: int, limit: float) -> bool:
         """Count the memory that an entry adds; return false if it is optional and does not fit."""
         if not self._is_required(entry):
-            if self._ceiling_bytes is None:
-                self._ceiling_bytes = _ceiling_for(used, limit)
-            if size > max(0, self._ceiling_bytes - used - self._reserved_bytes):
+            if self._memory_share is None:
+                self._memory_share = self._share_for(used / limit)
+            if size > max(0, self._memory_share * limit - used - self._reserved_bytes):
                 return False
         self._reserved_bytes += size
         return True
+
+    def _share_for(self, used_share: float) -> float:
+        """Allow at least half of the free rest. Above its limit, the server refuses any excess."""
+        if used_share >= 1 and not self._is_dry:
+            return inf
+        return max(_MEMORY_SHARE, (1 + used_share) / 2)
 
     def _leave_out(self, entry: Entry, size: int, used: int, limit: float) -> None:
         self._source.remarks[_HASH_NO_MEMORY] += 1
@@ -323,9 +330,8 @@ class Importer:
         return f"{self._source.name}{line}, key {shown_key(entry.key)}"
 
 
-def _ceiling_for(used: int, limit: float) -> float:
-    """Allow at least half of the free memory. Beyond its limit, the server knows what fits."""
-    return inf if used >= limit else max(_MEMORY_SHARE * limit, (used + limit) / 2)
+def _size_of(entry: Entry) -> int:
+    return len(entry.key) + len(entry.value) + _ENTRY_BYTES
 
 
 def _has_value(item: Item, entry: Entry) -> bool:
