@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import threading
 from pathlib import Path
 
@@ -104,6 +105,23 @@ def test_a_directory_may_change_all_the_while(moment: int) -> None:
     keys = sample.contents(TARGET)
     newest = result.verification.report.newest_sequence or 0
     assert keys.keys() == {b"key %d" % first for first in range(1, newest + 1, 2)} | {b"n"}
+
+
+def test_a_copy_with_few_descriptors_outlasts_the_removal_of_the_oldest_segments(
+    sample: Sample, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = sample.open()
+    for _ in range(30):
+        sample.append(engine)
+        engine.log.rotate()
+    sample.snapshot(engine)
+    removed, fourth = [], engine.log.catalog()[3]
+    monkeypatch.setattr(os, "sysconf", lambda _: 12)
+    result = copy(
+        sample, progress=lambda *_: removed.extend(engine.log.remove_before(fourth.first_index))
+    )
+    assert len(removed) == 3
+    assert result.verification.report.newest_sequence == engine.log.last_index
 
 
 def test_a_snapshot_that_goes_meanwhile_is_not_taken_for_lost(sample: Sample) -> None:

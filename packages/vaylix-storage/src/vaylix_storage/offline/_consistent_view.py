@@ -109,9 +109,11 @@ def _small_files(path: Path, vfs: Vfs) -> dict[str, bytes]:
 
 
 def _segment_names(path: Path, vfs: Vfs) -> list[str]:
+    """Return the names of the segments, the oldest first."""
     wal = path / WAL_NAME
     names = vfs.list_directory(wal) if vfs.exists(wal) else []
-    return [name for name in names if parse_segment_name(name) is not None]
+    found = [(parsed[0], name) for name in names if (parsed := parse_segment_name(name))]
+    return [name for _, name in sorted(found)]
 
 
 def _open(path: Path, name: Path, vfs: Vfs, files: ExitStack) -> Part:
