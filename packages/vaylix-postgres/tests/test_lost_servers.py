@@ -29,10 +29,11 @@ pytestmark = pytest.mark.medium
 
 KEY, LARGE = b"page", Entry(bytes(4_000_000), 1, 0)
 WRITERS = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND backend_xid <> '0'"
-LATER_CALLS = """
+FINISHED_MAINTENANCE = """
 SELECT FROM pg_stat_activity AS writer JOIN pg_stat_activity AS other USING (datname)
 WHERE datname = current_database() AND writer.backend_xid <> '0' AND other.pid <> writer.pid
-    AND other.query ~ '^/[*] vaylix' AND other.query_start > writer.xact_start + '1s'"""
+    AND other.query ~ '^/[*] vaylix .* COMMIT' AND other.state = 'idle'
+    AND other.query_start > writer.xact_start + '0.5s'"""
 
 
 @asynccontextmanager
@@ -146,6 +147,7 @@ async def test_a_live_server_keeps_its_slow_transfer(
     # The timeout of 12 s extends no limit, and only the slow write starts a maintenance.
     monkeypatch.setattr(locks, "_USUAL_TIMEOUT_SECONDS", 12)
     monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 3600)
+    monkeypatch.setattr(lifecycle, "RETRY_SECONDS", 3600)
     monkeypatch.setattr(roster, "REPORT_SECONDS", 3600)
     url = postgres.new_database()
     other = PostgresStore(url + "&options=-clock_timeout%3D1")
@@ -161,7 +163,7 @@ async def test_a_live_server_keeps_its_slow_transfer(
             slow = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
             await is_cut.wait()
             try:
-                while not postgres.query(LATER_CALLS, url):
+                while not postgres.query(FINISHED_MAINTENANCE, url):
                     assert not slow.done()
                     await asyncio.sleep(0.05)
                 with pytest.raises(EngineUnavailableError, match="lock timeout"):

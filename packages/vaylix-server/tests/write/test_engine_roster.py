@@ -104,4 +104,4 @@ async def test_the_list_needs_no_connection_beside_that_of_maintenance(serve, mo
         monkeypatch.setattr(WholeStore, name, counted(getattr(WholeStore, name)))
     async with serve():
         await is_done.wait()
-    assert set(counts) == {("tend", 1), ("servers", 1)}
+        assert set(counts) == {("tend", 1), ("servers", 1)}

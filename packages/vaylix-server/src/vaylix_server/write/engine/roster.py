@@ -69,6 +69,7 @@ class Roster:
                     # A read-only database still has the list.
                     with suppress(Exception):
                         await self._path.in_time(self._store.report_server(name, content))
+                async with self._turn():
                     await self._read()
                 await asyncio.sleep(REPORT_SECONDS)
         finally:
@@ -113,5 +114,5 @@ class Roster:
 def _report_of(content: bytes) -> ServerReport:
     try:
         return _DECODE_REPORT(content)
-    except ValueError:
+    except (ValueError, msgspec.DecodeError):
         return ServerReport()
