@@ -398,6 +398,8 @@ def upgrade(site, release, load):  # noqa: F811
             for (session, fields), name in zip(SESSIONS.items(), itertools.cycle(NAMES)):
                 with site.redis(name) as client:
                     assert client.hset(session, mapping=fields) == len(fields)
+            log = run("vaylix", "storage", "dump", "--live", f"--data-dir={site.directory / name}")
+            assert b"MapSet" in log
             wait_for_agreement(new)
             delete_and_bring_back(new, backup)
         check_contents(site, load, history, hashes)
@@ -484,9 +486,12 @@ def test_upgrade_rollback_undo_and_move_to_an_engine_lose_nothing(release, pair,
         with load.running(*site.logins, kinds=ENGINE_WRITERS):
             move_to_engine(site, name, standalone, engine)
             # This server has a new directory, so its users come from the database.
-            servers.enter_context(site.server("added", *engine, ports_of=other))
+            added = servers.enter_context(site.server("added", *engine, ports_of=other))
             load.wait_for_more_writes()
-            servers.enter_context(site.server(name, *engine, ports_of=name))
+            moved = servers.enter_context(site.server(name, *engine, ports_of=name))
+            # The crash then loses commits, which no client may have seen confirmed.
+            pair.cut_off()
+            wait_until(pair.waiting_commits)
             pair.fail_over()
             load.wait_for_more_writes()
             pair.rebuild_standby()
@@ -494,5 +499,6 @@ def test_upgrade_rollback_undo_and_move_to_an_engine_lose_nothing(release, pair,
         tables = pair.primary.dump(pair.url).decode()
         assert b"history".hex() in tables
         assert history[b"history"][:32].hex() not in tables
-        servers.close()
+        assert POD.encode().hex() not in tables
+        assert (added.stop(), moved.stop()) == (0, 0)
         check_audit_copy(site, messages, (*NAMES, "added"))
