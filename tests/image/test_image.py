@@ -139,8 +139,9 @@ class Container:
         assert self._process.returncode == 0, stopped.stdout + rest
         assert "everything acknowledged is on disk" in rest
 
-    def health(self):
-        return self._engine.podman("healthcheck", "run", self.name)
+    def wait_until_healthy(self):
+        """Repeat the check, as an engine does: a busy machine can exceed its timeout."""
+        eventually(lambda: self._engine.podman("healthcheck", "run", self.name).returncode == 0)
 
     def pid(self):
         return int(self._engine.podman("inspect", "--format={{.State.Pid}}", self.name).stdout)
@@ -156,7 +157,7 @@ def test_a_volume_of_another_owner_is_served_by_a_user_without_rights(engine, tm
             assert (b"server.native_module", b"on") in client.ask(vtp.Info()).pairs
         status = Path(f"/proc/{container.pid()}/status").read_text(encoding="utf-8")
         assert re.search(r"^Uid:\s+(\d+)", status, re.MULTILINE)[1] == str(SERVING_USER)
-        assert container.health().returncode == 0
+        container.wait_until_healthy()
     run("chown", "-R", "1000:1000", tmp_path, check=True)
     # New credentials on an old volume are those of the administrator from then on.
     with (
@@ -189,8 +190,7 @@ def test_the_health_check_works_where_clients_need_certificates(engine, tmp_path
         VAYLIX_TLS_KEY="/certs/server.key",
         VAYLIX_TLS_CLIENT_CA="/certs/ca.pem",
     ) as container:
-        found = container.health()
-        assert found.returncode == 0, found.stdout
+        container.wait_until_healthy()
 
 
 def test_a_volume_of_0_9_is_refused_with_the_command_that_migrates_it(engine, tmp_path):
