@@ -22,6 +22,7 @@ from vaylix_storage import Entry
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+    from pathlib import Path
 
     from support.postgres import Postgres
 
@@ -88,6 +89,29 @@ async def lost_writer(
             await asyncio.gather(call, return_exceptions=True)
 
 
+@asynccontextmanager
+async def slow_writer(
+    postgres: Postgres, url: str, directory: Path, timeout_ms: int
+) -> AsyncIterator[asyncio.Task]:
+    """Stall a large write of a live server during the block, and require it to succeed then."""
+    async with stalling_relay(postgres, url, "request") as (relayed, is_cut, is_resumed):
+        settings = Settings(
+            data_engine="postgres",
+            data_engine_url=relayed,
+            disable_auth=True,
+            replication_ack_timeout_ms=timeout_ms,
+        )
+        async with serve_in_memory(directory, settings) as server:
+            client = await server.handshake()
+            write = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
+            await is_cut.wait()
+            try:
+                yield write
+            finally:
+                is_resumed.set()
+            assert await write == vtp.Ok()
+
+
 @pytest.mark.parametrize(("direction", "seconds"), [("request", 5), ("reply", 5.5)])
 async def test_a_write_that_waits_for_a_lost_server_succeeds_and_so_do_the_others(
     postgres: Postgres, tmp_path, monkeypatch, direction: str, seconds: float
@@ -117,24 +141,10 @@ async def test_a_raised_timeout_gives_a_slow_transfer_that_much_more_time(
     monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 0)
     url = postgres.new_database()
     other = PostgresStore(url + "&options=-clock_timeout%3D1")
-    async with stalling_relay(postgres, url, "request") as (relayed, is_cut, is_resumed):
-        settings = Settings(
-            data_engine="postgres",
-            data_engine_url=relayed,
-            disable_auth=True,
-            replication_ack_timeout_ms=120_000,
-        )
-        async with serve_in_memory(tmp_path, settings) as server:
-            client = await server.handshake()
-            slow = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
-            await is_cut.wait()
-            try:
-                with pytest.raises(EngineUnavailableError, match="lock timeout"):
-                    await other.transact([KEY], lambda _: {KEY: None})
-                await other.tend()
-            finally:
-                is_resumed.set()
-            assert await slow == vtp.Ok()
+    async with slow_writer(postgres, url, tmp_path, timeout_ms=120_000):
+        with pytest.raises(EngineUnavailableError, match="lock timeout"):
+            await other.transact([KEY], lambda _: {KEY: None})
+        await other.tend()
     await other.close()
 
 
@@ -151,26 +161,12 @@ async def test_a_live_server_keeps_its_slow_transfer(
     monkeypatch.setattr(roster, "REPORT_SECONDS", 3600)
     url = postgres.new_database()
     other = PostgresStore(url + "&options=-clock_timeout%3D1")
-    async with stalling_relay(postgres, url, "request") as (relayed, is_cut, is_resumed):
-        settings = Settings(
-            data_engine="postgres",
-            data_engine_url=relayed,
-            disable_auth=True,
-            replication_ack_timeout_ms=12_000,
-        )
-        async with serve_in_memory(tmp_path, settings) as server:
-            client = await server.handshake()
-            slow = asyncio.create_task(client.ask(vtp.Set(KEY, bytes(250_000))))
-            await is_cut.wait()
-            try:
-                while not postgres.query(FINISHED_MAINTENANCE, url):
-                    assert not slow.done()
-                    await asyncio.sleep(0.05)
-                with pytest.raises(EngineUnavailableError, match="lock timeout"):
-                    await other.transact([KEY], lambda _: {KEY: None})
-            finally:
-                is_resumed.set()
-            assert await slow == vtp.Ok()
+    async with slow_writer(postgres, url, tmp_path, timeout_ms=12_000) as write:
+        while not postgres.query(FINISHED_MAINTENANCE, url):
+            assert not write.done()
+            await asyncio.sleep(0.05)
+        with pytest.raises(EngineUnavailableError, match="lock timeout"):
+            await other.transact([KEY], lambda _: {KEY: None})
     await other.close()
 
 
