@@ -1,14 +1,18 @@
 """The role of the URL: its password, and its privileges."""
 
 import os
+import re
+import secrets
 from dataclasses import replace
 
 import pytest
 
 import vaylix_protocol as vtp
+from vaylix_postgres import PostgresStore
 from vaylix_server import Settings
 from vaylix_server.errors import StartupError
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Entry
 
 pytestmark = pytest.mark.medium
 
@@ -47,6 +51,60 @@ async def test_only_a_server_with_its_own_password_serves_beside_unreadable_user
     async with serve_in_memory(tmp_path / "unshared", unshared) as server:
         client = await server.login(password="shared secret 123")
         assert await client.ask(GET) == vtp.Value(b"1")
+
+
+@pytest.mark.parametrize(
+    ("revoked", "notices_failover"),
+    [
+        ("pg_proc, pg_sequence, pg_stat_activity", True),
+        ("FUNCTION pg_terminate_backend, pg_try_advisory_xact_lock_shared(bigint)", True),
+        ("FUNCTION pg_get_functiondef, pg_relation_size(regclass)", True),
+        ("FUNCTION pg_is_in_recovery, pg_backend_pid", True),
+        ("FUNCTION pg_postmaster_start_time", False),
+        ("FUNCTION pg_stat_get_bgwriter_stat_reset_time", False),
+    ],
+)
+async def test_a_role_of_a_hardened_database_still_writes(postgres, revoked, notices_failover):
+    url, role = postgres.new_database(), f"modest_{secrets.token_hex(4)}"
+    owner = PostgresStore(url)
+    await owner.tend()
+    postgres.execute(
+        f"CREATE ROLE {role} LOGIN",
+        f"GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO {role}",
+        f"REVOKE ALL ON {revoked} FROM PUBLIC",
+        url=url,
+    )
+    recorded_start = "SELECT tended_at_ms FROM vaylix_care WHERE id = 2"
+    before = postgres.query(recorded_start, url)
+    store = PostgresStore(url.replace("user=vaylix", f"user={role}"))
+    await store.transact([b"k"], lambda _: {b"k": Entry(b"", 1, 1)})
+    assert await store.tend() == 1
+    assert (store.warning is None) == notices_failover
+    assert postgres.query(recorded_start, url) == before
+    await store.close()
+    await owner.close()
+
+
+async def test_a_role_without_the_start_time_creates_its_tables_and_gets_a_remedy(postgres):
+    url = postgres.new_database()
+    functions = "FUNCTION pg_postmaster_start_time, pg_stat_get_bgwriter_stat_reset_time"
+    postgres.execute(
+        "CREATE ROLE timeless LOGIN",
+        "GRANT ALL ON SCHEMA public TO timeless",
+        f"REVOKE ALL ON {functions} FROM PUBLIC",
+        url=url,
+    )
+
+    async def warning_after_write():
+        store = PostgresStore(url.replace("user=vaylix", "user=timeless"))
+        await store.transact([b"k"], lambda _: {b"k": Entry(b"", 1, 1)})
+        assert await store.tend() == 1
+        await store.close()
+        return store.warning
+
+    named = re.findall(r"pg_\w+", await warning_after_write())
+    postgres.execute(f"GRANT EXECUTE ON FUNCTION {', '.join(named)} TO timeless", url=url)
+    assert await warning_after_write() is None
 
 
 async def test_the_next_connection_takes_the_password_of_the_url_file(pair, tmp_path):

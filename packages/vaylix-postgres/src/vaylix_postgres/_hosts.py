@@ -48,7 +48,8 @@ async def connect(conninfo: str) -> Connection:
         failures, has_timed_out = [], False
         for host in hosts:
             try:
-                return await _open_unless(make_conninfo("", **host), *refusal, seconds)
+                connection = await _open_unless(make_conninfo("", **host), *refusal, seconds)
+                return connection or await Connection.open(conninfo)
             except psycopg.Error as error:
                 why = text_of(error)
             except TimeoutError:
@@ -60,15 +61,20 @@ async def connect(conninfo: str) -> Connection:
     raise psycopg.OperationalError("; ".join(failures))
 
 
-async def _open_unless(conninfo: str, query: bytes, why: str, seconds: int | None) -> Connection:
+async def _open_unless(
+    conninfo: str, query: bytes, why: str, seconds: int | None
+) -> Connection | None:
+    """Return None if the role may not run the query, which leaves the choice to libpq."""
     connection = await Connection.open(conninfo)
     try:
         async with asyncio.timeout(seconds):
-            (answer,) = await connection.run(Statement(query))
+            answer = await connection.run_if_allowed(Statement(query))
     except BaseException:
         await connection.close(cancels=False)
         raise
-    if answer.get_value(0, 0) == b"\x01":
-        await connection.close()
-        raise psycopg.OperationalError(f"connection failed: {why}")
-    return connection
+    if answer is not None and answer.get_value(0, 0) != b"\x01":
+        return connection
+    await connection.close()
+    if answer is None:
+        return None
+    raise psycopg.OperationalError(f"connection failed: {why}")

@@ -22,21 +22,22 @@ from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW, PASS_CLOCK
 _HAS_STANDBYS: Final = b"current_setting('synchronous_standby_names') <> ''"
 # The crash of a backend restarts all but the postmaster, and resets the statistics. The number is
 # negative, so that it cannot be mistaken for a time of maintenance.
-_START: Final = (
+START: Final = (
     b"""
 -(extract(epoch FROM greatest(pg_postmaster_start_time(),
     CASE WHEN %b THEN pg_stat_get_bgwriter_stat_reset_time() END)) * 1000000)::bigint"""
     % _HAS_STANDBYS
 )
+RECORDED_START: Final = b"coalesce((SELECT tended_at_ms FROM vaylix_care WHERE id = 2), 0)"
 _RECORD: Final = b"""
 INSERT INTO vaylix_care AS care VALUES (%d, %b)
 ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""
-_RECORD_START: Final = _RECORD % (2, _START) + b" WHERE care.tended_at_ms <> excluded.tended_at_ms"
+_RECORD_START: Final = _RECORD % (2, START) + b" WHERE care.tended_at_ms <> excluded.tended_at_ms"
 # Unused tables have no earlier commits or revisions. They stay empty until the first probe, so that
 # a dump or a subscription can fill them.
 _IS_USED: Final = b"EXISTS (SELECT FROM vaylix_care WHERE id = 1)"
 _RECORD_FIRST_START: Final = (
-    b"INSERT INTO vaylix_care SELECT 2, %b WHERE NOT %b ON CONFLICT DO NOTHING" % (_START, _IS_USED)
+    b"INSERT INTO vaylix_care SELECT 2, %b WHERE NOT %b ON CONFLICT DO NOTHING" % (START, _IS_USED)
 )
 
 # The last result is for `Connection.probed_start`.
@@ -55,5 +56,5 @@ NEEDS_PROBE: Final = Statement(
     b"""
 SELECT WHERE %b AND %b
     AND NOT EXISTS (SELECT FROM vaylix_care WHERE id = 2 AND tended_at_ms = %b)"""
-    % (_HAS_STANDBYS, _IS_USED, _START)
+    % (_HAS_STANDBYS, _IS_USED, START)
 )
