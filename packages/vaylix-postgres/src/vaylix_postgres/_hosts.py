@@ -24,7 +24,7 @@ from vaylix_postgres._url import setting_of
 _REFUSALS: Final = {
     "primary": (b"SELECT pg_is_in_recovery()", "server is in hot standby mode"),
     "read-write": (
-        b"SELECT current_setting('transaction_read_only') = 'on'",
+        b"SELECT current_setting('transaction_read_only', true) = 'on'",
         "session is read-only",
     ),
 }

@@ -11,7 +11,8 @@ The database does not show whether a transfer is slow or has stopped. So a serve
 timeout states in each statement how much longer its transfers may take. Each statement also names
 its server. A server runs its maintenance early during a slow write, on another connection. That
 shows that it is alive, and its transfer then gets its whole timeout. A pooler hides that
-connection, so a server behind one always asks for its whole timeout.
+connection, so a server behind one always asks for its whole timeout. If that server is lost, the
+writes that wait for it can time out once.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ LIMITS: Final = (
 )
 # In ms, as the URL, the role or the database sets it; 0 for no limit.
 CONFIGURED_TIMEOUT: Final = Statement(
-    b"SELECT (extract(epoch FROM current_setting('lock_timeout')::interval) * 1000)::bigint"
+    b"SELECT (extract(epoch FROM current_setting('lock_timeout', true)::interval) * 1000)::bigint"
 )
-IS_OTHER_BACKEND: Final = b"SELECT WHERE pg_backend_pid() <> %d"
+IS_BACKEND: Final = b"SELECT WHERE pg_backend_pid() = %d"
 # The statements of other programs have no mark, so the last condition is NULL for them.
 _END_STALLED: Final = b"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity AS stalled
@@ -54,9 +55,9 @@ WHERE datname = current_database() AND backend_xid IS NOT NULL
         ) THEN %g ELSE %g END"""
 
 
-def mark_for(name: bytes, timeout_seconds: float | None, *, is_pooled: bool) -> bytes:
+def mark_for(name: bytes, timeout_seconds: float, *, is_pooled: bool) -> bytes:
     """Return the `Connection.mark` of a server that waits so long for a call."""
-    further_seconds = max(0, (timeout_seconds or 0) - _USUAL_TIMEOUT_SECONDS)
+    further_seconds = max(0, timeout_seconds - _USUAL_TIMEOUT_SECONDS)
     if is_pooled:
         further_seconds += STALLED_SECONDS_IF_ALIVE - STALLED_SECONDS_FOR_WRITE
     return b"/* vaylix +%ds %b */ " % (math.ceil(further_seconds), name)

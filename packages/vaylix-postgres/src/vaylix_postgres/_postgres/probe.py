@@ -19,7 +19,7 @@ from typing import Final
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW, PASS_CLOCK
 
-_HAS_STANDBYS: Final = b"current_setting('synchronous_standby_names') <> ''"
+_HAS_STANDBYS: Final = b"current_setting('synchronous_standby_names', true) <> ''"
 # The crash of a backend restarts all but the postmaster, and resets the statistics. The number is
 # negative, so that it cannot be mistaken for a time of maintenance.
 START: Final = (

@@ -93,10 +93,14 @@ set_config('search_path', relnamespace::regnamespace::text, true)
 FROM pg_class WHERE oid = '{table}'::regclass"""
 
 # Without `pg_proc`, which some administrators hide.
-TRIGGER_KEEPS_KINDS: Final = b"""
+KIND_IN_TRIGGER: Final = b"strpos(pg_get_functiondef(tgfoid), 'kind_revision')"
+TRIGGER_KEEPS_KINDS: Final = (
+    b"""
 NOT EXISTS (SELECT FROM pg_trigger
             WHERE tgrelid = to_regclass('{table}') AND tgname = 'vaylix_revision'
-                AND strpos(pg_get_functiondef(tgfoid), 'kind_revision') = 0)"""
+                AND %b = 0)"""
+    % KIND_IN_TRIGGER
+)
 REPLACE_FUNCTION: Final = b"DO $$ BEGIN PERFORM %b; %b; END $$" % (USE_SCHEMA_OF_TABLE, _FUNCTION)
 
 # One statement, so that the exclusive lock is never held while the database waits for this server.

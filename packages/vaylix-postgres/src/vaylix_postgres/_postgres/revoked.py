@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._postgres.probe import RECORDED_START, START
+from vaylix_postgres._postgres.revisions import KIND_IN_TRIGGER
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+    from psycopg.pq.abc import PGresult
 
     from vaylix_postgres._connection import Connection
 
@@ -22,7 +25,9 @@ _SUBSTITUTES: Final = {
     START: RECORDED_START,
     b"pg_postmaster_start_time()": b"'epoch'::timestamptz",
     # The trigger then counts as upgraded.
-    b"pg_get_functiondef(tgfoid)": b"NULL::text",
+    KIND_IN_TRIGGER: b"NULL::int",
+    # The connection then counts as pooled, which ends no transfer early.
+    b"pg_backend_pid()": b"NULL::int",
 }
 WARNING: Final = (
     "the role cannot notice a failover of PostgreSQL, so confirmed writes can be lost and fencing "
@@ -31,17 +36,17 @@ WARNING: Final = (
 )
 
 
-async def find_substitutes(connection: Connection) -> dict[bytes, bytes]:
-    """Return `Connection.substitutes` for the role. The usual role needs one round trip."""
-    if await _may_evaluate(connection, _SUBSTITUTES):
-        return {}
-    return {
+async def set_substitutes(connection: Connection, first: Statement) -> PGresult:
+    """Set those that the role needs, and run a first statement; usually in one round trip."""
+    if (result := await connection.run_if_allowed(_check(_SUBSTITUTES), first)) is not None:
+        return result
+    connection.substitutes = {
         expression: substitute
         for expression, substitute in _SUBSTITUTES.items()
-        if not await _may_evaluate(connection, [expression])
+        if await connection.run_if_allowed(_check([expression])) is None
     }
+    return (await connection.run(first))[0]
 
 
-async def _may_evaluate(connection: Connection, expressions: Iterable[bytes]) -> bool:
-    check = Statement(b"SELECT %b FROM pg_trigger LIMIT 0" % b", ".join(expressions))
-    return await connection.run_if_allowed(check) is not None
+def _check(expressions: Iterable[bytes]) -> Statement:
+    return Statement(b"SELECT %b FROM pg_trigger LIMIT 0" % b", ".join(expressions))
