@@ -5,7 +5,7 @@ from contextlib import suppress
 from urllib.parse import quote
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
@@ -114,6 +114,7 @@ def test_a_damaged_request_is_parsed_or_refused(damage, step):
 
 @pytest.mark.medium
 @given(objects("Verb key Value FLAGS Index Session"), objects("TTL LockDelay name Behavior Checks"))
+@example({}, {"LockDelay": 10**400})
 def test_any_json_is_accepted_within_bounds_or_refused(operands, fields):
     with suppress(HttpError):
         (found,) = operations_of(json.dumps([{"KV": {"Verb": "set"} | operands}]).encode())

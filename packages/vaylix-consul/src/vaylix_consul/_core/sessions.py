@@ -96,7 +96,8 @@ class _Wanted(msgspec.Struct, frozen=True):
     node: _Name = ""
     ttl: str = ""
     behavior: str = ""
-    lockdelay: str | float = "15s"
+    # msgspec 0.19 raises SystemError if it converts a huge integer to a float.
+    lockdelay: str | int | float = "15s"
     checks: tuple[str, ...] = ()
     nodechecks: tuple[str, ...] = ()
     servicechecks: tuple[object, ...] = ()
@@ -149,7 +150,7 @@ def _delay_ms(given: str | float) -> int:
         delay_ms = duration_ms(given)
     else:
         # Small numbers are seconds, and others nanoseconds.
-        delay_ms = given * 1000 if given < 1000 else given / 10**6
+        delay_ms = given * 1000 if given < 1000 else given // 10**6
     if delay_ms is None:
         raise bad_body("LockDelay must be a duration such as 15s")
     return int(max(0, min(delay_ms, DELAY_MS_MAX)))
