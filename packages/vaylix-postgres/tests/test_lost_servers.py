@@ -151,40 +151,27 @@ async def test_a_raised_timeout_gives_a_slow_transfer_that_much_more_time(
     await other.close()
 
 
+@pytest.mark.parametrize(
+    ("is_pooler", "seconds"), [(False, 12), (True, 120)], ids=["direct", "behind a pooler"]
+)
 async def test_a_live_server_keeps_its_slow_transfer(
-    postgres: Postgres, tmp_path, monkeypatch
+    postgres: Postgres, tmp_path, monkeypatch, is_pooler: bool, seconds: int
 ) -> None:
     monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 0)
     monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_SWEEP", 3600)
     monkeypatch.setattr(locks, "STALLED_SECONDS_IF_ALIVE", 3600)
-    # The timeout of 12 s extends no limit, and only the slow write starts a maintenance.
-    monkeypatch.setattr(locks, "_USUAL_TIMEOUT_SECONDS", 12)
+    # The timeout extends no limit. Only the slow write starts a maintenance, after a quarter of it.
+    monkeypatch.setattr(locks, "_USUAL_TIMEOUT_SECONDS", seconds)
     monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 3600)
     monkeypatch.setattr(lifecycle, "RETRY_SECONDS", 3600)
     monkeypatch.setattr(roster, "REPORT_SECONDS", 3600)
     url = postgres.new_database()
     other = PostgresStore(url + "&options=-clock_timeout%3D1")
-    async with slow_writer(postgres, url, tmp_path, timeout_ms=12_000) as write:
-        while not postgres.query(FINISHED_MAINTENANCE, url):
+    async with slow_writer(postgres, url, tmp_path, seconds * 1000, is_pooler=is_pooler) as write:
+        # A pooler would hide the maintenance, so that transfer must survive without one.
+        while not (is_pooler or postgres.query(FINISHED_MAINTENANCE, url)):
             assert not write.done()
             await asyncio.sleep(0.05)
-        with pytest.raises(EngineUnavailableError, match="lock timeout"):
-            await other.transact([KEY], lambda _: {KEY: None})
-    await other.close()
-
-
-async def test_a_server_behind_a_pooler_keeps_its_slow_transfer(
-    postgres: Postgres, tmp_path, monkeypatch
-) -> None:
-    monkeypatch.setattr(locks, "STALLED_SECONDS_FOR_WRITE", 0)
-    monkeypatch.setattr(locks, "STALLED_SECONDS_IF_ALIVE", 3600)
-    # The timeout extends no limit, and no other connection shows that the server is alive.
-    monkeypatch.setattr(locks, "_USUAL_TIMEOUT_SECONDS", 120)
-    monkeypatch.setattr(lifecycle, "MAINTAIN_SECONDS", 3600)
-    monkeypatch.setattr(roster, "REPORT_SECONDS", 3600)
-    url = postgres.new_database()
-    other = PostgresStore(url + "&options=-clock_timeout%3D1")
-    async with slow_writer(postgres, url, tmp_path, timeout_ms=120_000, is_pooler=True):
         with pytest.raises(EngineUnavailableError, match="lock timeout"):
             await other.transact([KEY], lambda _: {KEY: None})
     await other.close()
