@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import secrets
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -152,3 +154,44 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_two(
     assert counts == [1, 1, 2, 2]
     begin = b"BEGIN ISOLATION LEVEL SERIALIZABLE"
     assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin, begin]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "change",
+    [
+        "SELECT",
+        "DROP TABLE vaylix_servers",
+        "DROP TABLE vaylix_servers, vaylix_shared",
+        "REVOKE ALL ON FUNCTION pg_postmaster_start_time, pg_backend_pid FROM PUBLIC",
+    ],
+    ids=["current tables", "tables of 0.13", "tables of 0.12", "hardened role"],
+)
+async def test_a_new_connection_needs_no_more_round_trips_than_in_0_13(postgres, change):
+    """They share one timeout with the call, so more would exclude a distant database."""
+    role = f"distant_{secrets.token_hex(4)}"
+    async with proxy_for(postgres) as proxy:
+        owner = PostgresStore(proxy.url)
+        await owner.tend()
+        await owner.close()
+        postgres.execute(
+            f"CREATE ROLE {role} LOGIN",
+            f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}",
+            f"GRANT ALL ON vaylix_revisions TO {role}",
+            change,
+            url=re.sub("host=[^&]*", f"host={postgres.home}", proxy.url),
+        )
+        store = PostgresStore(proxy.url.replace("user=vaylix", f"user={role}"))
+        await store.tend()
+        counts = []
+        for call in (
+            store.read([b"a"]),
+            store.transact([b"a"], lambda _: {b"a": Entry(b"1", 1, 0)}),
+            store.tend(),
+        ):
+            await store.close()
+            proxy.round_trips = 0
+            await call
+            counts.append(proxy.round_trips)
+        await store.close()
+    assert counts == [3, 5, 4]

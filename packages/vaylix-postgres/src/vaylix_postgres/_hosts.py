@@ -20,6 +20,8 @@ from psycopg.conninfo import (
 from vaylix_postgres._connection import Connection, Statement, text_of
 from vaylix_postgres._url import setting_of
 
+# Prefetched with the role of a host, since each new connection asks for it next.
+VERSION: Final = Statement(b"SELECT version()")
 # By `target_session_attrs`: the query that finds a host unsuitable, and libpq's text for that.
 _REFUSALS: Final = {
     "primary": (b"SELECT pg_is_in_recovery()", "server is in hot standby mode"),
@@ -68,6 +70,7 @@ async def _open_unless(
     connection = await Connection.open(conninfo)
     try:
         async with asyncio.timeout(seconds):
+            await connection.prefetch(VERSION, Statement(query))
             answer = await connection.run_if_allowed(Statement(query))
     except BaseException:
         await connection.close(cancels=False)

@@ -26,11 +26,15 @@ def creation_statements(upgrades: Iterable[Upgrade]) -> list[bytes]:
     ]
 
 
+def features_query(dialect: Dialect) -> Statement:
+    """Return the query whose columns say which steps are complete."""
+    return dialect.statement(b"SELECT " + b", ".join(each.is_done for each in dialect.upgrades))
+
+
 async def missing_features(connection: Connection, dialect: Dialect) -> frozenset[str]:
     """Return the features whose steps are not complete."""
     upgrades = dialect.upgrades
-    query = b"SELECT " + b", ".join(each.is_done for each in upgrades)
-    (done,) = await connection.run(dialect.statement(query))
+    (done,) = await connection.run(features_query(dialect))
     return frozenset(
         each.feature for column, each in enumerate(upgrades) if done.get_value(0, column) != b"\x01"
     )

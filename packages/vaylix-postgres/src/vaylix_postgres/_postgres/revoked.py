@@ -13,10 +13,6 @@ from vaylix_postgres._postgres.probe import RECORDED_START, START
 from vaylix_postgres._postgres.revisions import KIND_IN_TRIGGER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from psycopg.pq.abc import PGresult
-
     from vaylix_postgres._connection import Connection
 
 # In the order of their application: the first expression contains the second.
@@ -36,17 +32,19 @@ WARNING: Final = (
 )
 
 
-async def set_substitutes(connection: Connection, first: Statement) -> PGresult:
-    """Set those that the role needs, and run a first statement; usually in one round trip."""
-    if (result := await connection.run_if_allowed(_check(_SUBSTITUTES), first)) is not None:
-        return result
-    connection.substitutes = {
-        expression: substitute
-        for expression, substitute in _SUBSTITUTES.items()
-        if await connection.run_if_allowed(_check([expression])) is None
+def checks_for(connection: Connection) -> dict[bytes, Statement]:
+    """Return a check of the privilege for each expression that has no substitute yet."""
+    return {
+        expression: Statement(b"SELECT %b FROM pg_trigger LIMIT 0" % expression)
+        for expression in _SUBSTITUTES
+        if expression not in connection.substitutes
     }
-    return (await connection.run(first))[0]
 
 
-def _check(expressions: Iterable[bytes]) -> Statement:
-    return Statement(b"SELECT %b FROM pg_trigger LIMIT 0" % b", ".join(expressions))
+async def add_substitutes(connection: Connection) -> None:
+    """Add those that the role needs."""
+    connection.substitutes |= {
+        expression: _SUBSTITUTES[expression]
+        for expression, check in checks_for(connection).items()
+        if await connection.run_if_allowed(check) is None
+    }
