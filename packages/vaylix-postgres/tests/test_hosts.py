@@ -36,6 +36,16 @@ async def test_a_standby_that_comes_first_is_skipped_unless_the_url_says_otherwi
         await PostgresStore(standby.url("postgres") + "&target_session_attrs=any").read([b"a"])
 
 
+@pytest.mark.medium
+async def test_a_role_that_may_not_ask_for_the_role_of_a_host_still_refuses_a_standby(pair) -> None:
+    revoke = "REVOKE ALL ON FUNCTION pg_is_in_recovery FROM PUBLIC"
+    pair.primary.execute("CREATE ROLE incurious LOGIN", revoke)
+    pair.await_replay()
+    url = pair.standby.url("postgres").replace("user=vaylix", "user=incurious")
+    with pytest.raises(EngineUnavailableError, match="hot standby"):
+        await PostgresStore(url).read([b"a"])
+
+
 async def test_a_read_only_primary_serves_reads_only_if_it_is_the_only_host(
     postgres: Postgres,
 ) -> None:

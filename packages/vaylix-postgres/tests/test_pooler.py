@@ -163,7 +163,10 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_two(
         "SELECT",
         "DROP TABLE vaylix_servers",
         "DROP TABLE vaylix_servers, vaylix_shared",
-        "REVOKE ALL ON FUNCTION pg_postmaster_start_time, pg_backend_pid FROM PUBLIC",
+        """REVOKE ALL ON pg_sequence, pg_stat_activity FROM PUBLIC;
+        REVOKE ALL ON FUNCTION pg_postmaster_start_time, pg_backend_pid, pg_is_in_recovery,
+            pg_get_functiondef, pg_try_advisory_xact_lock_shared(bigint),
+            pg_relation_size(regclass) FROM PUBLIC""",
     ],
     ids=["current tables", "tables of 0.13", "tables of 0.12", "hardened role"],
 )
@@ -182,7 +185,6 @@ async def test_a_new_connection_needs_no_more_round_trips_than_in_0_13(postgres,
             url=re.sub("host=[^&]*", f"host={postgres.home}", proxy.url),
         )
         store = PostgresStore(proxy.url.replace("user=vaylix", f"user={role}"))
-        await store.tend()
         counts = []
         for call in (
             store.read([b"a"]),

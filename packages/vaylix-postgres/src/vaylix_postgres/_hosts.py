@@ -7,7 +7,7 @@ connection for ever: also when its database is gone, or was promoted since.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from typing import Final, NamedTuple
 
 import psycopg
 from psycopg.conninfo import (
@@ -20,13 +20,26 @@ from psycopg.conninfo import (
 from vaylix_postgres._connection import Connection, Statement, text_of
 from vaylix_postgres._url import setting_of
 
-# Prefetched with the role of a host, since each new connection asks for it next.
-VERSION: Final = Statement(b"SELECT version()")
-# By `target_session_attrs`: the query that finds a host unsuitable, and libpq's text for that.
+
+class _Refusal(NamedTuple):
+    # Finds a host unsuitable.
+    query: Statement
+    # What libpq goes by instead, for a role that may not run the query.
+    settings: tuple[bytes, ...]
+    # The text of libpq.
+    why: str
+
+
+# By `target_session_attrs`.
 _REFUSALS: Final = {
-    "primary": (b"SELECT pg_is_in_recovery()", "server is in hot standby mode"),
-    "read-write": (
-        b"SELECT current_setting('transaction_read_only', true) = 'on'",
+    "primary": _Refusal(
+        Statement(b"SELECT pg_is_in_recovery()"),
+        (b"in_hot_standby",),
+        "server is in hot standby mode",
+    ),
+    "read-write": _Refusal(
+        Statement(b"SELECT current_setting('transaction_read_only', true) = 'on'"),
+        (b"in_hot_standby", b"default_transaction_read_only"),
         "session is read-only",
     ),
 }
@@ -35,13 +48,13 @@ _REFUSALS: Final = {
 _ROUNDS_MAX: Final = 60
 
 
-async def connect(conninfo: str) -> Connection:
-    """Connect to the first suitable host."""
+async def connect(conninfo: str, first: tuple[Statement, ...]) -> Connection:
+    """Connect to the first suitable host, and prefetch `first` with the question for its role."""
     given = conninfo_to_dict(conninfo)
     refusal = _REFUSALS.get(setting_of(given, "target_session_attrs"))
     # Only libpq knows the hosts of a service file.
     if refusal is None or setting_of(given, "service"):
-        return await Connection.open(conninfo)
+        return await _open(conninfo, first, None, None)
     hosts = await conninfo_attempts_async({**given, "target_session_attrs": "any"})
     # A busy pooler may take longer, which matters only if there is another host to try.
     seconds = timeout_from_conninfo(given) if len(hosts) > 1 else None
@@ -50,8 +63,7 @@ async def connect(conninfo: str) -> Connection:
         failures, has_timed_out = [], False
         for host in hosts:
             try:
-                connection = await _open_unless(make_conninfo("", **host), *refusal, seconds)
-                return connection or await Connection.open(conninfo)
+                return await _open(make_conninfo("", **host), first, refusal, seconds)
             except psycopg.Error as error:
                 why = text_of(error)
             except TimeoutError:
@@ -63,21 +75,25 @@ async def connect(conninfo: str) -> Connection:
     raise psycopg.OperationalError("; ".join(failures))
 
 
-async def _open_unless(
-    conninfo: str, query: bytes, why: str, seconds: int | None
-) -> Connection | None:
-    """Return None if the role may not run the query, which leaves the choice to libpq."""
+async def _open(
+    conninfo: str, first: tuple[Statement, ...], refusal: _Refusal | None, seconds: int | None
+) -> Connection:
     connection = await Connection.open(conninfo)
     try:
         async with asyncio.timeout(seconds):
-            await connection.prefetch(VERSION, Statement(query))
-            answer = await connection.run_if_allowed(Statement(query))
+            await connection.prefetch(*first, *([refusal.query] if refusal else []))
+            if refusal is not None:
+                await _require_suitable(connection, refusal)
     except BaseException:
         await connection.close(cancels=False)
         raise
-    if answer is not None and answer.get_value(0, 0) != b"\x01":
-        return connection
-    await connection.close()
-    if answer is None:
-        return None
-    raise psycopg.OperationalError(f"connection failed: {why}")
+    return connection
+
+
+async def _require_suitable(connection: Connection, refusal: _Refusal) -> None:
+    if (answer := await connection.run_if_allowed(refusal.query)) is None:
+        is_refused = any(map(connection.has_reported, refusal.settings))
+    else:
+        is_refused = answer.get_value(0, 0) == b"\x01"
+    if is_refused:
+        raise psycopg.OperationalError(f"connection failed: {refusal.why}")

@@ -41,6 +41,7 @@ LIMITS: Final = (
 CONFIGURED_TIMEOUT: Final = Statement(
     b"SELECT (extract(epoch FROM current_setting('lock_timeout', true)::interval) * 1000)::bigint"
 )
+IS_BACKEND: Final = b"SELECT WHERE pg_backend_pid() = %d"
 # The statements of other programs have no mark, so the last condition is NULL for them.
 _END_STALLED: Final = b"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity AS stalled
@@ -60,11 +61,6 @@ def mark_for(name: bytes, timeout_seconds: float, *, is_pooled: bool) -> bytes:
     if is_pooled:
         further_seconds += STALLED_SECONDS_IF_ALIVE - STALLED_SECONDS_FOR_WRITE
     return b"/* vaylix +%ds %b */ " % (math.ceil(further_seconds), name)
-
-
-def same_backend_query(connection: Connection) -> Statement:
-    """Return the query that finds a row unless the connection leads through a pooler."""
-    return Statement(b"SELECT WHERE pg_backend_pid() = %d" % connection.reported_process_id)
 
 
 def end_stalled_statement(seconds: float) -> Statement:
