@@ -352,12 +352,16 @@ async def test_gets_behind_a_slow_write_are_bounded_and_keep_their_order(tmp_pat
             for number, command in enumerate(commands)
         ]
         client.send_bytes(b"".join(stream))
-        while not server.server.services.write_path.in_flight_count:
-            await asyncio.sleep(0)
         (session,) = server.server.services.clients.values()
         assert isinstance(session, Session)
-        assert SESSION_WEIGHT_MAX <= session.replies.weight < SESSION_WEIGHT_MAX + VALUE_WEIGHT
+        # On a busy machine, the session needs several turns to reach its bound.
+        while session.replies.weight < SESSION_WEIGHT_MAX:
+            await asyncio.sleep(0)
+        while not server.server.services.write_path.in_flight_count:
+            await asyncio.sleep(0)
+        weight = session.replies.weight
         backend.log.go_on.set()
+        assert weight < SESSION_WEIGHT_MAX + VALUE_WEIGHT
         assert await client.receive() == Ok()
         for number in range(1_000):
             value = number % 11
