@@ -15,6 +15,7 @@ RELEASES = Path(__file__).parent / "releases"
 # Keys were written to expire in a century.
 TTL_SECONDS_MIN = 50 * 365 * 24 * 3600
 # Other connections get no value of a hash.
+ORDERED_FIELDS_MAX = 128
 WITH_KINDS = vtp.ConnectionSettings(capabilities=vtp.Capabilities.ALL | vtp.Capabilities.KINDS)
 
 
@@ -95,7 +96,10 @@ class Contents:
         for key, fields in self.hashes.items():
             (item,) = (await client.ask(vtp.Read((key,)))).items
             assert item.kind == KIND, key
-            assert list(decode_hash(item.value).items()) == list(fields.items()), key
+            found = decode_hash(item.value)
+            assert found == fields, key
+            # A larger hash has the order of its pages, which an import divides anew.
+            assert len(fields) > ORDERED_FIELDS_MAX or list(found) == list(fields), key
 
     async def check_exact_expiry(self, client: WireClient) -> None:
         """Records before 097d748 lack these times."""
