@@ -156,10 +156,30 @@ def test_what_is_not_known_to_be_committed_is_restored_only_when_asked_for() -> 
     assert (window.latest, window.unconfirmed) == (5, 0)
 
 
-def noop(index: int) -> Batch:
+def noop(index: int, term: int = 0, kind: BatchKind = BatchKind.NOOP) -> Batch:
     return Batch.create(
-        first_index=index, count=1, term=0, kind=BatchKind.NOOP, timestamp_ms=10**6, payload=b""
+        first_index=index, count=1, term=term, kind=kind, timestamp_ms=10**6, payload=b""
     )
+
+
+def test_the_entries_of_a_former_member_are_committed_until_the_next_election() -> None:
+    vfs = MemoryVfs()
+    unconfirmed_history(vfs)
+
+    def reach_after(batches: list[Batch], hard_state: HardState | None = None) -> tuple[int, int]:
+        engine = open_engine(vfs)
+        engine.log.append(batches, hard_state)
+        engine.close()
+        window = reach_of(inspect(SOURCE, vfs=vfs, provider=provider_of(vfs, SOURCE)))
+        return window.latest, window.unconfirmed
+
+    # A recovery, and a write of the standalone server.
+    reach_after([noop(5, 1, BatchKind.CONFIGURATION)], HardState(term=1, commit=3))
+    assert reach_after([noop(6, 1)]) == (6, 0)
+    # An election, and a change of the members within its term.
+    elected = [noop(7, 2), noop(8, 2, BatchKind.CONFIGURATION)]
+    assert reach_after(elected, HardState(term=2, commit=6)) == (6, 2)
+    assert reach_after([noop(9, 2, BatchKind.CONFIGURATION)]) == (6, 3)
 
 
 # Holes and damage

@@ -133,7 +133,8 @@ class Branches:
     def _has_source(self, log: PastLog) -> bool:
         """Return whether a log has the source's last committed entry, or follows it after a gap."""
         source, snapshots = self._source, self._pool.own_snapshots
-        index = min(source.commit, source.last_index) if source.configuration else source.last_index
+        commit, last = source.commit, source.last_index
+        index = last if commit is None else min(commit, last)
         time_ms = source.time_of(index)
         if snapshots and (time_ms is None or snapshots[-1].index > index):
             index, time_ms = snapshots[-1].index, snapshots[-1].timestamp_ms

@@ -43,16 +43,17 @@ class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
 class PastLog:
     """The segments of a lineage that can be read, oldest first.
 
-    `configuration` says that an entry has changed the membership, `commit` what the newest hard
-    state says. `problems` are damages of the archive. `times` are those of some entries, by index.
+    `problems` are damages of the archive. `times` are those of some entries, by index.
     `unread_end` is the last segment if its key is missing.
     """
 
     def __init__(self, reader: SegmentReader, links: Sequence[Link]) -> None:
         self.segments: list[PastSegment] = []
         self.problems: list[str] = []
-        self.configuration = False
-        self.commit = 0
+        self._has_configuration = False
+        self._forced_term: int | None = None
+        self._last_term: int | None = None
+        self._commit = 0
         self.times: dict[int, int] = {}
         self.unread_end: SegmentFile | None = None
         self._reader = reader
@@ -158,11 +159,22 @@ class PastLog:
             if runs[run_index] == run:
                 yield part, source
 
+    @property
+    def commit(self) -> int | None:
+        """The commit index of the newest hard state; None if each durable entry is committed.
+
+        That holds for a standalone server, also for a former member: it keeps the forced term.
+        """
+        is_replicated = self._has_configuration and self._last_term != self._forced_term
+        return self._commit if is_replicated else None
+
     def _add(self, link: Link, *, follows: bool) -> None:
         content, header = self._reader.content(link), link.file.header
         self.problems += content.problems
-        self.configuration |= content.configuration
-        self.commit = self.commit if content.commit is None else content.commit
+        self._has_configuration |= content.configuration
+        self._forced_term = content.forced_term or self._forced_term
+        self._last_term = self._last_term if content.last_term is None else content.last_term
+        self._commit = self._commit if content.commit is None else content.commit
         self.times |= content.times
         self._sources.append(link)
         self.segments.append(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from vaylix_storage.errors import CorruptionError
@@ -46,11 +47,17 @@ class Link(NamedTuple):
 
 @dataclass
 class SegmentContent:
-    """What was found in a segment. `times` are those of its first, last and wanted entries."""
+    """What was found in a segment. `times` are those of its first, last and wanted entries.
+
+    `forced_term` is the last term that began with a configuration instead of an election, as in a
+    recovery. `last_term` is that of the last entry.
+    """
 
     last_index: int
     size_bytes: int = 0
     configuration: bool = False
+    forced_term: int | None = None
+    last_term: int | None = None
     commit: int | None = None
     times: dict[int, int] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -86,19 +93,23 @@ class SegmentReader:
         file, scanner, wanted = link.file, _scanner(link), self._wanted
         content = SegmentContent(file.header.first_index - 1)
         position = bisect_left(wanted, file.header.first_index)
-        last_ms = None
+        last_ms, known_term = None, inf
         try:
             for body in self.bodies(link, scanner):
                 for batch in body.batches:
                     if last_ms is None:
                         content.times[batch.first_index] = batch.timestamp_ms
                     last_ms = batch.timestamp_ms
-                    content.configuration |= batch.kind == BatchKind.CONFIGURATION
+                    is_configuration = batch.kind == BatchKind.CONFIGURATION
+                    content.configuration |= is_configuration
+                    if is_configuration and batch.term > known_term:
+                        content.forced_term = batch.term
+                    content.last_term = known_term = batch.term
                     end = bisect_right(wanted, batch.last_index, position)
                     content.times.update(dict.fromkeys(wanted[position:end], last_ms))
                     position = end
                 if body.hard_state is not None:
-                    content.commit = body.hard_state.commit
+                    content.commit, known_term = body.hard_state.commit, body.hard_state.term
         except CorruptionError as error:
             if file.period is None:
                 raise

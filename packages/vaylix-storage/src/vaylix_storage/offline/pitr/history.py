@@ -99,7 +99,7 @@ class History:
     @property
     def committed_index(self) -> int:
         """The last entry that is known to be committed."""
-        if not self._log.configuration:
+        if self._log.commit is None:
             return self.last_index
         return min(max(self._log.commit, self._last_in_snapshots), self.last_index)
 
