@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 
-from support.local_cluster import LocalCluster, until
-from vaylix_protocol import Get, Incr, Integer, Ok, Set
+import pytest
+
+from support.local_cluster import LocalCluster, stop_all, until
+from vaylix_protocol import ErrorCode, Get, Incr, Integer, Ok, Set
 
 
 async def test_a_stopping_leader_hands_over_before_it_waits_for_its_clients(tmp_path) -> None:
@@ -33,3 +35,24 @@ async def test_a_stopping_leader_hands_over_before_it_waits_for_its_clients(tmp_
             slow.transport.abort()
             await stopping
             await leader.stop()
+
+
+@pytest.mark.medium
+async def test_a_write_without_a_majority_does_not_hold_up_the_stop(tmp_path) -> None:
+    settings = {"stop_timeout_seconds": 1, "replication_ack_timeout_ms": 3_600_000}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, *others = await cluster.roles()
+        client, log = await leader.connect(), leader.server._composition.storage.log
+        await stop_all(others)
+        logged = log.last_index
+        client.send(Set(b"key", b"value"))
+
+        async def is_logged() -> bool:
+            return log.last_index > logged
+
+        await until(is_logged)
+        await leader.server.stop()
+        reply = await client.receive()
+        await leader.stop()
+        assert reply.code == ErrorCode.ACK_TIMEOUT.code
+        assert not leader.server.has_failed

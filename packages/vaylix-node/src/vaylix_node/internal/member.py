@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.members.addresses import Addresses
@@ -170,13 +171,13 @@ class Member(Observer):
         """Hand leadership over, and go on as a follower. May be cancelled."""
         await self._leadership.step_down()
 
-    async def stop(self) -> None:
+    async def stop(self, handover_seconds: float = inf) -> None:
         """Hand leadership over, and close all connections to peers. The driver still runs."""
         self._bootstrap.stop()
         self.identity.stop()
         self._addresses.stop()
         self.joins.stop()
-        await self._leadership.step_down()
+        await self._leadership.step_down(handover_seconds)
         await self.peers.close()
         await self._commits.flush()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.links import BACKOFF_SECONDS_MAX
@@ -80,7 +81,7 @@ class Leadership:
         else:
             self._events.inform(f"transferring leadership to {name} at its request")
 
-    async def step_down(self) -> None:
+    async def step_down(self, timeout_seconds: float = inf) -> None:
         """Hand leadership over, so that no client waits for an election.
 
         Returns when the next leader is known, or the transfer has failed. A call that follows a
@@ -92,7 +93,7 @@ class Leadership:
         if raft is None or not status.is_leader:
             return
         successor = raft.transferee or transfer_to_best(self._driver, find_link)
-        deadline = now() + self._election_seconds
+        deadline = now() + min(self._election_seconds, timeout_seconds)
         # When a whole cluster stops, the successor may end first.
         while successor and find_link(successor) and now() < deadline:
             if not self._is_handing_over():
