@@ -3,7 +3,10 @@
 One MessagePack array, sorted, so that equal states have equal bytes:
 
     [revision, managed admin or nil, [[user, password hash, [role ...], disabled] ...],
-     [[role, [[permission, pattern] ...]] ...], cluster secret if there is one]
+     [[role, [[permission, pattern] ...]] ...], cluster secret, configured hash]
+
+The last field is the hash that a configuration gave the managed admin, and is left out while that
+is still its password. An empty cluster secret at the end is left out, too.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ class _Section(msgspec.Struct, frozen=True, array_like=True):
     users: list[_UserRow]
     roles: list[_RoleRow]
     cluster_secret: bytes = b""
+    configured_hash: str | None = None
 
 
 _DECODE_SECTION: Final = msgspec.msgpack.Decoder(_Section).decode
@@ -50,8 +54,11 @@ def encode_access_state(state: AccessState) -> bytes:
         _RoleRow(name, [(grant.permission, grant.pattern) for grant in sorted(role.grants)])
         for name, role in sorted(state.roles.items())
     ]
-    secret = [state.cluster_secret] if state.cluster_secret else []
-    return msgspec.msgpack.encode([state.revision, state.managed_admin, users, roles, *secret])
+    rest: list[bytes | str] = [state.cluster_secret] if state.cluster_secret else []
+    configured = state.configured_admins
+    if configured and configured[-1].password_hash != state.managed_hash:
+        rest = [state.cluster_secret, configured[-1].password_hash]
+    return msgspec.msgpack.encode([state.revision, state.managed_admin, users, roles, *rest])
 
 
 def decode_access_state(section: bytes) -> AccessState:
@@ -69,4 +76,5 @@ def decode_access_state(section: bytes) -> AccessState:
         managed_admin=content.managed_admin,
         revision=content.revision,
         cluster_secret=content.cluster_secret,
+        configured_hash=content.configured_hash,
     )

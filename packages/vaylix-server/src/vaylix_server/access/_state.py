@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 _DEFAULT_ADMIN = "vaylix"
 _RECENT_RIGHTS_MAX = 16
+CONFIGURED_ADMINS_MAX = 16
 
 
 class AccessState:
@@ -43,10 +44,17 @@ class AccessState:
         managed_admin: str | None = None,
         revision: int = 0,
         cluster_secret: bytes = b"",
+        configured_hash: str | None = None,
     ) -> None:
         self._users = dict(users or {})
         self._roles = dict(roles or {})
         self._managed_admin = managed_admin
+        # The latest credentials that a configuration has set, oldest first, whatever has changed
+        # since. Nodes may differ in them, since a snapshot has only the last: no entry reads them.
+        self.configured_admins: deque[ReconcileAdmin] = deque(maxlen=CONFIGURED_ADMINS_MAX)
+        if managed_admin is not None:
+            phc = configured_hash or self.managed_hash
+            self.configured_admins.append(ReconcileAdmin(managed_admin, phc))
         self.revision = revision
         # Authenticates other nodes; see `cluster.members.secret`. No revision counts it.
         self.cluster_secret = cluster_secret
@@ -80,6 +88,12 @@ class AccessState:
     def managed_admin(self) -> str | None:
         """The user that the configuration manages, None before the first entry."""
         return self._managed_admin
+
+    @property
+    def managed_hash(self) -> str:
+        """The present password hash of `managed_admin`; empty if there is no such user."""
+        user = None if self._managed_admin is None else self._users.get(self._managed_admin)
+        return "" if user is None else user.password_hash
 
     def user(self, username: str) -> User | None:
         """Return the user of that name, None when there is none."""
@@ -148,6 +162,7 @@ class AccessState:
                 self._created_at[name] = other.revision
         self._users, self._roles = dict(other.users), dict(other.roles)
         self._managed_admin = other.managed_admin
+        self.configured_admins += other.configured_admins
         self.revision = other.revision
         self.cluster_secret = other.cluster_secret
 
@@ -160,6 +175,7 @@ class AccessState:
         }
         self._users, self._roles = dict(other.users), dict(other.roles)
         self._managed_admin = other.managed_admin
+        self.configured_admins += other.configured_admins
 
     def rights_now(self, principal: Principal) -> Rights | ErrorReply:
         """Return what the principal of a logged command may do by now; "" may do everything."""
@@ -186,6 +202,7 @@ class AccessState:
             if retired is not None and retired != command.username:
                 self._drop_if_admin(retired)
         self._managed_admin = command.username
+        self.configured_admins.append(command)
 
     def _drop_if_admin(self, username: str) -> None:
         user = self._users.get(username)
