@@ -36,6 +36,8 @@ class Maintenance:
         # None while that scope is off.
         self.node_reason: str | None = None
         self.cluster_reason: str | None = None
+        # Whether the node leads since an election during its maintenance, other than by PROMOTE.
+        self.was_elected = False
         # The reasons of the commands that are about to log cluster maintenance.
         self._announced: list[str] = []
         # One change at a time, so that the file and `node_reason` agree.
@@ -77,7 +79,7 @@ class Maintenance:
         async with self._lock:
             problem = await self._change_file(None)
             if problem is None:
-                self.node_reason = None
+                self.node_reason, self.was_elected = None, False
                 self._update()
             return problem
 

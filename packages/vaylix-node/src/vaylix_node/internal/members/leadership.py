@@ -30,18 +30,18 @@ _ONLY_VOTER_LISTEN_MS: Final = 1000 * BACKOFF_SECONDS_MAX + 100
 _HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
-def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
+def transfer_to_best(
+    driver: Driver, has_link: Callable[[str], object] = bool, *, needs_ready: bool = False
+) -> str | None:
     """Transfer leadership to the most up-to-date fit voter; return its name if that has begun.
 
-    A voter that answers and is ready comes before all others.
+    A voter that answers and is ready comes before all others. With `needs_ready`, no other will do.
     """
     status = driver.status.raft
     if status is None or not driver.status.is_active_leader:
         return None
     fit = set(status.configuration.voters) - driver.unfit_leaders
     voters = [peer for peer in status.peers if peer.node_id in fit and has_link(peer.node_id)]
-    if not voters:
-        return None
     ready = [
         peer
         for peer in voters
@@ -49,6 +49,8 @@ def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -
         if peer.match and peer.contact_ticks < driver.status.election_ticks_min
         if peer.node_id not in driver.unready_members
     ]
+    if not (ready if needs_ready else voters):
+        return None
     successor = max(ready or voters, key=lambda peer: (peer.match, -peer.contact_ticks))
     with suppress(RefusedError):
         driver.transfer_to(successor.node_id)
