@@ -3,9 +3,10 @@
 import pytest
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster
+from support.local_cluster import LocalCluster, lose_messages
 from support.nodes import until
 from support.remedies import send
+from vaylix_replication.messages import TimeoutNow
 
 pytestmark = pytest.mark.medium
 
@@ -44,3 +45,19 @@ async def test_a_paused_voter_takes_over_if_the_other_is_down(tmp_path):
         # The paused node is no majority alone, so only a handover elects it.
         await leader.stop()
         assert f"{paused.name} leads in term" in paused.output.getvalue()
+
+
+async def test_a_leader_that_removes_itself_repeats_a_transfer_that_fails(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, held, successor = await cluster.roles()
+        await hold_back(held, leader, "PAUSE REPLICATION")
+        driver = leader.server.services.cluster._driver
+        has_failed = False
+        lose_messages(
+            monkeypatch, successor, lambda each: isinstance(each, TimeoutNow) and not has_failed
+        )
+        leader.client.send(vtp.ClusterRemove(leader.name))
+        await until(lambda: driver.status.raft.transferee is not None)
+        await until(lambda: driver.status.raft.transferee is None)
+        has_failed = True
+        assert await leader.client.receive() == vtp.Ok()
