@@ -145,6 +145,11 @@ class Authenticator:
         self._waiting.append(_Check(username, password, client, done, counts_repeats, may_lock))
         self._start_checks()
 
+    def hash_of(self, username: str) -> str:
+        """Return the hash that a login with this name is checked against."""
+        user = self._access.user(username)
+        return DUMMY_HASH if user is None else user.password_hash
+
     def method_for(self, username: str) -> str | None:
         """Return the kind of proof that a login with this name needs; None for a password."""
         is_bare = username == proofs.NO_USER and self._access.user(username) is None

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
-from vaylix_protocol.refusals import USE_ANOTHER_NODE
 from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS, record_of
@@ -211,15 +210,12 @@ class Freshness:
 
     def _watch_login(self, login: Start, *, is_confirmed: bool) -> Start:
         caller = self._caller
-        # A wrong password for a cluster that is just forming should not be tried again and again.
-        is_in_doubt = not is_confirmed and not caller.services.access.is_empty
+        caller.are_users_confirmed = is_confirmed
 
         def begin(answer: Callable[[Reply | Exception], None]) -> None:
             def finish(reply: Reply | Exception) -> None:
                 if isinstance(reply, vtp.Ok):
                     caller.note_login(is_confirmed=is_confirmed)
-                elif is_in_doubt and isinstance(reply, ErrorReply):
-                    reply = _in_doubt(reply)
                 answer(reply)
 
             login.begin(finish)
@@ -232,11 +228,3 @@ def _is_data(request: Request) -> bool:
     if isinstance(command, (vtp.InvalidPayload, vtp.Ping)):
         return False
     return isinstance(record_of(type(command)), DataCommand)
-
-
-def _in_doubt(refusal: ErrorReply) -> ErrorReply:
-    """Return a refusal of a login that clients may repeat: the password may be a new one."""
-    if refusal.code != ErrorCode.AUTH_FAILED.code:
-        return refusal
-    why = f"this node cannot confirm that its users are current; try again, or {USE_ANOTHER_NODE}"
-    return ErrorCode.NOT_LEADER.reply(f"{refusal.message}, but {why}")
