@@ -179,10 +179,11 @@ class LeaderWatch:
             if self._judge(node, NodeStatus.of(health), now):
                 self._probed.add(node.address)
             return node.address in self._probed
-        if isinstance(health, AuthenticationError):
-            self._route.logins.on_refusal(self.login, health, now)
-        elif not concerns_one_node(health):
-            self._others = []
+        if not concerns_one_node(health):
+            if isinstance(health, AuthenticationError):
+                self._route.logins.on_refusal(self.login, health, now)
+            else:
+                self._others = []
         self._timeout_count += is_dial_timeout(health)
         return False
 

@@ -8,6 +8,8 @@ No attempt gets all of the time, so a node that hangs cannot keep a client from 
   may take the rest of the time: repeating it would add to the load that makes it slow.
 - A balancer may also turn a connection away, since its node is dead. So a few more dials follow at
   once, which hardly delays the error for a server that is down.
+- A node that refuses the login may say that its users can be outdated. Then each other host is
+  asked, or the only one a few more times. Its refusal stands unless another node decides.
 - Once a cluster has stated its election timeouts, they limit the wait for each hello, too.
 
 With several hosts, a search that fails reports the node that tells most, whatever their order.
@@ -16,14 +18,15 @@ With several hosts, a search that fails reports the node that tells most, whatev
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
+from vaylix_client._base.logins import is_uncounted
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import concerns_one_node
 from vaylix_client._connection.steps import Pause
 from vaylix_client._connection.wire import dial_error, is_dial_timeout, is_turned_away
 from vaylix_client.errors import AuthenticationError
-from vaylix_protocol import ErrorCode
+from vaylix_protocol import ErrorCode, refusals
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -41,6 +44,8 @@ _FIRST_HELLO_SHARE: Final = 1 / 8
 TURNED_AWAY_MAX: Final = 10
 # No dial follows once those that were turned away have taken this long, unless it is a cluster.
 _TURNED_AWAY_SECONDS: Final = 0.5
+# A node may take half a second for each of these refusals.
+DOUBTS_MAX: Final = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +93,11 @@ class Search:
         # The node of the attempt that is under way, and why the latest one at each has failed.
         self._address = ""
         self._failures: dict[str, ClientError] = {}
+        # The first refusal by a node whose users may be outdated, and the number of all.
+        self._doubt: ClientError | None = None
+        self._doubt_count = 0
+        # Whether a node that does not lead has accepted the login.
+        self._is_login_accepted = False
         # What the caller raises when no step is left.
         self.failure: ClientError = route.no_leader()
 
@@ -101,11 +111,15 @@ class Search:
                 # The task may have another connection to fall back on.
                 return
             self._attempt_at = self._now()
-            if isinstance(step, Attempt) and self._route.logins.is_refused(self._login):
+            if isinstance(step, Attempt) and (
+                self._route.logins.is_refused(self._login) or (self._doubt and step.number)
+            ):
                 limited = replace(step.limited, repeats_login=True)
                 yield Attempt(step.node, limited, step.hello_seconds, step.number)
             else:
                 yield step
+        if self._standing_doubt is not None:
+            self._give_up(self._standing_doubt)
 
     def attempts_at_any_node(self) -> Iterator[Attempt]:
         """Yield the attempts for a connection to any node, in the order of the URL.
@@ -129,14 +143,16 @@ class Search:
 
     def on_failure(self, error: ClientError) -> None:
         """Record why an attempt has failed. Raise the error if no other attempt can help."""
-        if isinstance(error, AuthenticationError):
-            self._route.logins.on_refusal(self._login, error, self._now())
         self._timeout_count += is_dial_timeout(error)
-        if self._route.is_single:
+        if refusals.is_login_in_doubt(error.message):
+            self._doubt, self._doubt_count = self._doubt or error, self._doubt_count + 1
+            if self._route.is_single and not self._logs_in_again_after(error):
+                self._give_up(error)
+        elif self._route.is_single:
             if not (is_dial_timeout(error) or self._dials_again_after(error)):
-                raise error
+                self._give_up(error)
         elif not concerns_one_node(error):
-            raise error
+            self._give_up(error)
         elif error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
             self.failure, self._is_refused_for_load = error, True
         elif self._is_time_enough:
@@ -149,12 +165,28 @@ class Search:
         self._route.leaderless_since = None
         self._route.findings.dial_seconds = self._now() - self._attempt_at
 
+    @property
+    def _standing_doubt(self) -> ClientError | None:
+        return None if self._is_login_accepted else self._doubt
+
+    def _give_up(self, error: ClientError) -> NoReturn:
+        if concerns_one_node(error):
+            error = self._standing_doubt or error
+        if isinstance(error, AuthenticationError):
+            self._route.logins.on_refusal(self._login, error, self._now())
+        raise error
+
     def _note(self, error: ClientError) -> None:
         """Record how the node of this attempt has failed, and choose the error of the search."""
         self._failures.pop(self._address, None)
         self._failures[self._address] = error
         if not self._is_refused_for_load:
             self.failure = _most_telling([*self._failures.values()])
+
+    def _logs_in_again_after(self, doubt: ClientError) -> bool:
+        # An old server counts each repeat towards a lockout.
+        is_free = self._doubt_count == 1 or is_uncounted(doubt)
+        return is_free and self._doubt_count < DOUBTS_MAX and self._route.only.socket_path is None
 
     def _dials_again_after(self, error: ClientError) -> bool:
         if not is_turned_away(error) or self._route.only.socket_path is not None:
@@ -214,6 +246,9 @@ class Search:
                 if self._address:
                     # The attempt has not failed, and the search goes on: the node does not lead.
                     self._note(route.no_leader())
+                    self._is_login_accepted = True
+            if self._standing_doubt is not None:
+                return
             now, number = self._now(), number + 1
             # Kept in the route, so that the next search does not begin with short pauses again.
             since = route.leaderless_since = route.leaderless_since or now

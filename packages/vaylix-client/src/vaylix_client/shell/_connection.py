@@ -45,6 +45,7 @@ from vaylix_protocol import (
     Ok,
     Queued,
     WhoAmI,
+    refusals,
 )
 
 if TYPE_CHECKING:
@@ -172,9 +173,25 @@ class ShellConnection:
             self._ask_for_password(self._ask)
         auth = auth_of(self._login)
         reply = self._exchange(auth)
+        if isinstance(reply, ErrorReply) and refusals.is_login_in_doubt(reply.message):
+            reply = self._log_in_elsewhere(reply)
         if isinstance(reply, Ok):
             self._note_login(self._login, auth)
         return reply
+
+    def _log_in_elsewhere(self, doubt: ErrorReply) -> Reply:
+        """Move to a node that accepts the login, or return the refusal that stands."""
+        assert self._link is not None, "not connected"
+        left, logins = self._link, self._route.logins
+        # So the repeats are not counted towards a lockout.
+        logins.on_refusal(self._login, server_error(doubt), time.monotonic())
+        try:
+            self._reconnect()
+        except ClientError as error:
+            is_decided = isinstance(error, ServerError) and not concerns_one_node(error)
+            return ErrorReply(error.code, error.name, error.message) if is_decided else doubt
+        left.abort(LEFT)
+        return Ok()
 
     def _note_login(self, login: Credentials, accepted: Auth) -> None:
         assert self._link is not None, "not connected"

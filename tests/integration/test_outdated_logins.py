@@ -1,0 +1,89 @@
+"""A node that lacks a new user or password does not keep a client from the others."""
+
+import asyncio
+import sys
+from contextlib import closing
+from pathlib import Path
+from subprocess import PIPE
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.balancer import Balancer
+from support.client_kinds import KINDS, call, opened
+from support.outdated_node import NEW, PASSWORDS, log_in, with_outdated_node
+from vaylix_client._connection.search import DOUBTS_MAX
+from vaylix_client.errors import AuthenticationError, NotLeaderError
+from vaylix_client.testing import ToyServer
+from vaylix_protocol import refusals
+
+pytestmark = pytest.mark.medium
+
+SHELL = Path(sys.executable).with_name("vaylix-client")
+
+
+def url_of(*ports):
+    return "vaylix://" + ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+async def whoami(kind, url, user, password):
+    async with opened(kind, url, user=user, password=password) as client:
+        return await call(client.whoami)
+
+
+async def shell(url, password):
+    words = ("--url", url, "--user", "new", "--password", password, "whoami")
+    process = await asyncio.create_subprocess_exec(SHELL, *words, stdout=PIPE, stderr=PIPE)
+    await process.communicate()
+    return process.returncode
+
+
+@pytest.mark.parametrize(("fault", "mode"), [("paused", "serve"), ("cut off", "redirect")])
+async def test_clients_reach_a_node_that_knows(tmp_path, monkeypatch, fault, mode):
+    async with with_outdated_node(tmp_path, monkeypatch, fault, follower_mode=mode) as (nodes, _):
+        ports = {node.name: node.settings.port for node in nodes}
+        url = url_of(*ports.values())
+        # So many attempts that the outdated node locks the user out.
+        for kind in KINDS:
+            assert await whoami(kind, url, "new", NEW)
+        assert await whoami("asyncio", url, "changed", NEW)
+        assert await shell(url, NEW) == 0
+        assert (await log_in(nodes[0], "new", NEW)).code == "SRV-031"
+        assert await whoami("asyncio", url, "new", NEW)
+        for user in PASSWORDS:
+            with closing(Balancer(ports)) as balancer:
+                assert await whoami("blocking", url_of(balancer.address[1]), user, NEW)
+        with closing(Balancer(ports)) as balancer:
+            assert await shell(url_of(balancer.address[1]), NEW) == 0
+
+
+async def test_a_wrong_password_gets_its_error_whichever_nodes_answer(tmp_path, monkeypatch):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as (nodes, _):
+        url = url_of(*(node.settings.port for node in nodes))
+        assert await shell(url, "wrong") == 4
+        for stopped in (None, *nodes[1:]):
+            if stopped is not None:
+                await stopped.stop()
+            with pytest.raises(AuthenticationError) as caught:
+                await whoami("asyncio", url, "changed", "wrong")
+            assert caught.value.code == "SRV-008"
+            if stopped is None:
+                assert caught.value.message == vtp.ErrorCode.AUTH_FAILED.message()
+
+
+async def test_the_repeats_at_one_address_are_bounded_and_count_once(tmp_path, monkeypatch):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), _):
+        with pytest.raises(AuthenticationError):
+            await whoami("asyncio", url_of(outdated.settings.port), "changed", "wrong")
+        assert outdated.server.services.metrics.auth_failures == DOUBTS_MAX
+        assert await log_in(outdated, "changed", PASSWORDS["changed"]) == vtp.Ok()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_an_old_server_that_counts_each_repeat_gets_one(kind):
+    wrong = refusals.login_in_doubt(vtp.error_reply(vtp.ErrorCode.AUTH_FAILED))
+    async with ToyServer() as server:
+        server.replies[vtp.Auth] = vtp.ErrorCode.NOT_LEADER.reply(wrong.message)
+        with pytest.raises(NotLeaderError):
+            await whoami(kind, server.url, "new", NEW)
+        assert server.connection_count == 2
