@@ -150,6 +150,10 @@ class Authenticator:
         user = self._access.user(username)
         return DUMMY_HASH if user is None else user.password_hash
 
+    def doubt_failure(self, username: str, address: str, phc: str) -> None:
+        """Forget a counted failure once the user has another hash: `phc` may be outdated."""
+        self._lockouts.void_when(username, address, lambda: self.hash_of(username) != phc)
+
     def method_for(self, username: str) -> str | None:
         """Return the kind of proof that a login with this name needs; None for a password."""
         is_bare = username == proofs.NO_USER and self._access.user(username) is None

@@ -7,6 +7,9 @@ A failure may name its guess, by a digest of the password. The same guess again 
 tells an attacker nothing new, and comes from clients that reconnect with an outdated password.
 With `counts_repeats` it counts all the same.
 
+A node of a cluster may have refused a right password, since its users were outdated. Such failures
+count like all others, until the user has another password here: they say nothing about that one.
+
 The table is bounded. When it is full, the record that was changed longest ago is dropped. An
 attacker who fills it with names has to pay for a password verification with each.
 """
@@ -15,6 +18,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 NAME_SCOPE_FACTOR = 3
 # The latest ones that a record keeps.
@@ -38,6 +45,8 @@ class _Record:
     # Locked up to and including this time; 0 means not locked.
     locked_until_ms: int = 0
     guesses: tuple[bytes, ...] = ()
+    # Returns whether the failures were checked against a password that has been replaced.
+    is_void: Callable[[], bool] = lambda: False
 
 
 class LockoutTable:
@@ -72,6 +81,12 @@ class LockoutTable:
             return "any address"
         return address if locked else None
 
+    def void_when(self, username: str, address: str, is_void: Callable[[], bool]) -> None:
+        """Let the failures of this name and address, and their locks, end with a condition."""
+        for key in _scopes(username, address):
+            if (record := self._records.get(key)) is not None:
+                record.is_void = is_void
+
     def record_success(self, username: str, address: str) -> None:
         """Forget the failures of this name from this address, and those of the name."""
         for key in _scopes(username, address):
@@ -105,7 +120,7 @@ class LockoutTable:
     ) -> bool:
         record = self._records.pop(key, None)
         window_ms = self.policy.window_seconds * 1000
-        if record is None or now_ms - record.first_failure_ms > window_ms:
+        if record is None or now_ms - record.first_failure_ms > window_ms or record.is_void():
             record = _Record(first_failure_ms=now_ms)
         self._records[key] = record
         while len(self._records) > self.policy.records_max:
@@ -123,7 +138,7 @@ class LockoutTable:
 
     @staticmethod
     def _is_active(record: _Record | None, now_ms: int) -> bool:
-        return record is not None and 0 < now_ms <= record.locked_until_ms
+        return record is not None and 0 < now_ms <= record.locked_until_ms and not record.is_void()
 
 
 def _scopes(username: str, address: str) -> tuple[tuple[str, str], tuple[str, str]]:
