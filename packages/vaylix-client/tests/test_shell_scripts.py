@@ -412,6 +412,22 @@ def test_a_script_about_one_node_stays_at_the_first(cluster):
     assert leader.received == []
 
 
+@pytest.mark.parametrize("line", ["maintenance on", "maintenance off"])
+def test_maintenance_names_its_node_and_the_command_for_the_cluster(cluster, line):
+    follower, _, url = cluster
+    follower.replies |= {MaintenanceOn: Ok(), MaintenanceOff: Ok()}
+    follower.replies[Health] = Entries(((b"role", b"follower"), (b"node_id", b"b")))
+    result = run("--url", url, *line.split())
+    assert result.stdout == "OK\n"
+    assert f"only to the node b at 127.0.0.1:{follower.port};" in result.stderr
+    assert f'"cluster maintenance {line.split()[1]}"' in result.stderr
+
+
+def test_the_maintenance_of_a_standalone_server_needs_no_hint(server):
+    server.replies = {Health: Entries(((b"role", b"standalone"),)), MaintenanceOff: Ok()}
+    assert on(server, "maintenance", "off").stderr == ""
+
+
 def test_a_session_follows_a_change_of_the_leader(cluster, monkeypatch):
     monkeypatch.setattr("vaylix_client.shell._connection._LEADER_CHECK_SECONDS", 0.0)
     follower, leader, url = cluster

@@ -50,3 +50,10 @@ def maintenance_hint(leader: str) -> str:
         f"{leader} leads, so the whole cluster refuses writes now; "
         'to hand over, run "promote follower" at another voter'
     )
+
+
+def scope_hint(node: str, *, is_on: bool, is_member: bool) -> str:
+    """Return the note that `maintenance on` or `off` has applied to one node."""
+    word = "on" if is_on else "off"
+    others = f'; for the whole cluster, run "cluster maintenance {word}"' if is_member else ""
+    return f'"maintenance {word}" applied only to the node {node}{others}'
