@@ -17,9 +17,11 @@ the default.
 
 from __future__ import annotations
 
+from functools import reduce
 from itertools import combinations, takewhile
 from typing import TYPE_CHECKING, Final
 
+from vaylix_server.backups.continuous.files import Origin
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
@@ -42,10 +44,12 @@ class Lifetime:
     def __init__(self, database: Database) -> None:
         self.database, heads, chains = database, database.heads, database.chains
         origins = [head.origin for head in heads.values()]
-        self.directories = {origin.node_id for origin in origins}
+        self.directories = {
+            each for origin in origins for each in (origin.node_id, *origin.directories)
+        }
         self.nodes = sorted({origin.node_name or origin.node_id for origin in origins})
         # In a cluster, only the restored node knows of the restore.
-        self.origin = max(reversed(origins), key=lambda origin: bool(origin.restored_from))
+        self.origin = reduce(Origin.inheriting, reversed(origins))
         self.source = (self.origin.restored_from or "").partition("@")[0]
         self.uploaded_ms = max(head.created_at_ms for head in heads.values())
         self.due_ms = max(head.created_at_ms + head.next_within_ms for head in heads.values())
@@ -58,7 +62,8 @@ class Lifetime:
         self.last_index = max(chain.last_piece.last_index for chain in chains.values())
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
-            _written_ms(chains[name], head.origin.first_index) for name, head in heads.items()
+            max(head.origin.written_ms, _written_ms(chains[name], head.origin.first_index))
+            for name, head in heads.items()
         )
         has_data = self.last_index > _FIRST_ENTRIES or any(origin.has_keys for origin in origins)
         self.is_empty = not (has_data or self.source or self.written_ms)

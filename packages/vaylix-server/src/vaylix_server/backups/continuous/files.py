@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 CHUNK_BYTES: Final = 1024 * 1024
 # After `has_file` was wrong or has failed, so many checks do without it.
 CHECKS_WITHOUT_HAS_FILE: Final = 100
+# Every piece repeats them.
+_DIRECTORIES_MAX: Final = 32
 _HEAD: Final = "head"
 _BATCHES: Final = "batches"
 
@@ -64,6 +66,8 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     `seen` has the last serial that the most recent other chains had then. `restored_from` is the
     `Database.version` that the directory was restored from, up to an entry and a time. Pieces of
     older releases lack the fields after it.
+
+    Retention removes chains, so each also repeats what the others show of their database.
     """
 
     node_id: str
@@ -76,6 +80,23 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     # No file that the node had seen then has a higher uptime.
     seen_uptime_ms: int | None = None
     has_keys: bool = False
+    # The first directories that have uploaded to the database.
+    directories: tuple[str, ...] = ()
+    # The time of the last piece that is known to have added an entry to the database.
+    written_ms: int = 0
+
+    def inheriting(self, other: Origin, written_ms: int = 0) -> Origin:
+        """Return the same with what another chain of the database knows, and a time of a write."""
+        directories = dict.fromkeys((*other.directories, *self.directories, other.node_id))
+        restored = self if self.restored_from else other
+        return msgspec.structs.replace(
+            self,
+            restored_from=restored.restored_from,
+            restored_index=restored.restored_index,
+            restored_time=restored.restored_time,
+            directories=tuple(directories)[:_DIRECTORIES_MAX],
+            written_ms=max(self.written_ms, other.written_ms, written_ms),
+        )
 
     def after(self, restore: RestoreReport | None) -> Origin:
         """Return the same for a directory that a restore may have made."""

@@ -46,6 +46,7 @@ class ChainSummary:
     last: FileName
     last_old: FileName | None = None
     last_piece: FileName | None = None
+    last_piece_bytes: int = 0
     time_ms_max: int = 0
     modified_ms: int = 0
     bases: dict[FileName, StoredFile] = field(default_factory=dict)
@@ -58,8 +59,8 @@ class ChainSummary:
             self.last_old = max(self.last_old or file, file, key=_by_uptime)
         if file.is_base:
             self.bases[file] = stored
-        else:
-            self.last_piece = max(self.last_piece or file, file)
+        elif file >= (self.last_piece or file):
+            self.last_piece, self.last_piece_bytes = file, stored.size_bytes
         self.time_ms_max = max(self.time_ms_max, file.time_ms)
         self.modified_ms = max(self.modified_ms, stored.modified_ms)
 
