@@ -54,6 +54,7 @@ CASES = {
     "a copy in long use was lost": (105, 190, COPY | {"wrote": 190}, "px", "p"),
     "a copy was only read for long": (105, 190, COPY, "p", "p"),
     "it has become a cluster": (210, 220, {"wrote": 215, "directory": "p"}, "x", "x"),
+    "it has become a cluster that is idle": (210, 220, {"directory": "p"}, "px", "x"),
 }
 
 

@@ -32,6 +32,7 @@ _OWN_NAMES: Final = frozenset(
     {
         "LOCK",
         "UNFINISHED",
+        "ancestry.json",
         "clock-offset",
         "cluster-state.json",
         "data-agreed.json",

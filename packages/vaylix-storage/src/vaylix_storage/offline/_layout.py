@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 OTHER_NAMES: Final = frozenset(
     {
         "LOCK",
+        "ancestry.json",
         "clock-offset",
         "data-engine",
         "data-engine-origin",

@@ -21,11 +21,13 @@ from functools import reduce
 from itertools import combinations, takewhile
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_server.backups.continuous.files import Origin
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from vaylix_server.backups.continuous.catalog import Chain, Database
 
@@ -59,6 +61,9 @@ class Lifetime:
             min(chains[name].begun_ms, head.created_at_ms - chains[name].last_piece.uptime_ms)
             for name, head in heads.items()
         )
+        if self.origin.ancestry is not None:
+            # `cluster recover --standalone` may return to a folder from before the cluster.
+            self.begun_ms = max(self.begun_ms, self.origin.ancestry.made_ms)
         self.last_index = max(chain.last_piece.last_index for chain in chains.values())
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
@@ -69,6 +74,25 @@ class Lifetime:
         self.is_empty = not (has_data or self.source or self.written_ms)
         # Itself, and the databases that its data come from; `lifetimes` adds the indirect ones.
         self.ancestry = {database.name, self.source} - {""}
+
+    def find_source(self, lives: Collection[Lifetime]) -> None:
+        """Count as restored from the nearest of these that `Ancestry` names, if there is one."""
+        if (ancestry := self.origin.ancestry) is None:
+            return
+        earlier = [life for life in lives if life.begun_ms < ancestry.made_ms]
+        for name, index in ancestry.sources.items():
+            found = [life for life in earlier if name in {life.database.name, *life.directories}]
+            if source := max(found, key=lambda life: life.uploaded_ms, default=None):
+                self.source, self.is_empty = source.database.name, False
+                self.ancestry.add(self.source)
+                # Only a source that had ended by then was restored from its last upload.
+                has_ended = source.uploaded_ms <= ancestry.made_ms
+                other_version = f"{self.source}@{ancestry.made_ms}"
+                version = source.database.version if has_ended else other_version
+                self.origin = msgspec.structs.replace(
+                    self.origin, restored_from=version, restored_index=index, restored_time=None
+                )
+                return
 
     def is_related(self, other: Lifetime) -> bool:
         """Return whether the data of both come from one database."""
@@ -112,6 +136,11 @@ class Lifetime:
         """Return whether it was restored from the other, which has uploaded nothing since."""
         return self.origin.restored_from == other.database.version and not other.supersedes(self)
 
+    def follows(self, other: Lifetime) -> bool:
+        """Return whether it resumes the other, or began in its directory after its last upload."""
+        has_grown = bool(self.directories & other.directories) and other.uploaded_ms < self.begun_ms
+        return self.resumes(other) or (has_grown and self is not other)
+
 
 def _written_ms(chain: Chain, first_index: int) -> int:
     index = chain.last_piece.last_index
@@ -122,6 +151,8 @@ def _written_ms(chain: Chain, first_index: int) -> int:
 def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
     """Return the lifetimes of the databases that have a readable piece."""
     lives = {name: Lifetime(database) for name, database in databases.items() if database.heads}
+    for life in lives.values():
+        life.find_source(lives.values())
     for older, younger in combinations(sorted(lives.values(), key=lambda life: life.begun_ms), 2):
         if younger.source == older.database.name or younger.directories & older.directories:
             younger.ancestry |= older.ancestry
@@ -138,7 +169,7 @@ def candidates(databases: Mapping[str, Database]) -> list[str]:
 def likeliest(databases: Mapping[str, Database]) -> list[str]:
     """Narrow the candidates by a guess, which only a check may use.
 
-    A database yields to one that resumes it, and a copy to its original while both upload. One that
+    A database yields to one that follows it, and a copy to its original while both upload. One that
     was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
     """
     lives, names = lifetimes(databases), candidates(databases)
@@ -146,7 +177,7 @@ def likeliest(databases: Mapping[str, Database]) -> list[str]:
         name
         for name, life in lives.items()
         for each in lives.values()
-        if each.resumes(life) or (not life.source and each.survives(life))
+        if each.follows(life) or (not life.source and each.survives(life))
     }
     names = [name for name in names if name not in ended] or names
     originals = lives.keys() & names

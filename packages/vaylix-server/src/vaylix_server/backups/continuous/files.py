@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, Self, cast
 import msgspec
 
 from vaylix_server.interfaces import PermanentStoreError
+from vaylix_server.state.ancestry import Ancestry
 from vaylix_storage import Batch, SnapshotMeta
 from vaylix_storage.errors import (
     CorruptionError,
@@ -84,10 +85,12 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     directories: tuple[str, ...] = ()
     # The time of the last piece that is known to have added an entry to the database.
     written_ms: int = 0
+    ancestry: Ancestry | None = None
 
     def inheriting(self, other: Origin, written_ms: int = 0) -> Origin:
         """Return the same with what another chain of the database knows, and a time of a write."""
         directories = dict.fromkeys((*other.directories, *self.directories, other.node_id))
+        ancestries = filter(None, (self.ancestry, other.ancestry))
         restored = self if self.restored_from else other
         return msgspec.structs.replace(
             self,
@@ -96,6 +99,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
             restored_time=restored.restored_time,
             directories=tuple(directories)[:_DIRECTORIES_MAX],
             written_ms=max(self.written_ms, other.written_ms, written_ms),
+            ancestry=max(ancestries, key=lambda each: each.made_ms, default=None),
         )
 
     def after(self, restore: RestoreReport | None) -> Origin:

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from vaylix_node import DirectoryError
 from vaylix_node.internal.members.recovery import recover_cluster
-from vaylix_node.internal.members.state import SECRET_BYTES, ClusterState
+from vaylix_node.internal.members.state import SECRET_BYTES, ClusterState, read_state
 from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.errors import StartupError
 from vaylix_server.state.machine import StateMachine
@@ -54,6 +55,15 @@ def describe_losses(state: ClusterState, found: Verification) -> list[str]:
         "join; for a drill, use a copy at another address"
     )
     return lines
+
+
+def member_directories(directory: Path, vfs: Vfs) -> list[str]:
+    """Return the directory ids of the members that a directory names; none if it cannot be read."""
+    try:
+        state = read_state(directory, vfs)
+    except (DirectoryError, OSError):
+        return []
+    return [] if state is None else [member.directory_id for member in state.members]
 
 
 def recover(

@@ -1,0 +1,148 @@
+"""The commands take the database that `pitr restore` or `cluster recover` has made."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from click.testing import CliRunner
+
+from support.backup_origins import assert_taken, chains, cluster_of_one, replace_first_node, write
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from vaylix_server.backups.continuous import choice
+from vaylix_server.cli import tools
+from vaylix_server.state.ancestry import read_ancestry, record_ancestry
+
+pytestmark = pytest.mark.medium
+
+
+def run(tool, *arguments) -> str:
+    done = CliRunner().invoke(tool, list(map(str, arguments)), catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+def pitr(site, source: str, target: str, *, lost: int = 1) -> None:
+    """Restore all but the last entries of a directory."""
+    old, new = site.path / source / "data", site.path / target / "data"
+    shown = run(tools.pitr, "inspect", "--data-dir", old)
+    sequence = int(re.search(r"latest_sequence=(\d+)", shown)[1]) - lost
+    new.parent.mkdir()
+    run(tools.pitr, "restore", "--source-dir", old, "--target-dir", new, "--to-sequence", sequence)
+
+
+def recover(site, name: str, *flags) -> None:
+    run(tools.cluster, "recover", "--data-dir", site.path / name / "data", "--yes", *flags)
+
+
+async def serve(site, name: str, value: bytes | None = None) -> None:
+    async with site.server(name) as client:
+        await site.uploaded(site.running.server.services.write_path.read_time_ms())
+        if value is not None:
+            await site.write(client, value)
+
+
+async def serve_as_cluster(site, name: str, value: bytes) -> None:
+    async with cluster_of_one(site, name) as cluster:
+        await write(site, cluster, value)
+
+
+async def test_an_earlier_state_is_verified_at_once_and_restored_after_a_write(site) -> None:
+    await serve(site, "a", b"mistake")
+    (old,) = (path.parent.name for path in chains(site))
+    pitr(site, "a", "b")
+    await serve(site, "b")
+    assert f"origin: restored from {old}\n" in site.tool("list").stdout
+    assert site.tool("verify").exit_code == 0
+    assert "--database" in site.restore().stderr
+    await serve(site, "b", b"new")
+    await assert_taken(site, b"new")
+
+
+async def test_a_restore_of_all_entries_is_taken_without_a_write(site) -> None:
+    await serve(site, "a", b"old")
+    pitr(site, "a", "b", lost=0)
+    await serve(site, "b")
+    await assert_taken(site, b"old")
+
+
+async def test_a_look_at_an_earlier_state_does_not_replace_its_source(site) -> None:
+    await serve(site, "a", b"old")
+    pitr(site, "a", "b")
+    await serve(site, "b", b"look")
+    await serve(site, "a", b"production")
+    await assert_taken(site, b"production")
+
+
+@pytest.mark.parametrize("first", ["pitr", "backup"])
+async def test_a_directory_that_has_never_uploaded_passes_its_origin_on(site, first) -> None:
+    await serve(site, "a", b"old")
+    if first == "pitr":
+        pitr(site, "a", "b")
+    else:
+        assert site.restore(name="b").exit_code == 0
+    pitr(site, "b", "c", lost=0)
+    await serve(site, "c", b"new")
+    await assert_taken(site, b"new")
+
+
+async def test_a_cluster_from_the_copy_of_a_replaced_node_is_taken(site) -> None:
+    await serve_as_cluster(site, "a", b"old")
+    (site.path / "copy").mkdir()
+    run(
+        tools.storage,
+        "copy",
+        "--data-dir",
+        site.path / "a/data",
+        "--target-dir",
+        site.path / "copy/data",
+    )
+    async with cluster_of_one(site, "a") as cluster:
+        await write(site, cluster, b"later")
+        await replace_first_node(site, cluster)
+    pitr(site, "copy", "b", lost=0)
+    await serve_as_cluster(site, "b", b"restored")
+    await assert_taken(site, b"restored")
+
+
+async def test_each_database_of_a_sequence_of_recipes_is_taken(site, monkeypatch) -> None:
+    # Each has run for longer than a look at a copy takes.
+    monkeypatch.setattr(choice, "_BRIEF_OVERLAP_MS", 0)
+    await serve(site, "a", b"1")
+    async with cluster_of_one(site, "a") as cluster:
+        for _ in range(2):
+            await write(site, cluster, b"2")
+    # The server uploads to its old folder again.
+    recover(site, "a", "--standalone")
+    await serve(site, "a", b"3")
+    await assert_taken(site, b"3")
+    await serve_as_cluster(site, "a", b"4")
+    await assert_taken(site, b"4")
+    recover(site, "a")
+    await serve_as_cluster(site, "a", b"5")
+    await assert_taken(site, b"5")
+    pitr(site, "a", "b")
+    await serve(site, "b", b"6")
+    await assert_taken(site, b"6")
+
+
+async def test_a_member_that_has_never_uploaded_recovers_the_database_of_its_cluster(site) -> None:
+    async with cluster_of_one(site, "a") as cluster:
+        await write(site, cluster, b"old")
+        upstream = f"127.0.0.1:{cluster.nodes[0].settings.port}"
+        off = {"backup_url": None, "backup_key_file": None}
+        await cluster.add("r", replication_upstream=upstream, **off)
+        await cluster.roles()
+    (site.path / "b").mkdir()
+    (site.path / "a/r").rename(site.path / "b/data")
+    recover(site, "b", "--standalone")
+    await serve(site, "b", b"new")
+    await assert_taken(site, b"new")
+
+
+async def test_a_directory_names_only_its_newest_sources(site) -> None:
+    await serve(site, "a")
+    directory = site.path / "a/data"
+    for number in range(40):
+        record_ancestry(directory, directory, [str(number)], sequence=1, now_ms=1)
+    assert list(read_ancestry(directory).sources)[1:] == list(map(str, range(39, 8, -1)))
