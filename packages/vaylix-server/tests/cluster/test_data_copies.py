@@ -57,6 +57,26 @@ async def test_a_copy_does_not_outvote_the_right_node_also_after_a_restart(tmp_p
         assert await right.ask(vtp.Get(b"k")) == vtp.Value(b"good")
 
 
+async def test_health_names_a_copy_and_the_silent_voter_that_it_waits_for(tmp_path):
+    async with LocalCluster(tmp_path, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
+        leader, other, silent = await cluster.roles()
+        await write_and_agree(leader, leader, other, silent)
+        assert await silent.ask(vtp.PauseReplication()) == vtp.Ok()
+        copy = await add_copy(cluster, leader, "c")
+        text = f"c holds a copy, which confirms nothing until it agrees with {silent.name}"
+        for node in (leader, other, copy):
+            await node.wait_for(data_unchecked=text, ready="true")
+        await copy.wait_for(data_unchecked=text, status="ready", reason="none")
+
+        assert await silent.ask(vtp.ResumeReplication()) == vtp.Ok()
+        await write_and_agree(leader, leader, other, silent, copy)
+
+        async def is_checked():
+            return all(["data_unchecked" not in await node.health() for node in cluster.nodes])
+
+        await until(is_checked)
+
+
 async def test_a_copy_of_an_only_voter_does_not_outvote_its_read_replica(tmp_path):
     async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
         (bad,) = await cluster.roles()

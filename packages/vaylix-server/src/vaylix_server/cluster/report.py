@@ -182,9 +182,16 @@ class ClusterReport:
         return [] if text is None else [("emptied", text)]
 
     def agreement(self) -> _Pairs:
-        """Return the field of HEALTH for a node whose data have agreed since its start."""
-        agreed = None if self._node is None else self._node.data_check.agreed
-        return [] if agreed is None else [("data_agreed_index", agreed.index)]
+        """Return the fields of HEALTH for the last agreement, and for copies that await one."""
+        if self._node is None:
+            return []
+        check = self._node.data_check
+        pairs: _Pairs = [] if check.agreed is None else [("data_agreed_index", check.agreed.index)]
+        unchecked = "; ".join(
+            f"{copy} holds a copy, which confirms nothing until it agrees with {', '.join(names)}"
+            for copy, names in check.unchecked_copies().items()
+        )
+        return [*pairs, ("data_unchecked", unchecked)] if unchecked else pairs
 
     @property
     def agreement_age_seconds(self) -> float | None:

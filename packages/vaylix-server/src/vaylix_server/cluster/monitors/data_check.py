@@ -130,6 +130,19 @@ class DataCheck:
         """The time since the last agreement, or since the check began; None without a check."""
         return self._driver.status.now() - self._agreed_at if self._is_active else None
 
+    def unchecked_copies(self) -> dict[str, list[str]]:
+        """Return by copy the nodes that lack its newest digest, and so keep it from counting."""
+        status, own, reports = self._driver.status.raft, self._store.node_id, self._reports()
+        held = {name: (*each.digests, *each.copy_digests) for name, each in reports.items()}
+        held[own] = self.digests
+        needed = sorted(self._needed(status.configuration.voters)) if status else []
+        awaited = {
+            copy: [name for name in needed if newest not in held.get(name, ())]
+            for copy in sorted(self._copies())
+            for newest in held[copy][:1]
+        }
+        return {copy: names for copy, names in awaited.items() if names}
+
     def suspect_entries(self) -> range | None:
         """Return the entries at which a snapshot of this node may be wrong, if it has diverged."""
         found = self.divergence
@@ -180,11 +193,15 @@ class DataCheck:
         others = {name for name, report in self._reports().items() if report.copy_digests}
         return others | {self._store.node_id} if self.is_copy else others
 
+    def _needed(self, voters: Collection[str]) -> set[str]:
+        """Return the nodes that must agree with a copy."""
+        return {*voters, *(name for name, report in self._reports().items() if report.digests)}
+
     def _verify_copy(self, voters: Collection[str]) -> None:
         """Become a witness if all voters and witnesses have a digest of the copy."""
         if self._copy.index is None:
             return
-        needed = {*voters, *(name for name, report in self._reports().items() if report.digests)}
+        needed = self._needed(voters)
         for own in self.digests:
             values = self._values_at(own)
             if own.index >= self._copy.index and {*map(values.get, needed)} == {own.value}:
