@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from rich.text import Text
 
     from vaylix_protocol import Command
+    from vaylix_tui.context import Live
     from vaylix_tui.facts.danger import Consent
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.settings import ConsoleSettings
@@ -171,8 +172,8 @@ class Console(TypeAheadApp):
             self.say("")
         if not self.settings.is_named and cluster.is_cluster:
             self.settings = replace(self.settings, name=cluster.name or "cluster")
-        for screen in self._shown if is_due else ():
-            screen.refresh_all()
+        if is_due:
+            self._redraw()
         front = self._front
         if front is not None:
             login = self.fleet.access.login
@@ -181,6 +182,14 @@ class Console(TypeAheadApp):
             if is_new_refusal and not front.is_typing:
                 self._prompted_login = login
                 self.ask_for_login()
+
+    def _redraw(self) -> None:
+        for screen in self.screen_stack:
+            if isinstance(screen, ConsoleScreen | Confirm):
+                screen.refresh_all()
+            elif screen.is_modal and not screen.is_active:
+                # A dialog below another keeps its picture of the screen behind it.
+                screen.refresh()
 
     @property
     def _situation(self) -> tuple[str | None, bool]:
@@ -257,7 +266,7 @@ class Console(TypeAheadApp):
                 return True
         return False
 
-    async def confirm(self, title: str, lines: Sequence[str], consent: Consent) -> bool:
+    async def confirm(self, title: Live[str], lines: Live[Sequence[str]], consent: Consent) -> bool:
         """Show a confirmation dialog and return whether the user confirmed. Call it in `work`."""
         return await self.push_screen_wait(Confirm(title, lines, consent))
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar
 
 from vaylix_tui.facts.text import Grade
 
@@ -17,6 +18,16 @@ if TYPE_CHECKING:
     from vaylix_tui.nodes.fleet import Fleet
     from vaylix_tui.nodes.runner import Runner
     from vaylix_tui.settings import ConsoleSettings
+
+
+_T = TypeVar("_T")
+# A part of a question, or a function that returns it for the present state of the cluster.
+Live: TypeAlias = _T | Callable[[], _T]
+
+
+def present(value: Live[_T]) -> _T:
+    """Return the present value of a part of a question."""
+    return value() if callable(value) else value
 
 
 class ConsoleContext(Protocol):
@@ -60,7 +71,7 @@ class ConsoleContext(Protocol):
     def read(self, title: str, text: str) -> None:
         """Show a result: a short one in the status line, others in a pager."""
 
-    async def confirm(self, title: str, lines: Sequence[str], consent: Consent) -> bool:
+    async def confirm(self, title: Live[str], lines: Live[Sequence[str]], consent: Consent) -> bool:
         """Show a confirmation dialog and return whether the user confirmed. Call it in `work`."""
 
     def open_tab_by_title(self, title: str) -> bool:

@@ -19,8 +19,8 @@ from vaylix_protocol.grammar import (
     help_text,
     parse_typed_line,
 )
-from vaylix_tui.context import subject
-from vaylix_tui.facts.danger import Consent, consent_for, typed_consent
+from vaylix_tui.context import Live, present, subject
+from vaylix_tui.facts.danger import LOCAL, Consent, consent_for, typed_consent
 from vaylix_tui.facts.effects import effects
 from vaylix_tui.facts.text import Grade, counted, fit, number
 from vaylix_tui.facts.user_input import InputError
@@ -45,7 +45,7 @@ class Operations:
         self._queue: list[vtp.Command] | None = None
 
     async def carry_out(
-        self, node: NodeFacts, command: vtp.Command, title: str, lines: Sequence[str] = ()
+        self, node: NodeFacts, command: vtp.Command, title: str, lines: Live[Sequence[str]] = ()
     ) -> vtp.Reply | None:
         """Ask for confirmation, run a command, and return its reply.
 
@@ -53,10 +53,21 @@ class Operations:
         """
         if not await self.consented(node, command, title, lines):
             return None
-        return await self.run(node, command, title)
+        return await self.run(self.target(node, command), command, title)
+
+    def target(self, node: NodeFacts, command: vtp.Command) -> NodeFacts:
+        """Return where a command for a node goes now: a change of a cluster follows its leader."""
+        return node if reads_only(command) or type(command) in LOCAL else self._leader(node)
+
+    def _leader(self, earlier: NodeFacts) -> NodeFacts:
+        return earlier if earlier.role == "standalone" else self._console.leader_node or earlier
 
     async def consented(
-        self, node: NodeFacts, command: vtp.Command, title: str, lines: Sequence[str] = ()
+        self,
+        node: NodeFacts,
+        command: vtp.Command,
+        title: Live[str],
+        lines: Live[Sequence[str]] = (),
     ) -> bool:
         """Return whether the user gives the confirmation that this command needs."""
         console = self._console
@@ -65,7 +76,11 @@ class Operations:
         consent = self._consent(node, command)
         if not consent.is_needed:
             return True
-        return await console.confirm(title, lines or self._effects(node, command), consent)
+        return await console.confirm(
+            title,
+            lambda: present(lines) or self._effects(self.target(node, command), command),
+            consent,
+        )
 
     def _consent(self, node: NodeFacts, command: vtp.Command) -> Consent:
         settings = self._console.settings
@@ -127,7 +142,7 @@ class Operations:
         needs_word = self._consent(node, command).word is not None
         if needs_word and not await self.consented(node, command, title):
             return False
-        await self.attempt(node, command, title)
+        await self.attempt(self.target(node, command), command, title)
         self.report_done(title)
         return True
 
@@ -200,9 +215,12 @@ class Operations:
 
     async def _end_cluster_maintenance(self, leader: NodeFacts) -> None:
         context = subject(self._console)
-        lines = [f"{context} accepts writes again."]
-        if "node" in leader.maintenance_scopes:
-            lines = [f"{leader.name} stays in its own maintenance, and refuses writes."]
+
+        def lines() -> list[str]:
+            if "node" in (node := self._leader(leader)).maintenance_scopes:
+                return [f"{node.name} stays in its own maintenance, and refuses writes."]
+            return [f"{context} accepts writes again."]
+
         title = f"End maintenance of {context}"
         if await self.carry_out(leader, vtp.ClusterMaintenanceOff(), title, lines) is not None:
             self.report_done("cluster maintenance off")
@@ -235,12 +253,15 @@ class Operations:
 
     async def _promote(self, node: NodeFacts) -> None:
         console = self._console
-        leader = console.fleet.cluster.leader_name or "The leader"
         title = f"Make {node.name} the leader of {subject(console)}"
-        lines = [
-            f"{leader} transfers leadership once {node.name} has caught up.",
-            "Writes pause for a few milliseconds; none is lost.",
-        ]
+
+        def lines() -> list[str]:
+            leader = console.fleet.cluster.leader_name or "The leader"
+            return [
+                f"{leader} transfers leadership once {node.name} has caught up.",
+                "Writes pause for a few milliseconds; none is lost.",
+            ]
+
         if await self.consented(node, vtp.PromoteFollower(), title, lines):
             await self.transfer_leadership(node)
 
@@ -313,6 +334,7 @@ class Operations:
             consent = typed_consent(prefix, context=settings.name, is_critical=settings.is_critical)
             if not (deletion.counted and await console.confirm(title, lines, consent)):
                 return
+            execute = partial(console.runner.ask, self._leader(node).address)
             await run(deletion.delete(advance), execute)
         except ClientError as error:
             console.report(f"{title}: stopped with {progress()}: {_with_remedy(error)}")
@@ -373,9 +395,14 @@ class Operations:
         node = self._console.node_for(command)
         if node is None:
             return
-        title = f"{_title(line, command)} at {node.name}"
-        reply = await self.carry_out(node, command, title)
-        if reply is None:
+
+        def question() -> str:
+            return f"{_title(line, command)} at {self.target(node, command).name}"
+
+        if not await self.consented(node, command, question):
+            return
+        title = question()
+        if (reply := await self.run(self.target(node, command), command, title)) is None:
             return
         text, done = (
             format_reply(reply, OutputMode.TABLE),
@@ -409,14 +436,18 @@ class Operations:
         if node is None or not commands:
             console.say("nothing is queued; multi begins a transaction")
             return
-        title = f"Transaction of {len(commands)} commands at {node.name}"
+
+        def question() -> str:
+            return f"Transaction of {len(commands)} commands at {self._leader(node).name}"
+
         if not all(map(reads_only, commands)):
-            lines = self._effects_of_all(node, commands)
+            lines = partial(self._effects_of_all, node, commands)
             consent = Consent(is_needed=True, word=console.settings.name)
-            if self._refuse_if_read_only() or not await console.confirm(title, lines, consent):
+            if self._refuse_if_read_only() or not await console.confirm(question, lines, consent):
                 return
+        title = question()
         try:
-            replies = await console.runner.run_as_one(node.address, commands)
+            replies = await console.runner.run_as_one(self._leader(node).address, commands)
         except ClientError as error:
             console.report(f"{title}: {_with_remedy(error)}")
             return

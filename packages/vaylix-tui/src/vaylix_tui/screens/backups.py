@@ -149,31 +149,42 @@ class BackupsScreen(TableScreen):
     async def _restore(self, node: NodeFacts, name: str) -> None:
         console, context = self.console, subject(self.console)
         operations, cluster = console.operations, console.fleet.cluster
-        leader = cluster.leader
         if cluster.is_cluster and not cluster.has_leader:
             console.say("A restore needs a leader, and there is none: see screen 1", Grade.BAD)
             return
         listed = self._listed.get((node.address, name))
-        if leader is not None and self._listed.get((leader.address, name), "") == listed:
-            # The nodes share their backup directory.
-            node = leader
-        checked = await operations.run(node, vtp.RestoreCheckFrom(name), f"check {name}")
+
+        def target() -> NodeFacts:
+            now = console.fleet.cluster
+            if now.leader and self._listed.get((now.leader.address, name), "") == listed:
+                # The nodes share their backup directory.
+                return now.leader
+            return now.find(node.name) or node
+
+        checked = await operations.run(target(), vtp.RestoreCheckFrom(name), f"check {name}")
         if not isinstance(checked, vtp.CountReply):
             return
-        title, command = f"Restore {name} at {node.name}", vtp.RestoreFrom(name)
-        lines = [
-            f"ALL KEYS OF {context} ARE REPLACED by the {number(checked.value)} of this backup.",
-            *shared_effects(node),
-            "Later writes are lost. Users and roles are kept.",
-        ]
-        must_lead = node.role == "follower"
-        if must_lead:
-            lines.append(f"Only the leader can restore, so {node.name} becomes the leader first.")
+        command, count = vtp.RestoreFrom(name), number(checked.value)
+
+        def title() -> str:
+            return f"Restore {name} at {target().name}"
+
+        def lines() -> list[str]:
+            at = target()
+            handover = f"Only the leader can restore, so {at.name} becomes the leader first."
+            return [
+                f"ALL KEYS OF {context} ARE REPLACED by the {count} of this backup.",
+                *shared_effects(at),
+                "Later writes are lost. Users and roles are kept.",
+                *[handover] * (at.role == "follower"),
+            ]
+
         if not await operations.consented(node, command, title, lines):
             return
-        if must_lead and not await operations.transfer_leadership(node):
+        chosen = target()
+        if chosen.role == "follower" and not await operations.transfer_leadership(chosen):
             return
-        if await operations.run(node, command, title) is not None:
+        if await operations.run(chosen, command, title()) is not None:
             text = f"{counted(checked.value, 'key')} restored from {name}, by {console.user}"
             console.report(text, Grade.WARNING)
 

@@ -10,6 +10,7 @@ from textual.content import Content
 from textual.screen import ModalScreen
 from textual.widgets import Input
 
+from vaylix_tui.context import Live, present
 from vaylix_tui.facts.text import Grade, in_ascii
 from vaylix_tui.widgets.lines import DIM, HEAD, KEY, Lines, Paragraphs, graded, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row, Rows
@@ -32,6 +33,10 @@ class Box(Vertical):
 
     def __init__(self, title: str, *, classes: str | None = None) -> None:
         super().__init__(id="dialog", classes=classes)
+        self.show_title(title)
+
+    def show_title(self, title: str) -> None:
+        """Replace the title."""
         text = line(title).plain
         # Textual would parse a plain string as markup.
         self.border_title = Content(in_ascii(text) if Lines.is_ascii else text)
@@ -75,7 +80,7 @@ class Confirm(ModalScreen[bool]):
 
     _ESCAPE: ClassVar = line(("esc", KEY), "  cancel")
 
-    def __init__(self, title: str, lines: Sequence[str], consent: Consent) -> None:
+    def __init__(self, title: Live[str], lines: Live[Sequence[str]], consent: Consent) -> None:
         super().__init__()
         self._title = title
         self._lines = lines
@@ -84,7 +89,7 @@ class Confirm(ModalScreen[bool]):
 
     def compose(self) -> ComposeResult:
         """Return the widgets."""
-        with Box(self._title):
+        with Box(present(self._title)):
             yield Paragraphs(id="text")
             if self._word is not None:
                 yield Paragraphs(id="instruction")
@@ -95,7 +100,7 @@ class Confirm(ModalScreen[bool]):
     def on_mount(self, event: events.Mount) -> None:
         """Show the text."""
         self._last_key_at = event.time
-        self.query_one("#text", Lines).show([line(each) for each in self._lines])
+        self.refresh_all()
         if self._word is None:
             self.query_one("#keys", Lines).show([self._ESCAPE])
             self.set_timer(_PAUSE_SECONDS, lambda: self._offer("y"))
@@ -103,6 +108,13 @@ class Confirm(ModalScreen[bool]):
             instruction = line("type ", (self._word, HEAD), " to confirm")
             self.query_one("#instruction", Lines).show([instruction])
             self._offer("enter")
+
+    def refresh_all(self) -> None:
+        """Show the question for the present state of the cluster, once the widgets are there."""
+        for box in self.query(Box):
+            box.show_title(present(self._title))
+        for text in self.query("#text").results(Lines):
+            text.show([line(each) for each in present(self._lines)])
 
     def _offer(self, key: str) -> None:
         keys = line((key, KEY), "  confirm     ").append_text(self._ESCAPE)

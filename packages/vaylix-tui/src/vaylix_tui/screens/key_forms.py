@@ -69,7 +69,7 @@ def edit_form(console: ScreenContext, state: KeyState) -> Form:
         if node and must_confirm and not await console.operations.consented(node, write, title):
             return False
         guarded = vtp.Atomic((vtp.RevisionGuard(key, revision),), (write,))
-        reply = await console.operations.attempt(node, guarded, title)
+        reply = await console.operations.attempt(console.leader_node, guarded, title)
         assert isinstance(reply, vtp.AtomicResult)
         if not reply.succeeded:
             console.say("")
