@@ -375,6 +375,9 @@ async def test_a_backup_with_a_restored_database_restores_again(archive: Path, t
     contents = Contents(archive)
     flags = (f"--backup-url={tmp_path}/store", f"--backup-key-file={tmp_path}/backup.key")
     run_tool("backup", "restore", *flags, f"--target-dir={tmp_path}/new/data")
+    if (tmp_path / "pitr/data/ancestry.json").exists():
+        url = f"--backup-url={tmp_path}/pitr/store"
+        run_tool("backup", "restore", url, flags[1], f"--target-dir={tmp_path}/pitr/new")
     settings = Settings(password=contents.admin_password)
     async with serve_in_memory(tmp_path / "new", settings) as server:
         client = await admin_of(server)

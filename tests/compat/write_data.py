@@ -540,6 +540,14 @@ def restored(root: Path) -> None:
     run_tool("backup", "restore", *flags, f"--target-dir={root / 'data'}")
     with ServerProcess(root / "data", *FLAGS, *flags):
         wait_for_chains(root / "store", 2)
+    # The same from `pitr restore`, at a copy of the store.
+    shutil.copytree(root / "store", root / "pitr" / "store")
+    last = run_tool("pitr", "inspect", f"--data-dir={root / 'data'}")["latest_sequence"]
+    directories = f"--source-dir={root / 'data'}", f"--target-dir={root / 'pitr' / 'data'}"
+    run_tool("pitr", "restore", *directories, f"--to-sequence={last}")
+    url = f"--backup-url={root / 'pitr' / 'store'}"
+    with ServerProcess(root / "pitr" / "data", *FLAGS, url, flags[1]):
+        wait_for_chains(root / "pitr" / "store", 3)
 
 
 async def let_a_node_diverge(root: Path) -> None:
