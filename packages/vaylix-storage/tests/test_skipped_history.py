@@ -162,6 +162,17 @@ def test_retention_by_age_finds_the_times_of_skipped_history(since, damaged, fir
     assert engine.log.first_index == first_index
 
 
+@pytest.mark.parametrize(
+    ("since", "snapshots_max", "first_index"),
+    [(5, 2, 1), (6, 2, 7), (11, 2, 7), (12, 2, 13), (99, 2, 13), (5, 1, 5), (11, 1, 11)],
+)
+def test_a_recovery_window_keeps_the_log_after_its_base(since, snapshots_max, first_index):
+    engine = filled().open()
+    policy = RetentionPolicy(recovery_window_ms=1000, snapshots_max=snapshots_max)
+    engine.apply_retention(policy, NOW_MS + since + 1000)
+    assert engine.log.first_index == first_index
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize("snapshot_index", [700, 800])
 def test_a_large_skipped_segment_is_read_from_any_entry(snapshot_index):

@@ -325,3 +325,54 @@ async def test_a_follower_catches_up_from_the_log_before_interim_snapshots(tmp_p
         await until(has_the_key)
         sent = set(indexes(leader.settings.data_dir)) - set(before)
         assert sent.isdisjoint(indexes(absent.settings.data_dir))
+
+
+async def test_an_interim_snapshot_ends_no_tiny_segment(tmp_path):
+    # As with edits of a large hash, a snapshot is due after a few bytes of log.
+    async with running(tmp_path, snapshot_wal_bytes=128 * 4096) as server:
+        for _ in range(60):
+            server.services.snapshotter._machine.replay_bytes = 2**20
+            await server.write(1)
+        assert server.services.metrics.snapshots >= 60
+        count = await server.info("persistence.wal_segment_count")
+        assert 1 < count <= 1 + await server.info("persistence.wal_size_bytes") // 4096
+        assert len(json.loads((server.data / "interim.json").read_text())) <= count + 1
+        assert await server.ask(vtp.Incr(b"n")) == vtp.Integer(1)
+        killed = server.kill(tmp_path / "killed")
+    async with running(killed) as server:
+        assert await server.ask(vtp.Incr(b"n")) == vtp.Integer(2)
+
+
+@pytest.mark.parametrize("later_writes", [0, 1])
+async def test_a_segment_that_only_a_regular_snapshot_has_ended_counts(tmp_path, later_writes):
+    async with running(tmp_path, snapshot_wal_bytes=2**20, wal_retain_segments=2) as server:
+        for _ in range(5):
+            await server.write(1)
+            server.services.snapshotter._machine.replay_bytes = 2**20
+            await server.settle()
+            await server.write(later_writes)
+            assert await server.ask(vtp.Save()) == vtp.Ok()
+        assert await server.info("persistence.wal_segment_count") == 3
+
+
+@pytest.mark.parametrize("saves", [(0, 1), (1, 1), (0, 3)], ids=str)
+async def test_retention_by_age_keeps_the_base_of_its_window(tmp_path, saves):
+    async def save(count: int) -> None:
+        for _ in range(count):
+            await server.write(1)
+            assert await server.ask(vtp.Save()) == vtp.Ok()
+
+    async with running(tmp_path, wal_retain_seconds=1) as server:
+        await save(saves[0])
+        await server.write(BATCHES + 5)
+        await asyncio.sleep(1.1)
+        await server.write(1, b"wanted")
+        wanted = await server.info("storage.last_applied_sequence")
+        await save(saves[1])
+        source = server.kill(tmp_path / "killed") / "data"
+    target = tmp_path / "restored" / "data"
+    words = [f"--source-dir={source}", f"--target-dir={target}", f"--to-sequence={wanted}"]
+    result = CliRunner().invoke(pitr, ["restore", *words])
+    assert result.exit_code == 0, result.output
+    async with running(target.parent) as server:
+        assert await server.ask(vtp.Get(b"key")) == vtp.Value(b"wanted")

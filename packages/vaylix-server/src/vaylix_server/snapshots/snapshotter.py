@@ -15,7 +15,7 @@ between two snapshots. The size of a compressed snapshot is not known beforehand
 the disk full removes more history, and begins again.
 
 Small batches take long to replay, and make the log grow slowly. So between two regular snapshots
-there can be *interim* ones, which skip step 4 and do not postpone the next regular one.
+there can be *interim* ones, which end no tiny segment, skip step 4 and postpone no regular one.
 
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.

@@ -124,6 +124,7 @@ class _Snapshots:
     def make_regular(self, now_ms: int) -> None:
         with self._lock:
             assert self.current is not None
+            self._engine.log.rotate()
             self._engine.mark_snapshot(self.current.index, is_interim=False)
             self._plan_retention(now_ms)
 

@@ -34,7 +34,12 @@ from vaylix_storage.directory._archiver import Archiver
 from vaylix_storage.directory._directory import DataDirectory
 from vaylix_storage.directory._foreign_identity import refuse_foreign_identity
 from vaylix_storage.directory._interim import InterimList
-from vaylix_storage.directory._retention import RetentionPolicy, kept_snapshots, removable_before
+from vaylix_storage.directory._retention import (
+    RetentionPolicy,
+    kept_snapshots,
+    last_before_window,
+    removable_before,
+)
 from vaylix_storage.errors import (
     RESTORE_REMEDY,
     CorruptionError,
@@ -81,6 +86,8 @@ class EngineOptions(msgspec.Struct, frozen=True, kw_only=True):
     releases_history: bool = False
     # How far back `Engine.prune_archive` lets the archive reach; None keeps all of it.
     archive_age_ms_max: int | None = None
+    # An interim snapshot ends no shorter segment. That bounds the number of files.
+    interim_segment_bytes_min: int = 2 * 1024 * 1024
 
 
 class RetentionPlan(msgspec.Struct, frozen=True):
@@ -287,16 +294,20 @@ class Engine:
             raise LogOrderError(
                 f"a snapshot of entry {current.meta.index} is current by now; take another one"
             )
+        # An interim snapshot whose index lies in the active segment has not split the log.
+        unsplit = range(self.log.catalog()[-1].first_index, meta.index)
         if not installed:
             if meta.index > self.log.last_index:
                 raise LogOrderError(f"the log has not reached entry {meta.index}")
             if self._contradicts_log(meta):
                 raise LogOrderError(f"entry {meta.index} of the log is not of term {meta.term}")
-            self.log.rotate()
+            is_interim = meta.index in self._interim.indexes
+            self.log.rotate(bytes_min=self._options.interim_segment_bytes_min if is_interim else 0)
         entry = ManifestEntry(meta, info.size_bytes, info.end_tag, info.key_id, installed)
         manifest = Manifest(self.manifest.timeline, (*self.regular_snapshots, entry))
         self._in_doubt.add(info.path)
         self._store(manifest)
+        self._interim.indexes = {one for one in self._interim.indexes if one not in unsplit}
         if installed and (meta.index > self.log.last_index or self._contradicts_log(meta)):
             self.log.reset(meta.index, meta.term)
         self.log.note_snapshot(meta.index)
@@ -336,6 +347,18 @@ class Engine:
         )
         current = self.manifest.current
         segments = self.log.catalog()
+        dropped = snapshots[: len(snapshots) - kept_count]
+        uncounted = set(self._interim.uncounted(segments[:-1], self._options.segment_bytes_max))
+        outdated_index = 0
+        if policy.recovery_window_ms is not None:
+            outdated_index = last_before_window(
+                segments,
+                [entry.meta for entry in self.regular_snapshots[len(dropped) :]],
+                since_ms=now_ms - policy.recovery_window_ms,
+                drops_snapshots=bool(dropped),
+                time_of=self.log.time_of,
+                uncounted=uncounted,
+            )
         before = removable_before(
             segments,
             snapshot_index=0 if current is None else current.meta.index,
@@ -343,13 +366,14 @@ class Engine:
             now_ms=now_ms,
             needed_from=needed_from,
             time_of=self.log.time_of,
-            uncounted=set(self._interim.uncounted(segments[:-1], self._options.segment_bytes_max)),
+            uncounted=uncounted,
+            outdated_index=outdated_index,
         )
         gone = [part for part in segments if part.is_sealed and part.last_index < before]
         return RetentionPlan(
             before,
             tuple(part.path for part in gone),
-            snapshots[: len(snapshots) - kept_count],
+            dropped,
             sum(part.size_bytes for part in gone),
         )
 

@@ -1,10 +1,11 @@
 """Interim snapshots, which only shorten the next start. They must not shorten the history.
 
-Retention counts snapshots and segments, and each snapshot ends a segment. So the next snapshot
-replaces an interim one without archiving it, and the short segments count by their size.
+Retention counts snapshots and segments, and a snapshot ends a segment. So the next snapshot
+replaces an interim one without archiving it, and the short segments count by their size. An interim
+snapshot ends no tiny segment, since retention would then keep too many files.
 
-`interim.json` lists the indexes of these snapshots, as far back as the log. Earlier releases would
-refuse a mark in the manifest. Without the list all snapshots and segments count as usual.
+`interim.json` lists the current one and those that have ended a kept segment. Earlier releases
+would refuse a mark in the manifest. Without the list all snapshots and segments count as usual.
 """
 
 from __future__ import annotations

@@ -18,6 +18,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
 
+    from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.log._segment_facts import SegmentStat
 
 
@@ -32,6 +33,9 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     `snapshots_max` snapshots, the current one included, those before it not older than
     `snapshot_age_ms_max`. A follower that needs more than `follower_bytes_max` of the log is
     ignored.
+
+    `recovery_window_ms` removes segments by age, too, but keeps those that a kept snapshot needs to
+    restore the times within that window.
     """
 
     segments_max: _Limit = 128
@@ -40,6 +44,7 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     snapshots_max: int = 2
     snapshot_age_ms_max: _Limit = None
     follower_bytes_max: int = 1024 * 1024 * 1024
+    recovery_window_ms: _Limit = None
 
     def __post_init__(self) -> None:
         """Refuse limits that make no sense."""
@@ -49,6 +54,7 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
             self.segment_age_ms_max,
             self.snapshot_age_ms_max,
             self.follower_bytes_max,
+            self.recovery_window_ms,
         )
         if any(limit is not None and limit < 0 for limit in limits):
             raise ValueError("a limit must not be negative")
@@ -65,13 +71,15 @@ def removable_before(
     needed_from: int | None = None,
     time_of: Callable[[int], int] = lambda _: 0,
     uncounted: Container[int] = (),
+    outdated_index: int = 0,
 ) -> int:
     """Return the index before which segments may be removed; `Log.remove_before` takes it.
 
     `segments` are those of the log, oldest first. `snapshot_index` is where the current snapshot
     ends, 0 without one. `needed_from` is the first entry that a live follower still needs.
     `time_of` is `Log.time_of`, for segments whose times are unknown. `uncounted` has the first
-    indexes of segments that `segments_max` does not count.
+    indexes of segments that `segments_max` does not count. `outdated_index` is the result of
+    `last_before_window`.
     """
     sealed = [segment for segment in segments if segment.is_sealed]
     kept_count = sum(segment.first_index not in uncounted for segment in sealed)
@@ -83,7 +91,8 @@ def removable_before(
     age_ms = policy.segment_age_ms_max
     for position, segment in enumerate(sealed):
         if segment.last_index > bound or not (
-            _exceeds(kept_count, policy.segments_max)
+            segment.last_index <= outdated_index
+            or _exceeds(kept_count, policy.segments_max)
             or _exceeds(kept_bytes, policy.segment_bytes_max)
             or (age_ms is not None and _ends_before(now_ms - age_ms, segments[position:], time_of))
         ):
@@ -92,6 +101,36 @@ def removable_before(
         kept_count -= segment.first_index not in uncounted
         kept_bytes -= segment.size_bytes
     return removable + 1
+
+
+def last_before_window(
+    segments: Sequence[SegmentStat],
+    kept: Sequence[SnapshotMeta],
+    *,
+    since_ms: int,
+    drops_snapshots: bool,
+    time_of: Callable[[int], int],
+    uncounted: Container[int],
+) -> int:
+    """Return the last entry that a recovery to `since_ms` or later does not need; 0 if none.
+
+    A recovery needs a base and all entries after it. The bases are the `kept` snapshots, and the
+    beginning of a complete log. That one has no protection while the policy `drops_snapshots`:
+    otherwise a log whose snapshots never get as old as the window would never be shortened.
+    """
+    first_index = segments[0].first_index
+    for meta in reversed(kept):
+        if meta.timestamp_ms <= since_ms and meta.index >= first_index - 1:
+            return meta.index
+    last_index = 0
+    if first_index > 1 or drops_snapshots:
+        for position, segment in enumerate(segments[:-1]):
+            if not _ends_before(since_ms, segments[position:], time_of):
+                break
+            # A segment that only an interim snapshot has split off stays as long as its successor.
+            if segment.first_index not in uncounted:
+                last_index = segment.last_index
+    return last_index
 
 
 def kept_snapshots(created_at_ms: Sequence[int], *, policy: RetentionPolicy, now_ms: int) -> int:

@@ -359,13 +359,17 @@ class Log:
             self._must_sync = False
             self._durable_index = self._chain.active.last_index
 
-    def rotate(self) -> None:
-        """End the active segment if it has entries, unless there is no space for another.
+    def rotate(self, *, bytes_min: int = 0) -> None:
+        """End the active segment if it has entries and `bytes_min`, and there is space for another.
 
         All entries are on the disk when this returns, under every policy.
         """
         self._begin_change()
         if not self._chain.active.has_entries:
+            return
+        if self._chain.writer.position.offset < bytes_min:
+            self._must_sync = True
+            self.sync()
             return
         try:
             self._rotate()
