@@ -13,7 +13,7 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.http_port import LISTEN, serve_http
 from support.local_cluster import LocalCluster, forwarded_results
 from support.resp import RespServer, connect_twice, serve_resp, serve_valkey
-from support.resp_random import SEED_COUNT, HashCommands, compare_servers
+from support.resp_random import SEED_COUNT, HashCommands, HashScripts, compare_servers
 from vaylix_client import aio
 from vaylix_client.shell import main
 from vaylix_protocol.hashes import decode_hash
@@ -179,7 +179,8 @@ async def test_a_follower_forwards_an_hmget_of_up_to_16_mebibytes(tmp_path):
 @pytest.mark.long
 @pytest.mark.usefixtures("compared_nodes")
 @pytest.mark.parametrize("seed", range(SEED_COUNT))
-def test_a_follower_gives_the_replies_of_valkey_while_its_leader_is_killed(tmp_path, seed):
+@pytest.mark.parametrize("mix", [HashCommands, HashScripts])
+def test_a_follower_gives_the_replies_of_valkey_while_its_leader_is_killed(tmp_path, seed, mix):
     async def compare(leader, follower):
         def kill_soon():
             # At any step of a request.
@@ -190,7 +191,7 @@ def test_a_follower_gives_the_replies_of_valkey_while_its_leader_is_killed(tmp_p
             theirs = [await valkey.connect(), await valkey.connect()]
             with ExitStack() as stack:
                 ours = {"follower": await connect_twice(stack, follower.address_of("resp"))}
-                await compare_servers(seed, 200, theirs, ours, mix=HashCommands, halfway=kill_soon)
+                await compare_servers(seed, 200, theirs, ours, mix=mix, halfway=kill_soon)
 
     flags = "--listen=resp=127.0.0.1:0", "--disable-auth", "--replication-ack-timeout-ms=30000"
     with ClusterProcesses(tmp_path, *flags) as cluster:

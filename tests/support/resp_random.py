@@ -320,6 +320,18 @@ class HashCommands(Commands):
         return self.some(lambda: [self.on_keys()], 30)
 
 
+class HashScripts(HashCommands):
+    """Mostly scripts on hashes, also with renames, and among direct commands."""
+
+    def name(self):
+        return self.random.choice([super().name()] * 5 + [b"RENAME", b"RENAMENX"])
+
+    def _exchanges(self):
+        if self.random.random() < 0.2:
+            return super()._exchanges()
+        return [(0, self.some(lambda: [self.often([self.script()], [self.on_keys()])], 6))]
+
+
 def _message(failure):
     """Leave out the code of Vaylix, which an error has only if its command was direct."""
     return re.sub(r" \[ENG-\d+\]$", "", failure.text)

@@ -46,6 +46,27 @@ async def test_a_write_logs_its_fields_also_in_a_transaction_and_among_evaluated
         assert await (await server.login()).ask_all("HLEN h", "HGET h f") == [2001, b"11"]
 
 
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["HINCRBY h calls 1", "HINCRBYFLOAT h cost 0.5"] * 50,
+        ["HSET h last x", "INCRBYFLOAT total 0.5"] * 50,
+        ["HSET h last x", "HSTRLEN h last"] * 50,
+        ["INCRBYFLOAT total 0.5", "MULTI", "HSET h last x", "EXEC"] * 25,
+        ["HINCRBYFLOAT h cost 0.5", "HINCRBY h calls 1"] * 2,
+    ],
+    ids=["one hash", "another key", "reads", "transactions", "short"],
+)
+async def test_a_pipeline_of_edits_and_evaluated_commands_takes_one_sync(tmp_path, commands):
+    async with serve_resp(tmp_path) as server:
+        client, metrics = await server.login(), server.memory.server.services.metrics
+        await client.ask(FILL)
+        size, batches = log_bytes(tmp_path), metrics.write_batches
+        assert not any(hasattr(reply, "word") for reply in await client.ask_all(*commands))
+        assert metrics.write_batches - batches == 1
+        assert log_bytes(tmp_path) < 2.1 * size
+
+
 async def test_the_replies_are_the_same_while_version_10_is_held_back(tmp_path):
     commands = [*EDITS, "HMGET h f none", "HGETALL h", "HLEN h", "HEXISTS h f", "HSET h odd 1 x"]
     commands += ["SET s v", *(edit.replace(" h ", " s ") for edit in EDITS), "HGET s f", "HLEN s"]

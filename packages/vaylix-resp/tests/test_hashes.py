@@ -110,6 +110,35 @@ async def test_at_the_memory_limit_a_hash_can_only_shrink(tmp_path):
         assert await client.ask_all("HDEL h c", "DBSIZE") == [1, 0]
 
 
+async def test_at_the_memory_limit_keys_can_be_renamed_and_scripts_delete_fields(tmp_path):
+    def script(*calls):
+        return ["EVAL", " ".join(f"redis.call({each})" for each in calls), 3, "h", "s", "t"]
+
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all("HSET old a 1 b 2 c 3", "SET k0 v PX 100000")
+        server.memory.server.services.memory.is_full = True
+        renames = ["RENAME old h", *(f"RENAME k{n} k{n + 1}" for n in range(200))]
+        assert await client.ask_all(*renames) == ["OK"] * len(renames)
+        assert await client.ask("RENAMENX k200 s") == 1
+        await client.ask(script("'hdel', 'h', 'a'"))
+        assert await client.ask("HLEN h") == 2
+        await client.ask(script("'hdel', 'h', 'b'", "'rename', 's', 't'"))
+        for growing in ("'hset', 'h', 'd', '4'", "'copy', 'h', 's'"):
+            assert (await client.ask(script(growing))).word == "OOM"
+        assert await client.ask_all("HGETALL h", "GET t", "DBSIZE") == [[b"c", b"3"], b"v", 2]
+        assert await client.ask("PTTL t") > 0
+
+
+async def test_a_script_may_rename_more_keys_than_an_atomic_has_commands(tmp_path):
+    async with serve_resp(tmp_path, max_transaction_queue_len=4) as server:
+        client = await server.login()
+        await client.ask("SET k0 v")
+        script = "for n = 1, 9 do redis.call('rename', KEYS[n], KEYS[n + 1]) end return 1"
+        assert await client.ask(["EVAL", script, 10, *(f"k{n}" for n in range(10))]) == 1
+        assert await client.ask_all("GET k9", "DBSIZE") == [b"v", 1]
+
+
 async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
     async with serve_resp(tmp_path) as server:
         client, value = await server.login(), encode_hash({b"f": b"v"})

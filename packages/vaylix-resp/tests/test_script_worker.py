@@ -378,6 +378,7 @@ def reply_with(*tokens):
         (b"EVAL", User(vtp.Set), Outcome(ONE, writes=(Write(b"k", b"x"),))),
         (b"EVAL", User(vtp.Del), Outcome(ONE, writes=(Write(b"k", is_deleted=True),))),
         (b"EVAL", User(vtp.Persist), Outcome(ONE, writes=(Write(b"k", None, 1),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"x"),), moves=((b"other", b"k"),))),
         (b"EVAL_RO", User(), Outcome(ONE, writes=(Write(b"k", b"x"),))),
         (b"EVAL", User(), reply_with((b":", 1), (b":", 2))),
         (b"EVAL", User(), reply_with((b":", b"1"))),

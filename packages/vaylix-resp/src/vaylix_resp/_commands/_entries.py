@@ -51,6 +51,8 @@ class Entries:
         # Keys that were written or deleted; `changed` also has those with a new expiry.
         self.replaced: set[bytes] = set()
         self.changed: set[bytes] = set()
+        # The source and destination of each rename, in order. The result does not depend on them.
+        self.moves: list[tuple[bytes, bytes]] = []
         # Of the values of the keys in `replaced`.
         self.written_bytes = 0
 

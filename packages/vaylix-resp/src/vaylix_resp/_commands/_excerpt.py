@@ -69,31 +69,56 @@ class Excerpt:
         return tuple(guards)
 
     def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
-        """Return the changes: DELs and MSETs of up to `keys_max` keys, then hashes and expiries.
+        """Return the changes: renames, DELs and MSETs of up to `keys_max` keys, hashes, expiries.
 
         A key whose expiry is all that changed is not written, and so keeps revision and version.
+        A rename is logged as such, so that neither the memory limit nor an undo mistakes it.
         """
         entries = self.entries
+        renames, moved = self._renames()
         deleted: list[bytes] = []
         pairs: list[tuple[bytes, bytes]] = []
         parts: list[vtp.AtomicPart] = []
-        for key in sorted(entries.changed):
-            entry = entries.current[key]
+        for key in sorted(entries.changed.union(moved)):
+            entry, item = entries.current[key], moved.get(key, self._stored[key])
             if entry is None:
-                if self._stored[key].value is not None or key not in entries.observed:
+                is_unknown = key not in entries.observed
+                if item is not None and (item.value is not None or is_unknown):
                     deleted.append(key)
                 continue
-            if key in entries.replaced:
+            is_written = key in entries.replaced
+            if key in moved and item is not None and self._has_content(item, entry):
+                if item.expires_at_ms == entry.expires_at_ms:
+                    continue
+                is_written = False
+            if is_written:
                 if entry.kind:
                     parts.append(_SET_TYPED(key, entry.value, entry.kind, entry.expires_at_ms))
                     continue
                 pairs.append((key, entry.value))
             if entry.expires_at_ms:
                 parts.append(_EXPIRE(key, entry.expires_at_ms, _IS_ABSOLUTE))
-            elif key not in entries.replaced:
+            elif not is_written:
                 parts.append(vtp.Persist(key))
         return (
+            *renames,
             *[vtp.Del(tuple(deleted[i : i + keys_max])) for i in range(0, len(deleted), keys_max)],
             *[vtp.MSet(tuple(pairs[i : i + keys_max])) for i in range(0, len(pairs), keys_max)],
             *parts,
         )
+
+    def _renames(self) -> tuple[list[vtp.AtomicPart], dict[bytes, vtp.Item | None]]:
+        """Return the renames of stored items, and the item that each of their keys has then."""
+        renames: list[vtp.AtomicPart] = []
+        moved: dict[bytes, vtp.Item | None] = {}
+        for source, destination in self.entries.moves:
+            item = moved.get(source, self._stored[source])
+            if item is not None and item.value is not None:
+                renames.append(vtp.Rename(source, destination))
+                moved[source], moved[destination] = None, item
+        return renames, moved
+
+    def _has_content(self, item: vtp.Item, entry: Entry) -> bool:
+        """Return whether a guard ensures that a stored item has the content of an entry."""
+        is_guarded = item.key in self.entries.observed
+        return is_guarded and item.kind == entry.kind and item.value == entry.value

@@ -76,7 +76,7 @@ class RespCodec:
         self._parser.arguments_max = arguments_max(service.settings)
         self._outstanding = outstanding = Outstanding(service.settings, client)
         self._connection = connection = Connection(client, service.settings, service.status)
-        self._router = Router(connection, outstanding, service.jobs, service.scripts)
+        self._router = Router(connection, outstanding, service.jobs, service.scripts, self._parser)
         self._decoder = new_decoder(outstanding, self._router.reroute, self._payload_bytes_max)
         if self._decoder is not None:
             self._decoder.is_quick_to_list = partial(is_quick_to_list, service.status)

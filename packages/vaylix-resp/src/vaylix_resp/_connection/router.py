@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from vaylix_resp._jobs.service import Jobs
     from vaylix_resp._keyless import Connection, Exchange, KeylessCommand
     from vaylix_resp._scripts.runner import Scripts
+    from vaylix_resp._wire.parser import Parser
     from vaylix_resp._wire.values import Value
     from vaylix_server.wire_protocols import CodecEvent
 
@@ -48,6 +49,7 @@ Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
 
 # A longer command is not worth preparing twice, which happens if it does not fit.
 _JOINING_WORDS_MAX: Final = 256
+_SHORT_PIPELINE_COMMANDS: Final = 8
 _NEVER_DIRECT: Final = EVALS | {name for name, each in COMMANDS.items() if each.direct is None}
 _MULTI: Final = Fixed("MULTI", OK)
 _QUEUED: Final = Fixed("", QUEUED)
@@ -58,8 +60,14 @@ class Router:
     """The state of one connection beyond its input."""
 
     def __init__(
-        self, connection: Connection, outstanding: Outstanding, jobs: Jobs, scripts: Scripts
+        self,
+        connection: Connection,
+        outstanding: Outstanding,
+        jobs: Jobs,
+        scripts: Scripts,
+        parser: Parser,
     ) -> None:
+        self._parser = parser
         self._connection = connection
         self._client = connection.client
         self._outstanding = outstanding
@@ -92,7 +100,7 @@ class Router:
         Later commands may be decoded by now, so it gets a router of its own.
         """
         connection = replace(self._connection, database=database)
-        router = Router(connection, self._outstanding, self._jobs, self._scripts)
+        router = Router(connection, self._outstanding, self._jobs, self._scripts, self._parser)
         return _route_all(router, iter(commands_in(message)))
 
     def edits(self, words: list[bytes], keys: set[bytes]) -> bool:
@@ -145,11 +153,22 @@ class Router:
         command = find_command(arguments)
         if command is None:
             return self._script_step(arguments) if words[0].upper() in EVALS else None
-        if _is_edit(command) and edits_large_hash(arguments, self._connection.status):
+        if _is_edit(command) and self._stays_direct(arguments):
             return None
         # The server's refusal of a large value differs from that of an evaluated command.
         may_be_refused = command.direct is not None and size > self._value_bytes_max
         return None if may_be_refused else Call(command, arguments)
+
+    def _stays_direct(self, edit: list[bytes]) -> bool:
+        """Return whether the edit of a hash is worth a sync of its own, and one for the rest.
+
+        A long pipeline could have many such edits. It logs the hash once instead.
+        """
+        return (
+            edits_large_hash(edit, self._connection.status)
+            and not self.pipeline.may_write(edit[1])
+            and self._parser.waiting_count() < _SHORT_PIPELINE_COMMANDS
+        )
 
     def _join_transaction(self, name: bytes) -> bool:
         transaction = self.transaction

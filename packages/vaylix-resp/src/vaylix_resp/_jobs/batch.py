@@ -282,6 +282,10 @@ class _Attempts:
         """Make the writes real. Return the results of `parts`, or None for another attempt."""
         await self._turn.end_if_over()
         writes = excerpt.writes(self._limits.keys_max)
+        if len(parts) + len(writes) > self._limits.commands_max and self._is_indivisible():
+            # As deletions and writes, any number of renames takes few commands.
+            excerpt.entries.moves.clear()
+            writes = excerpt.writes(self._limits.keys_max)
         if not writes and not parts:
             return ()
         bytes_max = self._returned_bytes_max + _RESULT_BYTES * (len(parts) + len(writes))
@@ -344,6 +348,10 @@ class _Attempts:
             for pending in jobs[:1] if code == ErrorCode.DEADLINE_EXCEEDED.code else jobs:
                 yield from pending.fail(error_of(refusal))
         self._returned_bytes_max = _RETURNED_BYTES_FIRST
+
+    def _is_indivisible(self) -> bool:
+        job = self._jobs[0].job
+        return len(self._jobs) == 1 and (job.is_exec or len(job.steps) == 1)
 
     def _may_drop_guards(self) -> bool:
         job = self._jobs[0].job
@@ -437,6 +445,8 @@ def _size_of(part: object) -> int:
         return len(part.key) + len(part.value) + 24
     if type(part) is vtp.Del:
         return sum([len(key) + 8 for key in part.keys])
+    if type(part) is vtp.Rename:
+        return len(part.source) + len(part.destination) + 16
     return len(cast("vtp.ExpireMs", part).key) + 16
 
 

@@ -34,6 +34,15 @@ def check_writes(excerpt: Excerpt, scripts: list[Script], outcome: Outcome) -> N
         if key not in unwritten or (value is not None and len(value) > excerpt.value_bytes_max):
             raise InvalidResultError
         unwritten.remove(key)
+    if outcome.moves:
+        # The write of each of these keys replaces whatever a rename leaves there.
+        replaced = {
+            each.key for each in outcome.writes if each.is_deleted or each.value is not None
+        }
+        if not all(
+            source != other and {source, other} <= replaced for source, other in outcome.moves
+        ):
+            raise InvalidResultError
 
 
 async def check_hashes(outcome: Outcome, turn: Turn) -> None:
@@ -52,7 +61,8 @@ async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Tur
     if sum(map(len, outcome.commands)) > command_words_max(len(script.keys)):
         raise InvalidResultError
     declared = set(script.keys)
-    for arguments in (*outcome.commands, *map(_command_of, outcome.writes)):
+    moved = {destination for _, destination in outcome.moves}
+    for arguments in (*outcome.commands, *[_command_of(each, moved) for each in outcome.writes]):
         if (refusal := _refusal(client, declared, arguments)) is not None:
             return refusal
         await turn.end_if_over()
@@ -62,6 +72,7 @@ async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Tur
 def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
     """Carry out writes that were checked. A hot key is written once for all scripts."""
     entries = excerpt.entries
+    entries.moves += outcome.moves
     for write in outcome.writes:
         key, value, expires_at_ms = write.key, write.value, write.expires_at_ms
         if value is not None:
@@ -74,11 +85,12 @@ def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
             entries.expire(key, expires_at_ms)
 
 
-def _command_of(write: Write) -> Arguments:
+def _command_of(write: Write, moved: set[bytes]) -> Arguments:
     """Return a command that needs the same permission as a write."""
-    if write.value is not None:
-        return b"SET", write.key, b""
-    return b"DEL" if write.is_deleted else b"PERSIST", write.key
+    if write.value is None:
+        return b"DEL" if write.is_deleted else b"PERSIST", write.key
+    # The memory limit refuses SET. Whether these two add data shows only at the commit.
+    return (b"DEL", write.key) if write.kind or write.key in moved else (b"SET", write.key, b"")
 
 
 def _refusal(client: Client, declared: set[bytes], arguments: Arguments) -> Error | None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from vaylix_resp._commands import Entries, Entry, content_of
 from vaylix_resp._commands.databases import client_key, is_own_name
-from vaylix_resp._scripts.messages import Write
+from vaylix_resp._scripts.messages import MOVES_MAX, Write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -35,6 +35,7 @@ class LuaEntries:
         self._held: dict[int, Entry] = {}
         # The size of all values that commands of the table have written.
         self.written_bytes = 0
+        self.moves: list[tuple[bytes, bytes]] = []
         values: list[bytes | bool] = []
         for value, expiry, kind in zip(batch.values, batch.expiries, batch.kinds, strict=True):
             content = None if value is None else content_of(value, kind)
@@ -58,6 +59,8 @@ class LuaEntries:
     def update(self, entries: Entries, numbers: dict[bytes, int]) -> None:
         """Keep what a command has changed of a `copy`."""
         self.written_bytes += entries.written_bytes
+        if entries.moves and len(self.moves) < MOVES_MAX:
+            self.moves += entries.moves
         for key in entries.changed:
             number, entry = numbers[key], entries.current[key]
             value, expiry = (None, 0) if entry is None else (entry.content, entry.expires_at_ms)

@@ -21,6 +21,7 @@ TOKENS_MAX: Final = 50_000
 # A longer list is sent as tokens.
 LIST_LENGTH_MAX: Final = 16
 CALLS_MAX: Final = 1024
+MOVES_MAX: Final = 1024
 # Of a status, an error or a number in a reply. Unlike a string, the server must search it.
 LINE_BYTES_MAX: Final = 1024**2
 # The writes must fit into a log entry, and so are no larger than the reply.
@@ -99,6 +100,8 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     writes: tuple[Write, ...] = ()
     # How long the worker was busy, also with calls that it has dropped.
     seconds: float = 0.0
+    # The first renames among the keys of `writes`; see `Entries.moves`.
+    moves: Annotated[tuple[tuple[bytes, bytes], ...], msgspec.Meta(max_length=MOVES_MAX)] = ()
 
 
 def command_words_max(key_count: int) -> int:

@@ -79,7 +79,8 @@ class _Calls:
             size = self._reply_bytes + self._entries.written_bytes
             if now >= deadline or size > _RESULT_BYTES_MAX:
                 break
-        return Outcome(replies, tuple(self.commands), tuple(self._entries.writes()), now - began_at)
+        writes, moves = tuple(self._entries.writes()), tuple(self._entries.moves)
+        return Outcome(replies, tuple(self.commands), writes, now - began_at, moves)
 
     def _call(self, source: bytes) -> Reply:
         try:

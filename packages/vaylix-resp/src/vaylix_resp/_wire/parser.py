@@ -27,6 +27,7 @@ _WORD: Final = re.compile(
 )
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_COUNTED_BYTES_MAX: Final = 64 * 1024
 
 
 class MalformedInput(Exception):  # noqa: N818 - `Error` is a reply in this package.
@@ -61,6 +62,10 @@ class Parser:
         """The memory of the input that has not been returned as a command."""
         parsed_bytes = self._message_bytes + _ARGUMENT_OVERHEAD_BYTES * len(self._arguments)
         return len(self.data) - self.offset + len(self._later) + parsed_bytes
+
+    def waiting_count(self) -> int:
+        """Return about how many commands wait in the first part of the input, without parsing."""
+        return self.data.count(b"\r\n*", self.offset, self.offset + _COUNTED_BYTES_MAX)
 
     def is_at_command(self) -> bool:
         """Return whether a command, complete or not, begins at `data[offset]`."""

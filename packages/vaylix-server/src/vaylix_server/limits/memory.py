@@ -111,8 +111,9 @@ class MemoryLimit:
         if isinstance(command, log.Atomic):
             # A guarded write replaces the entry that it is compared with, unless that is moved.
             revisions = {g.key: g.revision for g in command.guards if type(g) is log.RevisionGuard}
-            if any(type(part) in (log.Rename, log.RenameNx) for part in command.commands):
-                revisions.clear()
+            for part in command.commands:
+                if isinstance(part, log.Rename | log.RenameNx):
+                    revisions[part.source] = revisions[part.destination] = 0
             return command.once is not None or any(
                 not self._shrinks(part, revisions.pop(part.key, 0))
                 if type(part) is log.SetTyped
