@@ -49,6 +49,20 @@ def test_the_time_around_a_step_of_the_system_clock_counts(tmp_path, monkeypatch
         assert list(store.scan()) == [b"long"]
 
 
+def test_a_busy_store_catches_up_after_the_system_clock_steps_back(tmp_path, monkeypatch):
+    elapsed_ms, step_ms = 1, 0
+    monkeypatch.setattr(time, "time_ns", lambda: (NOW + elapsed_ms + step_ms) * 10**6)
+    monkeypatch.setattr(time, "clock_gettime_ns", lambda _: elapsed_ms * 10**6)
+    with Store.open(tmp_path) as store:
+        store.set(b"k", b"v", ttl_ms=DAY)
+        step_ms, left_ms = -200, DAY
+        for _ in range(3000):
+            elapsed_ms += 7
+            before_ms, left_ms = left_ms, store.ttl(b"k")
+            assert 0 <= before_ms - left_ms <= 7
+        assert left_ms == DAY - (elapsed_ms - 1 + step_ms)
+
+
 def test_the_correction_of_a_late_clock_expires_nothing(tmp_path):
     with open_at(tmp_path, NOW) as store:
         store.set(b"k", b"v", ttl_ms=5000)

@@ -3,6 +3,7 @@
 While the wall clock is behind, the time runs on ahead of it, so that keys still expire. The file
 `clock-offset` carries that lead to the next run; otherwise a short-lived program would begin at the
 time of the last entry again and again. The lead ends after a pause that is longer than the lead.
+Without such a pause, the time runs 1 % slower than the system clock until that has caught up.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
 
+# A time that is ahead loses one millisecond in this period, as that of a server does.
+_SLEW_PERIOD_MS: Final = 100
 # A smaller change of the lead is not worth a sync.
 _UNSAVED_LEAD_MS_MAX: Final = 1000
 # Reads log no time. After a crash, the time of a store with a lead goes back by at most this much.
@@ -69,7 +72,9 @@ class StoreClock:
         if wall_ms >= time_ms:
             time_ms = wall_ms
         elif steady and not self._is_first_reading:
-            time_ms += steady - last_steady
+            # Counted in whole periods, so that frequent calls round nothing away.
+            slew_ms = steady // _SLEW_PERIOD_MS - last_steady // _SLEW_PERIOD_MS
+            time_ms += steady - last_steady - slew_ms
         else:
             # A step that makes up most of the lead may be the correction of a clock that was late.
             pause_ms = min(wall_ms - last_wall_ms, time_ms - wall_ms)
