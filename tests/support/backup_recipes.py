@@ -106,6 +106,7 @@ def undo(recipe: Recipe) -> None:
     url = "vaylix://vaylix:vaylix@{}:{}"
     with recipe.run(server), connect(url.format(*server.address)) as client:
         wait_for_upload(recipe.path(STORE))
+        moment = datetime.now(UTC).isoformat(timespec="milliseconds")
         client.mset(dict.fromkeys(("config/mode", "config/newer", "other"), b"\xff"))
         for page in range(40):
             client.mset({f"config/{page}/{number}": "v" for number in range(250)})
@@ -119,11 +120,9 @@ def undo(recipe: Recipe) -> None:
         recipe.commands("del other\nset config/newer kept")
         assert put(f"session/destroy/{session}")
         wait_for_upload(recipe.path(STORE))
-        history = recipe.script(recipe.text_of("Undo one mistake").splitlines()[0])
-        assert "part of a deletion" in history.stderr, history
-        recipe.fill_in({"'1h ago'": history.stdout.split()[-1]})
+        recipe.fill_in({"'1h ago'": moment})
         undone = recipe.sh()
-        assert "warning" not in undone.stderr
+        assert "removed between" in undone.stderr
         assert client.mget("config/mode", "config/newer", "other") == [b"\xff", b"kept", None]
         assert len(list(client.scan("config/*/*"))) == 10_000, undone
         assert put(f"kv/config/leader?acquire={put('session/create')['ID']}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from contextlib import asynccontextmanager
+from itertools import groupby
 
 import pytest
 from click.testing import CliRunner
@@ -14,11 +15,17 @@ from support.local_cluster import until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
 from vaylix_server.backups.continuous import writer
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import read_databases
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.interfaces import BackupScheme
 from vaylix_server.settings import Settings
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Batch, BatchKind
+from vaylix_storage import commands as c
 
 
 class Site:
@@ -112,3 +119,25 @@ async def wait_for_reason(client, text: str) -> None:
         return text in (await health(client))["reason"]
 
     await until(has_it)
+
+
+async def back_up(site, keys, *events) -> int:
+    """Back up a log that stores keys, and then has pairs of time and command; return its time 0."""
+    async with site.server():
+        await site.uploaded(0)
+    files = BackupFiles(DirectoryStore(site.store), read_key(site.key))
+    (database,) = read_databases(files).values()
+    ((name, chain),) = database.chains.items()
+    last, batches = chain.last_piece, []
+    index, zero_ms = last.last_index, last.time_ms + 1000
+    events = sorted([(0, c.MSet(tuple((key, b"v") for key in keys))), *events], key=lambda e: e[0])
+    for at, group in groupby(events, lambda event: event[0]):
+        commands = [command for _, command in group]
+        count = len(commands)
+        payload = join_payload(0, [("", count)], count, [encode_items(commands)])
+        fields = {"count": count, "term": 0, "kind": BatchKind.KEYSPACE, "payload": payload}
+        batches.append(Batch.create(first_index=index + 1, timestamp_ms=zero_ms + at, **fields))
+        index += count
+    piece = last._replace(serial=last.serial + 1, last_index=index, time_ms=zero_ms + 10**7)
+    files.put(piece, files.seal_piece(piece, database.heads[name], [batches]))
+    return zero_ms

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import re
-from itertools import groupby
 
 import pytest
 
+from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.deletions import LOOKBACK_MS, OWN_PAUSE_MS, WIDER_PAUSE_MS
-from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.key_history import BRIEF_MS
-from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
-from vaylix_server.builtin.backup_directory import DirectoryStore
-from vaylix_server.state.keyspace_payload import encode_items, join_payload
-from vaylix_storage import Batch, BatchKind
 from vaylix_storage import commands as c
 
 pytestmark = pytest.mark.medium
@@ -24,28 +18,6 @@ pytestmark = pytest.mark.medium
 # When the mistake begins, in ms since the first write.
 BEGIN = 90_000
 KEYS = [b"app/config/%d" % number for number in range(60)]
-
-
-async def back_up(site, keys, *events) -> int:
-    """Back up a log that stores keys, and then has pairs of time and command; return its time 0."""
-    async with site.server():
-        await site.uploaded(0)
-    files = BackupFiles(DirectoryStore(site.store), read_key(site.key))
-    (database,) = read_databases(files).values()
-    ((name, chain),) = database.chains.items()
-    last, batches = chain.last_piece, []
-    index, zero_ms = last.last_index, last.time_ms + 1000
-    events = sorted([(0, c.MSet(tuple((key, b"v") for key in keys))), *events], key=lambda e: e[0])
-    for at, group in groupby(events, lambda event: event[0]):
-        commands = [command for _, command in group]
-        count = len(commands)
-        payload = join_payload(0, [("", count)], count, [encode_items(commands)])
-        fields = {"count": count, "term": 0, "kind": BatchKind.KEYSPACE, "payload": payload}
-        batches.append(Batch.create(first_index=index + 1, timestamp_ms=zero_ms + at, **fields))
-        index += count
-    piece = last._replace(serial=last.serial + 1, last_index=index, time_ms=zero_ms + 10**7)
-    files.put(piece, files.seal_piece(piece, database.heads[name], [batches]))
-    return zero_ms
 
 
 def deleting(keys, size, step_ms, first_ms=BEGIN):
@@ -113,12 +85,19 @@ async def test_other_writers_neither_hide_a_deletion_nor_move_its_time(site, oth
     assert exported[KEYS[40].decode()] == "last"
 
 
-@pytest.mark.parametrize("parent", [b"", b"app/"])
-async def test_a_deletion_is_found_from_a_key_that_is_unlike_the_others(site, parent) -> None:
-    keys = [*(parent + b"user:%d" % number for number in range(59)), parent + b"mail/host"]
-    writer = [(at, c.Set(b"new%d" % at, b"")) for at in range(BEGIN, BEGIN + 60) if parent]
+async def test_a_deletion_is_found_from_a_key_that_is_unlike_the_others(site) -> None:
+    keys = [*(b"app/user:%d" % number for number in range(59)), b"app/mail/host"]
+    writer = [(at, c.Set(b"new%d" % at, b"")) for at in range(BEGIN, BEGIN + 60)]
     zero_ms = await back_up(site, keys, *deleting(keys, 1, 1), *writer)
     assert named_time(site, keys[-1]) == time_text(zero_ms + BEGIN - 1)
+
+
+@pytest.mark.parametrize("key", [b"config/mode", b"mode"])
+async def test_a_fall_of_unrelated_keys_does_not_move_the_time(site, key) -> None:
+    others, job = cleanup(5)
+    zero_ms = await back_up(site, [key, *others], *job, (BEGIN, c.Del((key,))))
+    assert named_time(site, key) == time_text(zero_ms + BEGIN - 1)
+    assert "--deleted-since" in site.tool("history", key.decode()).stderr
 
 
 # What precedes the deletion of the last key at `BEGIN`, and the first time that belongs to that.
@@ -153,7 +132,7 @@ async def test_which_earlier_deletes_belong_to_a_deletion(site, earlier) -> None
 
 def cleanup(seconds: int):
     """Return other keys, and a job that deletes 20 of them a second until `BEGIN` has passed."""
-    keys = [b"tmp/%d" % number for number in range(20 * seconds + 20)]
+    keys = [b"app/tmp/%d" % number for number in range(20 * seconds + 20)]
     return keys, deleting(keys, 1, 50, BEGIN - 1000 * seconds - 7)
 
 
@@ -170,7 +149,7 @@ async def test_a_cleanup_of_other_keys_leads_to_no_outdated_value(site, case) ->
     seconds, mistake, written = BESIDE_A_CLEANUP[case]
     others, job = cleanup(seconds)
     await back_up(site, KEYS + others, *job, (BEGIN - 200, c.Set(written, b"last")), *mistake)
-    exported = site.exported("--prefix=app/", "--to-time", named_time(site, KEYS[-1]))
+    exported = site.exported("--prefix=app/config/", "--to-time", named_time(site, KEYS[-1]))
     assert (len(exported), exported[written.decode()]) == (len(KEYS), "last")
 
 
@@ -185,9 +164,11 @@ async def test_the_note_on_an_early_time_leads_to_the_last_values(site) -> None:
     )
     assert "began 5.066 s earlier" in done.stderr
     assert "lacks later writes" in done.stderr
-    warning = site.tool("export", "--prefix=app/", "--to-time", done.stderr.split()[-1]).stderr
+    warning = site.tool(
+        "export", "--prefix=app/config/", "--to-time", done.stderr.split()[-1]
+    ).stderr
     exported = site.exported(
-        "--prefix=app/", re.search(r"--to-time \S+", warning)[0].replace(" ", "=")
+        "--prefix=app/config/", re.search(r"--to-time \S+", warning)[0].replace(" ", "=")
     )
     assert (len(exported), exported[KEYS[40].decode()]) == (len(KEYS), "last")
 

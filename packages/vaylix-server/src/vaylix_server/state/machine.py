@@ -215,21 +215,40 @@ class StateMachine:
     ) -> list[Outcome]:
         """Apply commands that rights or maintenance may refuse by now; return their outcomes."""
         outcomes: list[Outcome] = []
+        for command, refusal in zip(commands, self._refusals(commands, principals), strict=True):
+            if refusal is None:
+                outcomes += self.keyspace.apply((command,), now_ms, want_results=True)
+            else:
+                outcomes.append(refusal)
+        return outcomes
+
+    def permitted(self, payload: KeyspacePayload) -> list[Command]:
+        """Return the commands of the next batch that `replay` would apply to the keyspace."""
+        commands = payload.commands
+        if payload.access_revision == self.access.revision and self.maintenance_reason is None:
+            return commands
+        pairs = zip(commands, self._refusals(commands, payload.principals), strict=True)
+        return [command for command, refusal in pairs if refusal is None]
+
+    def _refusals(
+        self, commands: Sequence[Command], principals: Sequence[tuple[Principal, int]]
+    ) -> list[ErrorReply | None]:
+        refusals: list[ErrorReply | None] = []
         start = 0
         for principal, count in principals:
             rights = self.access.rights_now(principal)
             for command in commands[start : start + count]:
                 if isinstance(rights, ErrorReply):
-                    outcomes.append(rights)
+                    refusals.append(rights)
                 elif self.maintenance_reason is not None and is_write(command):
-                    outcomes.append(cluster_refusal(self.maintenance_reason))
+                    refusals.append(cluster_refusal(self.maintenance_reason))
                 elif may_apply(command, rights):
-                    outcomes += self.keyspace.apply((command,), now_ms, want_results=True)
+                    refusals.append(None)
                 else:
-                    outcomes.append(error_reply(ErrorCode.PERMISSION_DENIED))
+                    refusals.append(error_reply(ErrorCode.PERMISSION_DENIED))
             start += count
-        assert len(outcomes) == len(commands), "each command has a principal"
-        return outcomes
+        assert len(refusals) == len(commands), "each command has a principal"
+        return refusals
 
     def apply_change(self, command: AccessCommand | SetMaintenance) -> Outcome:
         """Apply a change of users, roles or cluster maintenance."""

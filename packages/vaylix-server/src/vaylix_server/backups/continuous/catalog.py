@@ -15,7 +15,7 @@ from vaylix_server.backups.continuous.names import FileName, chain_number, datab
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping
 
     from vaylix_server.backups.continuous.files import Origin, PieceHead
     from vaylix_server.backups.continuous.names import BackupKey
@@ -248,6 +248,37 @@ class Database:
             )
         ]
         return max(routes, key=_merit, default=None)
+
+    def routes_since(
+        self, since_ms: int, legs: list[Route], suspects: Container[FileName]
+    ) -> list[Route]:
+        """Put routes before `legs` that lead there without a gap, from a base before `since_ms`.
+
+        If there is no such base, they begin with the earliest one. That is never a suspect.
+        """
+        routes = [route for chain in self.chains.values() for route in chain.routes()]
+        previous = {later: self.chains[name].last_piece for name, later in pairwise(self.chains)}
+        if is_cluster(self.name):
+            routes.sort(key=lambda route: (route.base.last_index, route.base.time_ms))
+        else:
+            order = {name: position for position, name in enumerate(self.chains)}
+            routes.sort(key=lambda route: (order[route.base.chain], route.base))
+        longer = legs
+        for route in reversed(routes[: routes.index(legs[0])]):
+            if legs[0].base.time_ms < since_ms:
+                break
+            base, last = longer[0].base, route.last
+            if is_cluster(self.name) or last.chain == base.chain:
+                leads_there = last.last_index >= base.last_index
+            else:
+                # A single server can go back at a start, so the next chain must begin at this end.
+                leads_there = (
+                    last == previous.get(base.chain) and last.last_index == base.last_index
+                )
+            if leads_there:
+                longer = [route, *longer]
+                legs = legs if route.base in suspects else longer
+        return legs
 
 
 def _merit(route: Route) -> tuple[int, int, int]:

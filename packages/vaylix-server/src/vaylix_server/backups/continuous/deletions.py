@@ -7,6 +7,8 @@ The log does not say which commands belong together. So a deletion is a fall in 
 2. Keys are counted for each prefix on its own, so new keys elsewhere hide no deletion.
 3. Beyond the keys that were asked for, only a quick fall counts. A time that is too early would
    lack the last writes.
+
+This is an estimate for `history` and for warnings. `removed_keys` has the exact result.
 """
 
 from __future__ import annotations
@@ -92,14 +94,14 @@ class Deletions:
     ) -> None:
         self._since_ms = 0 if until_ms is None else until_ms - LOOKBACK_MS
         self._scopes = [_Scope(own, is_own=bool(own)), *(_Scope(p, is_own=False) for p in wider)]
-        self._shortest = min(filter(None, (scope.prefix for scope in self._scopes)), default=b"")
+        self._shortest = min(scope.prefix for scope in self._scopes)
 
     @classmethod
     def around(cls, key: bytes) -> Deletions:
-        """Follow the keys that are named like this one, those of its parents, and all keys."""
-        own = _STEM.findall(key)[0]
+        """Follow the keys that are named like this one, and those of its parents."""
+        own = _STEM.findall(key)[0] or key
         parents = [own[: found.end()] for found in re.finditer(rb"[/:](?!$)", own)]
-        return cls(own, [b"", *parents[:_PARENTS_MAX]])
+        return cls(own, parents[:_PARENTS_MAX])
 
     def under_way(self) -> list[Deletion | None]:
         """Return the deletion that the last batch was in, for each prefix; the own one first."""

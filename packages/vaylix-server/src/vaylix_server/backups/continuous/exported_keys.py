@@ -15,7 +15,7 @@ from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER, LOCK, META, SESSIONS,
 from vaylix_storage.internal import SHARD_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from vaylix_storage import Entry, Keyspace
 
@@ -39,7 +39,13 @@ def entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[b
                     yield key, entry
 
 
-def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int) -> bool:
+def belongs_to_holder(
+    keyspace: Keyspace,
+    key: bytes,
+    entry: Entry,
+    time_ms: int,
+    removed_lock: Callable[[bytes, Entry], bytes | None] = lambda _name, _entry: None,
+) -> bool:
     """Return whether a key is a held lock or a session, or would be deleted with its session."""
     if key.endswith(LOCK) or key.startswith(SESSIONS):
         return True
@@ -48,7 +54,8 @@ def belongs_to_holder(keyspace: Keyspace, key: bytes, entry: Entry, time_ms: int
         # With any other value, the key may be ordinary data.
         if not value or value.startswith("␛pid=".encode()):
             return True
-    if lock := keyspace.table.value(key.removesuffix(META) + LOCK, time_ms):
+    name = key.removesuffix(META) + LOCK
+    if lock := keyspace.table.value(name, time_ms) or removed_lock(name, entry):
         # Other ports can write any value into these keys.
         with suppress(ValueError, msgspec.DecodeError, RecursionError):
             name = SESSIONS + _DECODE_LOCK(lock).session.encode()

@@ -87,7 +87,7 @@ def read_heads(files: BackupFiles, database: Database) -> Database:
     return database.with_heads({name: head for name, head in heads.items() if head is not None})
 
 
-def rebuild(
+def rebuild(  # noqa: PLR0913 - the point, and the way to it
     files: BackupFiles,
     database: Database,
     *,
@@ -97,11 +97,13 @@ def rebuild(
     progress: Progress,
     others: Sequence[Database] = (),
     apply: Callable[[StateMachine, Batch], None] | None = None,
+    since_ms: int | None = None,
 ) -> Restored:
     """Return the state at a time, or the newest; raises StorageError rather than return less.
 
     Revisions also pass those of `others`, which may have served the same applications meanwhile.
-    All databases must have their heads. `apply` takes the place of `apply_batch`.
+    All databases must have their heads. `apply` takes the place of `apply_batch`. With `since_ms`
+    it gets every batch from that time on.
     """
     offered = database.only(chain)
     usable = offered.serving(time_ms)
@@ -113,9 +115,13 @@ def rebuild(
     replay = _replay if apply is None else partial(_replay, apply=apply)
     while (route := usable.route_to(time_ms, newest)) is not None:
         legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=chain is not None)
+        if since_ms is not None:
+            legs = offered.routes_since(since_ms, legs, () if chain else suspects)
+            if legs[0].base.time_ms >= since_ms:
+                raise _lacks_period(since_ms, legs[0].base.time_ms + 1, damage)
         for leg in legs if chain is None else ():
             refuse_fork(database, leg.base.chain, time_ms)
-        used = needed_files(usable, *legs)
+        used = needed_files(offered, *legs)
         try:
             machine = replay(files, used, time_ms, progress)
         except DamagedFileError as error:
@@ -240,7 +246,12 @@ def apply_batch(machine: StateMachine, batch: Batch) -> None:
     """Replay a batch, unless the base had it."""
     if batch.last_index > machine.last_applied:
         machine.replay(batch)
-        machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
+        reclaim_after(machine, batch)
+
+
+def reclaim_after(machine: StateMachine, batch: Batch) -> None:
+    """Free some of the keys that are dead after a batch."""
+    machine.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
 
 
 def _replay(
@@ -332,3 +343,18 @@ def _out_of_reach(
     if time_ms is None and database.chains:
         return CorruptionError(f"a file is missing, so {what} cannot be restored", remedy=remedy)
     return RestorePointError(f"the backup does not reach {what}", remedy=remedy)
+
+
+def _lacks_period(
+    since_ms: int, first_ms: int, damage: list[DamagedFileError]
+) -> CorruptionError | RestorePointError:
+    reason = f"the backup lacks a part of the changes since {time_text(since_ms)}"
+    remedy = (
+        f"it has all from --deleted-since {time_text(first_ms)} on; `vaylix backup list` shows "
+        "earlier periods, which --to-time can end"
+    )
+    if damage:
+        return CorruptionError(
+            f"{damage[0].reason}, so {reason}", path=damage[0].path, remedy=remedy
+        )
+    return RestorePointError(reason, remedy=remedy)

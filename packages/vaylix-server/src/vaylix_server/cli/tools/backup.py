@@ -22,6 +22,7 @@ from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, en
 from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.removed_keys import RemovedKeys
 from vaylix_server.backups.continuous.restore import install, read_databases, rebuild
 from vaylix_server.backups.continuous.verify import find_damage
 from vaylix_server.cli.tools._common import (
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.key_history import Change
     from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_storage import Batch, Entry
 
 
 _FRESH_SECONDS: Final = 600
@@ -198,7 +201,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
         deletions = Deletions(b"", until_ms=time_ms)
-        restored = _rebuild(files, database, chain, time_ms, deletions)
+        restored = _rebuild(files, database, chain, time_ms, deletions.apply)
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
@@ -213,9 +216,17 @@ def restore_command(  # noqa: PLR0913 - one for each flag
 @backup.command("export")
 @_store_options
 @_time_option
+@click.option(
+    "--deleted-since",
+    metavar="TIME",
+    help="Print the keys that commands have removed since this time, and that are still absent at "
+    "--to-time, each as it was just before.",
+)
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
 @click.option(
-    "--with-holders", is_flag=True, help="With --to-time: also held locks, and HTTP sessions."
+    "--with-holders",
+    is_flag=True,
+    help="With --to-time or --deleted-since: also held locks, and HTTP sessions.",
 )
 @_database_option
 @_chain_option
@@ -224,6 +235,7 @@ def export_command(
     backup_url: str | None,
     backup_key_file: Path | None,
     to_time: str | None,
+    deleted_since: str | None,
     prefix: str,
     with_holders: bool,
     database: str | None,
@@ -234,23 +246,58 @@ def export_command(
     It prints nothing unless the whole state was read, and needs the memory of a server.
     """
     time_ms = None if to_time is None else parse_time(to_time)
+    since_ms = None if deleted_since is None else parse_time(deleted_since, "--deleted-since")
     with errors_reported():
         files = _open(backup_url, backup_key_file)
+        if since_ms is not None:
+            removed = RemovedKeys(os.fsencode(prefix), since_ms)
+            restored = _rebuild(files, database, chain, time_ms, removed.apply, since_ms)
+            _export_removed(removed, restored, since_ms, with_holders=with_holders)
+            return
         deletions = Deletions(os.fsencode(prefix), until_ms=time_ms)
-        restored = _rebuild(files, database, chain, time_ms, deletions)
+        restored = _rebuild(files, database, chain, time_ms, deletions.apply)
     _note_damage(restored)
     _warn_if_suspect(restored)
     keyspace, count = restored.machine.keyspace, 0
     is_filtered = time_ms is not None and not with_holders
     for key, entry in entries(keyspace, os.fsencode(prefix), restored.time_ms):
-        if is_filtered and belongs_to_holder(keyspace, key, entry, restored.time_ms):
-            _note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
-            continue
-        expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-        _emit(encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
-        count += 1
+        is_left_out = is_filtered and belongs_to_holder(keyspace, key, entry, restored.time_ms)
+        count += _export(key, entry, is_left_out=is_left_out)
     _warn_if_within(deletions.interrupted(files, restored))
     _say(f"exported {_keys(count)} of {restored.database.name} as of {time_text(restored.time_ms)}")
+
+
+def _export_removed(
+    removed: RemovedKeys, restored: Restored, since_ms: int, *, with_holders: bool
+) -> None:
+    end = time_text(restored.time_ms)
+    if since_ms > restored.time_ms:
+        raise RestorePointError(
+            f"--deleted-since {time_text(since_ms)} is after the end of the period, {end}",
+            remedy="choose an earlier time, or a later --to-time, or wait for the next upload",
+        )
+    _note_damage(restored)
+    _warn_if_suspect(restored)
+    times = [
+        time_ms
+        for key, (time_ms, entry, is_of_holder) in removed.of(restored.machine)
+        if _export(key, entry, is_left_out=is_of_holder and not with_holders)
+    ]
+    first, last = (min(times), max(times)) if times else (since_ms, restored.time_ms)
+    _say(
+        f"exported {_keys(len(times))} of {restored.database.name}, removed between "
+        f"{time_text(first)} and {time_text(last)}, and still absent at {end}"
+    )
+
+
+def _export(key: bytes, entry: Entry, *, is_left_out: bool) -> bool:
+    """Print a key, or a note on it; return whether it was printed."""
+    if is_left_out:
+        _note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
+    else:
+        expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
+        _emit(encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
+    return not is_left_out
 
 
 @backup.command("history")
@@ -276,11 +323,15 @@ def history_command(
         files = _open(backup_url, backup_key_file)
         chosen = _choose(files, _databases(files), database)
         history = KeyHistory(files, os.fsencode(key), progress())
+        has_hinted = False
         for change in history.changes(chosen.only(chain)):
             if sys.stderr.isatty():
                 # Erases the progress bar.
                 click.echo("\x1b[K", err=True, nl=False)
             _emit(_change_line(change, has_value=values))
+            if change.kind in {Kind.DELETED, Kind.CLEARED} and not has_hinted:
+                has_hinted = True
+                _note("`vaylix backup export --deleted-since TIME` has the last value of each key")
             if (deletion := change.deletion) is not None:
                 seconds = (change.time_ms - deletion.first_ms) / 1000
                 _note(
@@ -398,7 +449,8 @@ def _rebuild(
     name: str | None,
     chain: str | None,
     time_ms: int | None,
-    deletions: Deletions,
+    apply: Callable[[StateMachine, Batch], None],
+    since_ms: int | None = None,
 ) -> Restored:
     databases = _databases(files)
     chosen = _choose(files, databases, name)
@@ -410,7 +462,8 @@ def _rebuild(
         wall_ms=now_ms,
         progress=progress(),
         others=[other for other in databases.values() if other is not chosen],
-        apply=None if time_ms is None else deletions.apply,
+        apply=None if time_ms is None and since_ms is None else apply,
+        since_ms=since_ms,
     )
 
 

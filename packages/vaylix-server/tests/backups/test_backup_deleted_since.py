@@ -1,0 +1,234 @@
+"""`vaylix backup export --deleted-since` prints each removed key as it was just before."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.backup_site import back_up
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from support.http_port import serve_http
+from support.local_cluster import LocalCluster
+from support.resp import serve_resp
+from vaylix_protocol.exports import encode_line
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.removed_keys import RemovedKeys
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
+from vaylix_server.state.machine import StateMachine
+from vaylix_storage import AtomicResult, Batch, BatchKind, CommandFailure, Keyspace
+from vaylix_storage import commands as c
+from vaylix_storage.operations import OPERATIONS
+from vaylix_storage.testing._random_commands import random_command
+
+pytestmark = pytest.mark.medium
+
+SET, DEL = c.Set(b"a", b"last"), c.Del((b"a",))
+LAST = {"a": "last"}
+RESTORE = [c.RestoreBegin(b"id"), c.RestoreChunk(b"id", ((b"b", b"restored", 1, 0),))]
+COMMIT = c.RestoreCommit(b"id", 1)
+# The batches after `a` and `b` were set to "v", and the export.
+CASES = {
+    "a write and its removal in one batch": ([[SET, DEL]], LAST),
+    "the same in a transaction": ([[c.Exec((SET, DEL))]], LAST),
+    "two removals": ([[DEL], [SET], [c.GetDel(b"a")]], LAST),
+    "an expiry of 0": ([[SET, c.Expire(b"a", 0)]], LAST),
+    "a failed guard": ([[DEL], [c.Atomic((c.RevisionGuard(b"b", 0),), (SET, DEL))]], {"a": "v"}),
+    "a failed transaction": ([[c.Exec((DEL, c.Incr(b"b")))]], {}),
+    "a key that is back": ([[DEL], [SET]], {}),
+    "a key that was back and has expired": ([[DEL], [SET, c.Expire(b"a", 1)], [c.Get(b"b")]], {}),
+    "a key that was back and was renamed": ([[DEL, SET, c.Rename(b"a", b"c")]], {}),
+    "a clear": ([[SET, c.Clear(), c.Set(b"b", b"new")]], LAST),
+    "a clear in a transaction": ([[c.Exec((SET, c.Clear(), c.Set(b"b", b"new")))]], LAST),
+    "a clear of the only database": ([[SET], [c.ClearSoleDatabase()]], LAST | {"b": "v"}),
+    "a restore": ([[c.Del((b"b",))], RESTORE, [SET], [COMMIT]], LAST),
+    "a removal after a restore": (
+        [[*RESTORE, COMMIT, c.Del((b"b",))]],
+        {"a": "v", "b": "restored"},
+    ),
+}
+
+
+def since(time_ms: int) -> str:
+    return f"--deleted-since={time_text(time_ms)}"
+
+
+async def next_ms(site, services) -> int:
+    """Return a time after the base and all writes so far, once the backup has it."""
+    # The first upload may be that of a base, which ends later.
+    for _ in range(2):
+        await site.uploaded(time_ms := services.write_path.read_time_ms() + 1)
+    return time_ms
+
+
+@pytest.mark.parametrize("case", CASES)
+async def test_a_removed_key_has_its_last_value(site, case) -> None:
+    batches, expected = CASES[case]
+    events = [(10 * at, each) for at, batch in enumerate(batches, 1) for each in batch]
+    zero_ms = await back_up(site, [b"a", b"b"], *events)
+    assert site.exported(since(zero_ms)) == expected
+    assert site.exported(since(zero_ms), "--prefix=b") == {
+        key: value for key, value in expected.items() if key == "b"
+    }
+
+
+async def test_the_period_includes_both_ends_and_other_keys_do_not_matter(site) -> None:
+    keys = [b"config/%d" % number for number in range(5)]
+    jobs = [(at, c.Del((b"jobs/%d" % at,))) for at in range(1, 60)]
+    removals = [(10 * n + 10, c.Del((key,))) for n, key in enumerate(keys)]
+    writes = [
+        (at - 1, c.SetTyped(key, b"new", 0, 2**60)) for at, c_del in removals for key in c_del.keys
+    ]
+    zero_ms = await back_up(
+        site, keys + [job.keys[0] for _, job in jobs], *jobs, *writes, *removals
+    )
+    flags = since(zero_ms + 20), "--prefix=config/", f"--to-time={time_text(zero_ms + 40)}"
+    done = site.tool("export", *flags)
+    assert done.stdout.split() == [encode_line(key, b"new", 0, 2**60).decode() for key in keys[1:4]]
+    first, last = time_text(zero_ms + 20), time_text(zero_ms + 40)
+    assert re.search(f"exported 3 keys of .*, removed between {first} and {last}", done.stderr)
+
+
+def removals_one_by_one(keyspace, command, now_ms, removed) -> None:
+    """Apply a command, and compare all entries after each of its parts."""
+    table, inner = keyspace.table, command.command if type(command) is c.Bounded else command
+
+    def alive():
+        return {key: entry for key in table.entries() if (entry := table.find(key, now_ms))}
+
+    after = dict(removed)
+    table.begin()
+    for part in getattr(inner, "commands", (inner,)):
+        before = alive()
+        OPERATIONS[type(part)].apply(keyspace, part, now_ms)
+        if not isinstance(part, c.Rename | c.RenameNx):
+            after |= {key: (now_ms, old.value, old.expires_at_ms) for key, old in before.items()}
+        after = {key: each for key, each in after.items() if key not in alive()}
+    table.roll_back()
+    (result,) = keyspace.apply([command], now_ms, want_results=True)
+    has_run = not isinstance(result, AtomicResult) or (result.succeeded and not result.is_repeat)
+    if has_run and not isinstance(result, CommandFailure):
+        removed.clear()
+        removed.update(after)
+    for key in alive():
+        removed.pop(key, None)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_batches_give_what_a_comparison_after_each_command_gives(seed) -> None:
+    chance, keys = random.Random(seed), [b"k%d" % number for number in range(5)]
+    machine, twin, follower = StateMachine(Keyspace()), Keyspace(), RemovedKeys(b"", 0)
+    kinds = {"with_revisions": True, "with_exec_each": True, "with_kinds": True}
+    expected, found_count = {}, 0
+    for now_ms in range(1000, 9000, 20):
+        commands = [random_command(chance, keys, **kinds) for _ in range(chance.randint(1, 8))]
+        count, index = len(commands), machine.last_applied + 1
+        payload = join_payload(0, [("", count)], count, [encode_items(commands)])
+        fields = {"count": count, "term": 0, "kind": BatchKind.KEYSPACE, "payload": payload}
+        follower.apply(machine, Batch.create(first_index=index, timestamp_ms=now_ms, **fields))
+        for command in commands:
+            removals_one_by_one(twin, command, now_ms, expected)
+        found = {
+            key: (time_ms, entry.value, entry.expires_at_ms)
+            for key, (time_ms, entry, _) in follower.of(machine)
+        }
+        assert found == expected, commands
+        assert [machine.keyspace.table.find(key, now_ms) for key in keys] == [
+            twin.table.find(key, now_ms) for key in keys
+        ]
+        found_count += len(found)
+    assert found_count > 100
+
+
+async def test_the_redis_port_removes_hashes_and_renames_without_a_removal(site) -> None:
+    rename = "return redis.call('rename', KEYS[1], KEYS[2])"
+    async with serve_resp(site.path, **site.settings) as server:
+        client, services = await server.login(), server.memory.server.services
+        begin_ms = await next_ms(site, services)
+        await client.ask_all("HSET h a 1 b 2", "HSET e a 1", "MSET r1 1 r2 2 r3 3 r4 4 s 5")
+        for commands in (
+            ["DEL h", "HDEL e a"],
+            ["RENAME r1 n1", "MOVE r2 1"],
+            [["EVAL", rename, 2, "r3", "n3"]],
+            ["WATCH s", "MULTI", "RENAME r4 n4", "UNLINK s", "SET same 5", "EXEC"],
+        ):
+            await client.ask_all(*commands)
+    lines = map(json.loads, site.tool("export", since(begin_ms)).stdout.splitlines())
+    assert {line["key"]: line.get("hash") or line["value"] for line in lines} == {
+        "h": {"a": "1", "b": "2"},
+        "e": {"a": "1"},
+        "s": "5",
+    }
+
+
+@pytest.mark.parametrize("is_lock_first", [False, True])
+async def test_holders_of_locks_are_left_out(site, is_lock_first) -> None:
+    async with serve_http(site.path, **site.settings) as server:
+        begin_ms = await next_ms(site, server.services)
+        for name, behavior in (("free", "release"), ("held", "delete"), ("was", "delete")):
+            session = await server.client.session(Behavior=behavior)
+            assert await server.client.put(f"kv/p/{name}?acquire={session}&flags=7", b"v")
+        assert await server.client.put(f"kv/p/was?release={session}", b"v")
+        keys = [key for key in await server.expiries() if key.startswith("p/")]
+        for key in sorted(keys, key=lambda key: key.endswith("␛lock") != is_lock_first):
+            await server.admin.ask(vtp.Del((key.encode(),)))
+    exported = list(site.exported(since(begin_ms), "--prefix=p/"))
+    assert sorted(exported[:2]) == ["p/free", "p/was"]
+    assert all(key.endswith("␛meta") and "held" not in key for key in exported[2:])
+    assert site.exported(since(begin_ms), "--with-holders").keys() >= set(keys)
+
+
+async def test_the_period_may_span_a_restart_but_no_gap(site) -> None:
+    async def remove(client, key: bytes) -> None:
+        await client.ask_all([vtp.Set(key, b"v"), vtp.Del((key,))])
+
+    async with site.server() as client:
+        begin_ms = await next_ms(site, site.running.server.services)
+        await remove(client, b"first")
+    async with site.server() as client:
+        await next_ms(site, site.running.server.services)
+        await remove(client, b"second")
+    assert site.exported(since(begin_ms)).keys() == {"first", "second"}
+    assert site.tool("export", since(begin_ms - 60_000)).exit_code == 1
+    async with site.server(backup_url=None, backup_key_file=None) as client:
+        await remove(client, b"lost")
+    async with site.server() as client:
+        await next_ms(site, site.running.server.services)
+        await remove(client, b"third")
+    done = site.tool("export", since(begin_ms))
+    assert (done.exit_code, done.stdout, "lacks a part" in done.stderr) == (1, "", True)
+    assert site.exported(*re.search(r"--deleted-since \S+", done.stderr)[0].split()) == {
+        "third": "v"
+    }
+
+
+@pytest.mark.usefixtures("compared_nodes")
+async def test_other_chains_of_a_cluster_replace_a_damaged_one(site) -> None:
+    async with LocalCluster(site.path, 2, **site.settings) as cluster:
+        leader, _ = await cluster.roles()
+        await site.uploaded(0, chains=2)
+        begin_ms = 1 + max(int(path.name.split("-")[2]) for path in site.store.rglob("*.base"))
+        await site.uploaded(begin_ms, chains=2)
+        for command in (vtp.Set(b"k", b"v"), vtp.Del((b"k",))):
+            await leader.ask(command)
+        await site.uploaded(leader.server.services.write_path.read_time_ms() + 1, chains=2)
+    bases = sorted(site.store.rglob("*.base"))
+    for base in bases:
+        content = base.read_bytes()
+        base.write_bytes(b"damaged")
+        assert site.exported(since(begin_ms)) == {"k": "v"}
+        base.write_bytes(content)
+    for base in bases:
+        base.write_bytes(b"damaged")
+    assert site.tool("export", since(begin_ms)).exit_code == 8
+
+
+async def test_a_time_that_cannot_work_is_explained(site) -> None:
+    zero_ms = await back_up(site, [b"a"], (10, DEL))
+    late = site.tool("export", since(zero_ms + 20), f"--to-time={time_text(zero_ms + 10)}")
+    assert (late.exit_code, "is after the end of the period" in late.stderr) == (1, True)
+    vague = site.tool("export", "--deleted-since=yesterday")
+    assert (vague.exit_code, "--deleted-since: 'yesterday'" in vague.stderr) == (2, True)
