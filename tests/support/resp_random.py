@@ -202,6 +202,8 @@ class Commands:
                 return f"KEYS[{keys.index(word) + 1}]"
             arguments.append(word)
             is_number = word.isdigit() and len(word) < 10 and self.random.random() < 0.5
+            # As a number, 007 would be a valid expiry that passes during the comparison.
+            is_number = is_number and word == b"%d" % int(word)
             return ("tonumber(ARGV[%d])" if is_number else "ARGV[%d]") % len(arguments)
 
         lines = [self.often(["local r = {}"], ["redis.setresp(3) local r = {}"])]

@@ -18,7 +18,7 @@ from vaylix_protocol.exports import encode_line
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.removed_keys import RemovedKeys
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
-from vaylix_server.state.machine import StateMachine
+from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine
 from vaylix_storage import AtomicResult, Batch, BatchKind, CommandFailure, Keyspace
 from vaylix_storage import commands as c
 from vaylix_storage.operations import OPERATIONS
@@ -141,6 +141,17 @@ def test_random_batches_give_what_a_comparison_after_each_command_gives(seed) ->
         ]
         found_count += len(found)
     assert found_count > 100
+
+
+def test_a_removal_that_was_refused_at_its_turn_removes_nothing() -> None:
+    machine, follower = StateMachine(Keyspace()), RemovedKeys(b"", 0)
+    machine.adopt_semantics(SEMANTICS_VERSION)
+    commands = [SET, c.Set(b"b", b"v"), c.Del((b"b",)), DEL]
+    payload = join_payload(1, [("", 3), ("dropped", 1)], 4, [encode_items(commands)])
+    fields = {"count": 4, "term": 0, "kind": BatchKind.KEYSPACE, "payload": payload}
+    follower.apply(machine, Batch.create(first_index=1, timestamp_ms=1, **fields))
+    assert [key for key, _ in follower.of(machine)] == [b"b"]
+    assert machine.keyspace.get(b"a", 1) == b"last"
 
 
 async def test_the_redis_port_removes_hashes_and_renames_without_a_removal(site) -> None:

@@ -298,4 +298,4 @@ class RespCodec:
     def _close(self) -> None:
         self._is_closed = True
         self._next_command, self._next_bytes = None, 0
-        self._parser = Parser(0)
+        self._parser = self._router.parser = Parser(0)

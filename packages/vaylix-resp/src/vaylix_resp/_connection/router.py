@@ -67,7 +67,7 @@ class Router:
         scripts: Scripts,
         parser: Parser,
     ) -> None:
-        self._parser = parser
+        self.parser = parser
         self._connection = connection
         self._client = connection.client
         self._outstanding = outstanding
@@ -100,7 +100,7 @@ class Router:
         Later commands may be decoded by now, so it gets a router of its own.
         """
         connection = replace(self._connection, database=database)
-        router = Router(connection, self._outstanding, self._jobs, self._scripts, self._parser)
+        router = Router(connection, self._outstanding, self._jobs, self._scripts, self.parser)
         return _route_all(router, iter(commands_in(message)))
 
     def edits(self, words: list[bytes], keys: set[bytes]) -> bool:
@@ -167,7 +167,7 @@ class Router:
         return (
             edits_large_hash(edit, self._connection.status)
             and not self.pipeline.may_write(edit[1])
-            and self._parser.waiting_count() < _SHORT_PIPELINE_COMMANDS
+            and self.parser.waiting_count() < _SHORT_PIPELINE_COMMANDS
         )
 
     def _join_transaction(self, name: bytes) -> bool:

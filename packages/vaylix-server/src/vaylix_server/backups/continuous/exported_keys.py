@@ -32,7 +32,8 @@ def entries(keyspace: Keyspace, prefix: bytes, time_ms: int) -> Iterator[tuple[b
     """Yield the live keys with a prefix."""
     # The client takes over a free HTTP lock only if `K␛meta` was not written before `K`.
     for is_meta in (False, True):
-        for shard in range(SHARD_COUNT):
+        shard = -1
+        while (shard := keyspace.table.next_filled(shard + 1)) < SHARD_COUNT:
             for key in keyspace.table.keys_in(shard):
                 is_wanted = key.startswith(prefix) and key.endswith(META) == is_meta
                 if is_wanted and (entry := keyspace.table.find(key, time_ms)) is not None:

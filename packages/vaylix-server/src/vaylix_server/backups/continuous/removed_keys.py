@@ -10,6 +10,7 @@ A key is forgotten as soon as it exists again. So one that then expires or is re
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from vaylix_protocol.consul_keys import META
@@ -41,8 +42,10 @@ _EXPIRES_NOW: Final[dict[type, Callable[[Any, int], bool]]] = {
     c.ExpireAt: lambda command, now_ms: command.expires_at_ms <= now_ms,
     c.SetTyped: lambda command, now_ms: 0 < (command.expires_at_ms or 0) <= now_ms,
 }
-_CLEAR: Final = encode_items([c.Clear()])
-_CLEAR_SOLE: Final = encode_items([c.ClearSoleDatabase()])
+# A payload without these bytes holds neither command.
+_CLEAR: Final = re.compile(
+    b"|".join(re.escape(encode_items([each])) for each in (c.Clear(), c.ClearSoleDatabase()))
+)
 
 
 class Removal(NamedTuple):
@@ -76,14 +79,13 @@ class RemovedKeys:
         if keyspace is not self._keyspace:
             # After a damaged file, the replay begins again.
             self._keyspace, self._removed = keyspace, {}
-            keyspace.table.changed = self._changed
         self._now_ms = now_ms
         may_matter = batch.kind == BatchKind.KEYSPACE and (
             self._prefix in payload
             or keyspace.is_being_restored
-            or _CLEAR in payload
-            or _CLEAR_SOLE in payload
+            or _CLEAR.search(payload) is not None
         )
+        keyspace.table.changed = self._changed if may_matter else None
         if may_matter and self._may_remove((decoded := decode_payload(payload)).commands):
             self._apply_commands(machine.permitted(decoded))
             machine.advance(batch)
@@ -117,6 +119,11 @@ class RemovedKeys:
                     each.clear()
 
         for command in commands:
+            # The most frequent command needs no call.
+            if type(command) is c.Set and command.options is None:
+                run.append(command)
+                named.add(command.key)
+                continue
             keys = keys_of(command)
             if not self._may_remove((command,)):
                 run.append(command)
@@ -124,17 +131,24 @@ class RemovedKeys:
             elif (parts := _parts(command)) is not None:
                 end_run()
                 self._apply_transaction(command, parts)
-            else:
-                if not keys or not named.isdisjoint(keys):
+            elif keys:
+                if not named.isdisjoint(keys):
                     end_run()
                 exposed.update(self._exposed(command))
                 run.append(command)
                 named.update(keys)
-                if not keys:
-                    end_run()
-                    # A restore brings keys that `changed` does not show.
-                    self._forget(list(self._removed))
+            else:
+                end_run()
+                self._apply_to_all_keys(command)
         end_run()
+
+    def _apply_to_all_keys(self, command: c.Command) -> None:
+        exposed = self._exposed(command)
+        self._keyspace.apply((command,), self._now_ms, want_results=False)
+        self._settle(exposed)
+        if type(command) is c.RestoreCommit:
+            # It brings keys that `changed` does not show.
+            self._forget(list(self._removed))
 
     def _apply_transaction(self, command: c.Command, parts: Sequence[c.Command]) -> None:
         keyspace, now_ms, table = self._keyspace, self._now_ms, self._keyspace.table
