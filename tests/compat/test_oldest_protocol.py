@@ -26,6 +26,7 @@ RELEASES = {
     "0.13.0": "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
     "0.14.0": "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882",
     "0.15.0": "66e35406176b6a485d0729cafb63efd58b9389ce",
+    "0.16.0": "c286f3a109b7967a99c3fe962335bcb5c5d9eb3e",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
