@@ -1,0 +1,1 @@
+"""Whole servers on virtual time, under a random operator; see README.md."""

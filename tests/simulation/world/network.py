@@ -1,0 +1,267 @@
+"""TCP in memory, with latency, DNS and partitions. Buffers have no bound, so no backpressure."""
+
+import asyncio
+import errno
+import functools
+import ipaddress
+import itertools
+import os
+import socket
+from collections import deque
+from contextvars import copy_context
+from enum import Enum, auto
+
+from simulation.world.loop import chance, current_process, loop
+
+# The kernel gives a connection up after this time without an acknowledgement, unless it has
+# TCP_USER_TIMEOUT.
+RETRANSMISSION_SECONDS = 900
+SYN_RETRY_SECONDS = 1
+LOCAL_LATENCY_SECONDS = 0.001
+
+
+class Fault(Enum):
+    """What a cut from host A to host B does."""
+
+    # Packets from A to B are lost. They are sent again, so a connection that lasts gets them late.
+    DROP = auto()
+    # The connections that A dials lose their packets in both directions.
+    FIREWALL = auto()
+    # The connections that A dials are reset or refused.
+    REJECT = auto()
+
+
+class Network:
+    def __init__(self):
+        # Of a packet, on average. The hosts in `nearby` reach all others faster.
+        self.latency_seconds = LOCAL_LATENCY_SECONDS
+        self.nearby = set()
+        # A function for each name, which returns its address or None.
+        self.names = {}
+        self.cuts = []
+        # The same for two runs only if each packet has arrived at the same time.
+        self.fingerprint = 0
+        self.listeners = {}
+        self.endpoints = {}
+        self._ports = itertools.cycle(range(32768, 61000))
+
+    def cut(self, fault, pairs):
+        """Cut each pair of hosts, and return the function that heals them."""
+        cuts = [(fault, *pair) for pair in pairs]
+        self.cuts += cuts
+        timers = []
+        for each in list(self.endpoints):
+            if fault is Fault.REJECT and each.dialed in pairs:
+                each.reset(errno.ECONNRESET)
+            elif each.dialed in pairs or (fault is Fault.DROP and each.dialed[::-1] in pairs):
+                seconds = each.timeout_seconds + chance.random()
+                timers.append(loop.call_later(seconds, each.reset, errno.ETIMEDOUT))
+
+        def heal():
+            for cut in cuts:
+                self.cuts.remove(cut)
+            for timer in timers:
+                timer.cancel()
+            for each in self.endpoints:
+                each.schedule(loop.now + chance.uniform(0, 0.4))
+
+        return heal
+
+    def is_cut(self, one, other):
+        return any({one, other} == {*hosts} for _, *hosts in self.cuts)
+
+    def resolve(self, name):
+        address = self.names[name]() if name in self.names else _as_address(name)
+        if address is None:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return address
+
+    async def getaddrinfo(self, host, port, **_options):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (self.resolve(host), port))]
+
+    async def create_connection(self, protocol_factory, host, port, **_options):
+        source, target = dialed = current_process.get().host, self.resolve(host)
+        is_near = not self.nearby.isdisjoint(dialed)
+        latency = LOCAL_LATENCY_SECONDS if is_near else self.latency_seconds
+        await asyncio.sleep(2 * latency)
+        silent = {(Fault.DROP, *dialed), (Fault.DROP, target, source), (Fault.FIREWALL, *dialed)}
+        while not silent.isdisjoint(self.cuts):
+            await asyncio.sleep(SYN_RETRY_SECONDS)
+        listener = self.listeners.get((target, port))
+        if listener is None or (Fault.REJECT, *dialed) in self.cuts:
+            raise _os_error(errno.ECONNREFUSED)
+        own = source, next(self._ports)
+        near = Endpoint(own, (target, port), dialed, latency)
+        far = listener.context.run(Endpoint, (target, port), own, dialed, latency)
+        near.other, far.other = far, near
+        loop.call_soon(far.attach, listener.protocol_factory, context=far.context)
+        near.attach(protocol_factory)
+        return near, near.get_protocol()
+
+    async def create_server(self, protocol_factory, host, port, **_options):
+        listener = Listener(protocol_factory, host, port)
+        await listener.start_accepting()
+        return listener
+
+
+class Listener:
+    """Both an `asyncio.Server` and the listener of a transport of Vaylix."""
+
+    def __init__(self, protocol_factory, host, port):
+        self.protocol_factory, self.context = protocol_factory, copy_context()
+        self.address, self.sockets = f"{host}:{port}", [Socket((host, port))]
+        self._key = host, port
+        self._resources = current_process.get().resources
+
+    async def start_accepting(self):
+        if network.listeners.setdefault(self._key, self) is not self:
+            raise _os_error(errno.EADDRINUSE)
+        self._resources[self] = self.close
+
+    def close(self):
+        if self._resources.pop(self, None):
+            del network.listeners[self._key]
+
+    stop_accepting = close
+
+    async def wait_closed(self):
+        pass
+
+    def get_loop(self):
+        return loop
+
+
+class Socket:
+    """Records options. Its descriptor is that of a real socket on which nothing ever happens."""
+
+    family = socket.AF_INET
+
+    def __init__(self, address):
+        self._address, self.options = address, {}
+
+    def getsockname(self):
+        return self._address
+
+    def setsockopt(self, level, option, value):
+        self.options[level, option] = value
+
+    def fileno(self):
+        return _idle_sockets()[0].fileno()
+
+
+class Endpoint(asyncio.Transport):
+    """One end of a connection."""
+
+    def __init__(self, own, peer, dialed, latency_seconds):
+        self._socket = Socket(own)
+        super().__init__({"sockname": own, "peername": peer, "socket": self._socket})
+        self.dialed, self.context, self.other = dialed, copy_context(), None
+        self._blocking_cuts = {(Fault.DROP, peer[0], own[0]), (Fault.FIREWALL, *dialed)}
+        self._latency_seconds = latency_seconds
+        # Times of arrival, with the data. None is the end of the stream.
+        self._incoming = deque()
+        self._protocol = None
+        self._is_closed = self._is_paused = self._is_scheduled = False
+        self._resources = current_process.get().resources
+        self._resources[self] = self.close
+        network.endpoints[self] = None
+
+    @property
+    def timeout_seconds(self):
+        option = socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", None)
+        return self._socket.options.get(option, RETRANSMISSION_SECONDS * 1000) / 1000
+
+    def attach(self, protocol_factory):
+        self._protocol = protocol_factory()
+        self._protocol.connection_made(self)
+        self.schedule(loop.now)
+
+    def write(self, data):
+        if data and not self._is_closed:
+            self.other.receive(bytes(data))
+
+    def receive(self, data):
+        if not self._is_closed:
+            arrival = loop.now + self._latency_seconds * (0.5 + chance.random())
+            self._incoming.append((arrival, data))
+            self.schedule(arrival)
+
+    def schedule(self, when):
+        if self._incoming and not self._is_scheduled:
+            self._is_scheduled = True
+            loop.call_at(when, self._deliver, context=self.context)
+
+    def _deliver(self):
+        self._is_scheduled = False
+        is_cut = network.cuts and not self._blocking_cuts.isdisjoint(network.cuts)
+        if is_cut or self._is_paused or self._is_closed or self._protocol is None:
+            return
+        incoming, chunks = self._incoming, []
+        while incoming and incoming[0][0] <= loop.now and incoming[0][1] is not None:
+            chunks.append(incoming.popleft()[1])
+        network.fingerprint = hash((network.fingerprint, loop.now, len(chunks)))
+        if chunks:
+            self._protocol.data_received(b"".join(chunks))
+        elif incoming and incoming[0][0] <= loop.now:
+            incoming.clear()
+            if not self._protocol.eof_received():
+                self.close()
+        if incoming:
+            self.schedule(incoming[0][0])
+
+    def reset(self, number):
+        """End the connection with an error. Data that have not arrived are lost."""
+        if not self._is_closed:
+            self.other._incoming.clear()
+            self.close(_os_error(number))
+
+    def close(self, error=None):
+        if not self._is_closed:
+            self._is_closed = True
+            self.other.receive(None)
+            del network.endpoints[self], self._resources[self]
+            loop.call_soon(lambda: self._protocol.connection_lost(error), context=self.context)
+
+    abort = close
+
+    def is_closing(self):
+        return self._is_closed
+
+    def pause_reading(self):
+        self._is_paused = True
+
+    def resume_reading(self):
+        self._is_paused = False
+        self.schedule(loop.now)
+
+    def get_protocol(self):
+        return self._protocol
+
+    def set_protocol(self, protocol):
+        self._protocol = protocol
+
+    def get_write_buffer_size(self):
+        return 0
+
+    def set_write_buffer_limits(self, high=None, low=None):
+        pass
+
+
+@functools.cache
+def _idle_sockets():
+    return socket.socketpair()
+
+
+@functools.cache
+def _as_address(name):
+    try:
+        return str(ipaddress.ip_address(name))
+    except ValueError:
+        return None
+
+
+def _os_error(number):
+    return OSError(number, os.strerror(number))
+
+
+network = Network()

@@ -1,0 +1,154 @@
+"""Everything that the simulation replaces in the standard library and in the product."""
+
+import fcntl
+import functools
+import gc
+import hashlib
+import importlib
+import importlib.metadata
+import os
+import pkgutil
+import queue
+import random
+import socket
+import sys
+import threading
+import time
+from concurrent import futures
+from contextlib import suppress
+
+from simulation.world import threads
+from simulation.world.loop import chance, current_process, loop, unix_time
+from simulation.world.network import network
+from simulation.world.syslog import receiver
+
+# The scenarios would otherwise import their modules one by one, each time.
+_PRELOADED = ("vaylix_server", "vaylix_resp", "vaylix_node.internal")
+_IMMUTABLE_TYPE = 1 << 8
+# 100 GiB in blocks of 4 KiB, all free.
+_DISK = os.statvfs_result((4096, 4096, *[25 << 20] * 6, 0, 255))
+
+
+def install():
+    """Patch this process for good. Modules keep what they import, so Vaylix is imported last."""
+    assert not any(name.startswith("vaylix") for name in sys.modules)
+    _patch_time()
+    _patch_threads()
+    _patch_network()
+    _patch_files()
+    os.urandom = random._urandom = chance.randbytes
+    hashlib.scrypt = _cheap_scrypt
+    # The collector would end weak references at times that depend on the history of the process.
+    gc.disable()
+    gc.enable = gc.collect = lambda *_: 0
+    # Other plugins would cost each start a scan of all packages.
+    installed = [importlib.metadata.distribution("vaylix-resp")]
+    importlib.metadata.distributions = lambda **_: installed
+    _import_product()
+    _scale_product()
+    _hash_by_serial_numbers()
+
+
+def _patch_time():
+    monotonic = functools.partial(getattr, loop, "now")
+    time.time, time.time_ns = unix_time, lambda: int(unix_time() * 1e9)
+    time.monotonic = time.perf_counter = time.thread_time = loop.time = monotonic
+    time.clock_gettime = lambda _clock: loop.now
+    time.monotonic_ns = time.perf_counter_ns = time.clock_gettime_ns = lambda *_: int(
+        loop.now * 1e9
+    )
+
+
+def _patch_threads():
+    threading.Thread, threading.Event = threads.Thread, threads.Event
+    queue.SimpleQueue, time.sleep = threads.SimpleQueue, threads.sleep
+    futures.ThreadPoolExecutor = threads.InlineExecutor
+    loop.run_in_executor = threads.run_in_executor
+
+
+def _patch_network():
+    def refuse(*arguments, **_options):
+        raise AssertionError(f"the real network is used: {arguments}")
+
+    loop.create_connection, loop.create_server = network.create_connection, network.create_server
+    loop.getaddrinfo = network.getaddrinfo
+    socket.create_connection = receiver.connect
+    socket.getaddrinfo = socket.socket.connect = socket.socket.bind = socket.socket.sendto = refuse
+    socket.gethostname = lambda: current_process.get().host
+
+
+def _patch_files():
+    real_flock = fcntl.flock
+
+    def flock(descriptor, operation):
+        real_flock(descriptor, operation)
+        inode = os.fstat(descriptor).st_ino
+
+        def release():
+            # The descriptor may have been closed, and its number given to another process.
+            with suppress(OSError):
+                if os.fstat(descriptor).st_ino == inode:
+                    real_flock(descriptor, fcntl.LOCK_UN)
+
+        resources = current_process.get().resources
+        if operation & fcntl.LOCK_UN:
+            resources.pop(inode, None)
+        else:
+            resources[inode] = release
+
+    def sync(descriptor):
+        """The backup compares the times of its files with the clock."""
+        os.utime(descriptor, (unix_time(), unix_time()))
+
+    fcntl.flock = flock
+    os.fsync = os.fdatasync = sync
+    os.statvfs = lambda _path: _DISK
+
+
+def _cheap_scrypt(secret, *, salt, dklen=64, **_costs):
+    return hashlib.sha512(secret + salt).digest()[:dklen]
+
+
+def _import_product():
+    importlib.import_module("vaylix_client")
+    for name in _PRELOADED:
+        for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
+            if not module.name.endswith("__main__") and ".testing" not in module.name:
+                with suppress(ImportError):  # A native module may not be built.
+                    importlib.import_module(module.name)
+
+
+def _scale_product():
+    """Lower the two costs that no setting lowers."""
+    passwords = sys.modules["vaylix_server.access.passwords"]
+    _replace(passwords, "_MEMORY_KIB", 8)
+    dummy, cheap = passwords.DUMMY_HASH, passwords.hash_password("nobody has this password")
+    for module in _product_modules():
+        if getattr(module, "DUMMY_HASH", None) is dummy:
+            module.DUMMY_HASH = cheap
+    # With a low `--snapshot-wal-bytes`, an interim snapshot then follows some dozen batches.
+    _replace(sys.modules["vaylix_server.snapshots.snapshotter"], "_REPLAY_BYTES", 1)
+
+
+def _replace(module, name, value):
+    assert hasattr(module, name), f"{module.__name__} has no {name} any more"
+    setattr(module, name, value)
+
+
+def _hash_by_serial_numbers():
+    """Give a set of objects the same order in each run. Their addresses differ between runs."""
+    # Each object is kept, so that no other gets its address.
+    serials = {}
+
+    def serial(self):
+        return (serials.get(id(self)) or serials.setdefault(id(self), (len(serials), self)))[0]
+
+    for module in _product_modules():
+        for each in list(vars(module).values()):
+            is_own = isinstance(each, type) and each.__module__ == module.__name__
+            if is_own and each.__hash__ is object.__hash__ and not each.__flags__ & _IMMUTABLE_TYPE:
+                each.__hash__ = serial
+
+
+def _product_modules():
+    return [module for name, module in sys.modules.items() if name.startswith("vaylix")]
