@@ -1,0 +1,15 @@
+"""What an operator does, and what goes wrong. Importing a module registers its actions."""
+
+from simulation.actions import (  # noqa: F401
+    access,
+    backups,
+    faults,
+    maintenance,
+    members,
+    partitions,
+    recovery,
+    settings,
+)
+from simulation.actions.registry import ACTIONS, SkipError
+
+__all__ = ["ACTIONS", "SkipError"]

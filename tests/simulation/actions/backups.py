@@ -1,0 +1,124 @@
+"""Snapshots, and the recipes of backup.md that keep the cluster."""
+
+import asyncio
+import io
+import json
+from contextlib import suppress
+
+import vaylix_client
+import vaylix_protocol as vtp
+from simulation import invariants, restores
+from simulation.actions.registry import action
+from simulation.node import OPERATOR, RefusedError, tool
+from simulation.rules import NotYetError, eventually, require
+from simulation.site import BACKUP_FLAGS
+from vaylix_client.errors import ClientError
+
+
+@action(needs_leader=False, needs_running_node=True)
+async def save(site, node):
+    await eventually(site.tell, node, site.draw.choice(("save", "snapshot")))
+
+
+@action(weight=3, needs_writes=True)
+async def fill_log(site, _node):
+    """Write some segments, so that a snapshot removes entries that a stopped node lacks."""
+
+    with suppress(RefusedError):
+        for _ in range(4):
+            await site.leader.ask(vtp.Set(b"filler", site.draw.randbytes(50_000)))
+    await site.tell_leader("del filler")
+    if site.draw.random() < 0.7:
+        await site.tell_leader("save")
+
+
+@action("backup#continuous-backup", weight=1)
+async def verify_backup(site, _node):
+    await invariants.check(site)
+    await asyncio.sleep(restores.UPLOAD_SECONDS)
+    tool("backup", "list", *BACKUP_FLAGS)
+    tool("backup", "verify", *BACKUP_FLAGS)
+
+
+@action("backup#undo-one-mistake", weight=1, needs_writes=True)
+async def undo_deletion(site, _node):
+    values = {f"config/{name}": f"value-{next(site.numbers)}" for name in ("limit", "mode")}
+    await site.tell_leader("mset " + " ".join(f"{key} {value}" for key, value in values.items()))
+    await invariants.check(site)
+    await site.tell_leader(f"del {' '.join(values)}")
+    await asyncio.sleep(restores.UPLOAD_SECONDS)
+    history = tool("backup", "history", *BACKUP_FLAGS, "config/mode")
+    require("deleted" in history, "history shows a deletion", history)
+    moment = site.checkpoints[-1].log_time
+    export = tool("backup", "export", *BACKUP_FLAGS, "--to-time", moment, "--prefix", "config/")
+    found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
+    require(found == values, "export gives the deleted keys", found, "instead of", values)
+    for key, value in found.items():
+        await site.tell_leader(f"setnx {key} {value}")
+
+
+@action("backup#write-a-dump")
+async def write_dump(site, _node):
+    name = f"nightly/{next(site.numbers)}.json"
+    async with site.workload.paused():
+        await invariants.check(site)
+        await site.tell_leader(f"backup to {name}")
+        await site.tell_leader(f"backup verify from {name}")
+        site.dump = name, site.checkpoints[-1].contents.keys
+
+
+@action("backup#restore-a-dump", needs_writes=True)
+async def restore_dump(site, node):
+    if site.dump is None:
+        await write_dump(site, node)
+    name, keys = site.dump
+    await site.tell_leader(f"restore check from {name}")
+    await _replace_keys(site, keys, site.tell_leader(f"restore from {name}"))
+
+
+@action("backup#write-a-dump", "backup#restore-a-dump", weight=1, needs_writes=True)
+async def fetch_and_send_dump(site, _node):
+    dump = io.BytesIO()
+
+    async def with_client(call):
+        url = "vaylix://{}:{}@".format(*OPERATOR) + (await site.find_leader()).address
+        try:
+            async with await vaylix_client.connect(url) as client:
+                dump.seek(0)
+                await call(client, dump)
+        except ClientError as error:
+            raise NotYetError("a client transfers a dump", error) from None
+
+    async with site.workload.paused():
+        await invariants.check(site)
+        await eventually(with_client, vaylix_client.Client.backup_download)
+    keys = site.checkpoints[-1].contents.keys
+    await asyncio.sleep(2)
+    await _replace_keys(site, keys, eventually(with_client, vaylix_client.Client.restore_upload))
+
+
+@action(weight=1, needs_writes=True)
+async def clear_and_restore_inline(site, _node):
+    await _replace_keys(site, {}, site.tell_leader("clear"))
+    async with site.workload.paused():
+        await invariants.check(site)
+        dump = (await site.tell_leader("backup")).data.decode()
+    for command in (vtp.BackupVerify(dump), vtp.RestoreCheck(dump)):
+        await eventually(site.leader.ask, command)
+    keys = site.checkpoints[-1].contents.keys
+    await _replace_keys(site, keys, site.tell_leader(f"restore {json.dumps(dump)}"))
+
+
+async def _replace_keys(site, keys, replacement):
+    """The applications stop for a replacement of all keys, as their models cannot go back."""
+    async with site.workload.paused():
+        await invariants.check(site)
+        site.workload.kill()
+    await replacement
+
+    async def contents():
+        return await (await site.find_leader()).contents()
+
+    found = await eventually(contents)
+    restores.same_contents(found, found._replace(keys=keys), "RESTORE or CLEAR")
+    await site.workload.start()

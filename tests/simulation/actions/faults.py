@@ -1,0 +1,87 @@
+"""Processes and machines that fail, and time that passes."""
+
+import asyncio
+
+from simulation import invariants
+from simulation.actions.partitions import cut_off, service_continues
+from simulation.actions.registry import action, skip_unless
+from simulation.world.loop import loop
+from simulation.world.network import Fault
+from simulation.world.syslog import receiver
+
+WINDOW_SECONDS = 30
+
+
+@action(weight=0, needs_leader=False)
+async def check(site, _node):
+    await invariants.check(site)
+
+
+@action(weight=4, needs_leader=False, needs_running_node=True)
+async def kill(site, node):
+    site.kill(node)
+
+
+@action(weight=4, needs_leader=False)
+async def start(site, node):
+    stopped = [each for each in (node, *site.nodes.values()) if not each.process]
+    skip_unless(stopped)
+    await site.start(stopped[0])
+
+
+@action(weight=4, needs_leader=False, needs_running_node=True)
+async def crash(site, node):
+    site.kill(node)
+    await asyncio.sleep(site.draw.choice((0, 3)))
+    await site.start(node)
+
+
+@action(weight=4)
+async def crash_during_next_command(site, node):
+    site.victim = node
+
+
+@action(weight=1, needs_leader=False)
+async def crash_all(site, _node):
+    site.kill(*site.running)
+    await site.start(*site.nodes.values())
+
+
+@action(needs_running_node=True)
+async def crash_machine(site, node):
+    """No connection is closed until the machine is back."""
+    heal = cut_off(site, node, Fault.DROP, is_outbound=True, from_applications=True)
+    site.kill(node)
+    await asyncio.sleep(site.draw.choice((1, 12)))
+    heal()
+    await site.start(node)
+
+
+@action(needs_running_node=True)
+async def freeze(site, node):
+    site.note_outage()
+    node.process.freeze()
+    await service_continues(site)
+    node.process.thaw()
+    site.note_outage()
+
+
+@action(weight=1, needs_leader=False)
+async def toggle_audit_receiver(_site, _node):
+    receiver.is_up = not receiver.is_up
+
+
+@action(weight=1.5, needs_leader=False)
+async def pass_window(site, _node):
+    """The site is idle for longer than each shortened window of retention."""
+    async with site.workload.paused():
+        await asyncio.sleep(WINDOW_SECONDS)
+
+
+@action(weight=1, needs_leader=False)
+async def pass_days(site, _node):
+    """All nodes are down for longer than each default window."""
+    async with site.workload.paused():
+        await site.stop(*site.running)
+        loop.now += 9 * 24 * 3600
+        await site.start(*site.nodes.values())

@@ -1,0 +1,53 @@
+"""Both maintenance modes, and the commands that only look at a node."""
+
+from simulation.actions.registry import action, skip_unless
+from simulation.node import tool
+from simulation.rules import eventually
+
+_REPORTS = (
+    *("info", "metrics", "metrics prom", "maintenance status", "show replication", "show clients"),
+    *("show locks", "show audit", "show backups", "show grants for user operator"),
+    "show grants for role admin",
+)
+
+
+@action(weight=5, needs_leader=False, needs_running_node=True)
+async def maintenance_on(site, node):
+    skip_unless(not node.is_in_maintenance and not site.is_in_maintenance)
+
+    async def attempt():
+        if (await node.ask("maintenance status")).get("scope") not in {"node", "node,cluster"}:
+            await site.tell(node, site.draw.choice(("maintenance on", "maintenance on a new disk")))
+        health = await node.ask("health")
+        node.is_in_maintenance = True
+        if health["role"] in {"leader", "standalone"}:
+            node.stopped_writes_in = health.get("current_term", "standalone")
+
+    await eventually(attempt)
+
+
+@action(needs_leader=False)
+async def maintenance_off(site, node):
+    nodes = [each for each in (node, *site.running) if each.process and each.is_in_maintenance]
+    skip_unless(nodes)
+    await eventually(site.end_maintenance, nodes[0])
+
+
+@action(weight=1)
+async def cluster_maintenance_on(site, _node):
+    await site.tell_leader("cluster maintenance on moving to another rack")
+    site.is_in_maintenance = True
+
+
+@action()
+async def cluster_maintenance_off(site, _node):
+    await site.tell_leader("cluster maintenance off")
+    site.is_in_maintenance = False
+
+
+@action(weight=1, needs_leader=False, needs_running_node=True)
+async def inspect(_site, node):
+    for command in _REPORTS:
+        await eventually(node.ask, command)
+    tool("audit", "tail", "--data-dir", node.directory)
+    tool("storage", "verify", "--live", "--data-dir", node.directory, *node.key_flags)

@@ -1,0 +1,109 @@
+"""Links that fail in one direction or both. The rest of the cluster must work meanwhile."""
+
+import asyncio
+
+from simulation import balancer
+from simulation.actions.registry import action, skip_unless
+from simulation.workload import HOSTS
+from simulation.world.journal import journal
+from simulation.world.loop import loop
+from simulation.world.network import Fault, network
+
+_CLIENT_HOSTS = (*HOSTS.values(), balancer.HOST)
+_DIRECTIONS = (
+    {"is_inbound": True},
+    {"is_outbound": True},
+    {"is_inbound": True, "is_outbound": True},
+)
+
+
+def cut_off(site, node, fault, *, from_applications=None, **directions):
+    """Cut a node off from the others; return the function that heals."""
+    hosts = [each.host for each in site.nodes.values() if each is not node]
+    if from_applications is None:
+        from_applications = site.draw.random() < 0.4
+    return cut(site, node.host, [*hosts, *_CLIENT_HOSTS * from_applications], fault, **directions)
+
+
+def cut(site, host, others, fault, *, is_inbound=False, is_outbound=False):
+    pairs = [(host, other) for other in others if is_outbound]
+    pairs += [(other, host) for other in others if is_inbound]
+    journal.note("network", f"{fault.name} {pairs}")
+    site.note_outage()
+    heal = network.cut(fault, pairs)
+
+    def heal_and_note():
+        journal.note("network", f"the {fault.name} of {host} has ended")
+        site.note_outage()
+        heal()
+
+    return heal_and_note
+
+
+async def service_continues(site, *, is_only_fault=None):
+    """Wait while one node fails. If the cluster can spare it, all clients must be served."""
+    is_only_fault = not network.cuts if is_only_fault is None else is_only_fault
+    is_stopped = any(node.is_in_maintenance or node.paused_in for node in site.running)
+    can_continue = site.spare_voters > 0 and site.flags["write-ack-mode"] != "all"
+    await asyncio.sleep(site.draw.uniform(1, 7))
+    if is_only_fault and can_continue and not is_stopped and not site.is_in_maintenance:
+        await site.workload.every_client_is_served()
+
+
+async def _partition(site, begin, *arguments, **options):
+    is_only_fault = not network.cuts
+    heal = begin(site, *arguments, **options)
+    await service_continues(site, is_only_fault=is_only_fault)
+    heal()
+
+
+@action(weight=3, needs_cluster=True)
+async def isolate(site, node):
+    await _partition(site, cut_off, node, Fault.DROP, is_inbound=True, is_outbound=True)
+
+
+@action(weight=1.5, needs_cluster=True)
+async def drop_inbound(site, node):
+    await _partition(site, cut_off, node, Fault.DROP, is_inbound=True)
+
+
+@action(weight=1.5, needs_cluster=True)
+async def drop_outbound(site, node):
+    await _partition(site, cut_off, node, Fault.DROP, is_outbound=True)
+
+
+@action(weight=3, needs_cluster=True)
+async def misconfigure_firewall(site, node):
+    fault = site.draw.choice((Fault.FIREWALL, Fault.REJECT))
+    await _partition(site, cut_off, node, fault, **site.draw.choice(_DIRECTIONS))
+
+
+@action(needs_cluster=True)
+async def cut_link_to_leader(site, node):
+    skip_unless(node is not site.leader)
+    fault, directions = site.draw.choice([*Fault]), site.draw.choice(_DIRECTIONS)
+    await _partition(site, cut, node.host, [site.leader.host], fault, **directions)
+
+
+@action(weight=4, needs_cluster=True)
+async def isolate_during_next_steps(site, node):
+    fault, directions = site.draw.choice([*Fault]), site.draw.choice(_DIRECTIONS)
+    loop.call_later(site.draw.uniform(1, 10), cut_off(site, node, fault, **directions))
+
+
+@action(needs_leader=False)
+async def isolate_application(site, _node):
+    host, nodes = site.draw.choice([*HOSTS.values()]), [node.host for node in site.running]
+    heal = cut(site, host, nodes, Fault.DROP, **site.draw.choice(_DIRECTIONS))
+    loop.call_later(site.draw.uniform(1, 12), heal)
+
+
+@action(needs_leader=False)
+async def reset_connections(site, node):
+    """The replies of a node are lost for a moment, and then its connections."""
+    others = [each.host for each in site.running if each is not node] + [*HOSTS.values()]
+    others = site.draw.sample(others, len(others) - 1)
+    heal = cut(site, node.host, others, Fault.DROP, is_outbound=True)
+    await asyncio.sleep(site.draw.random())
+    cut(site, node.host, others, Fault.REJECT, is_inbound=True, is_outbound=True)()
+    heal()

@@ -1,0 +1,142 @@
+"""The recipes that make a new database from an old one. It keeps the URL of the backup."""
+
+import asyncio
+
+from simulation import invariants, restores
+from simulation.actions import members
+from simulation.actions.registry import action, skip_unless
+from simulation.node import tool
+from simulation.rules import eventually
+from simulation.site import BACKUP_FLAGS
+from simulation.world.loop import unix_time
+
+# The operator takes this long to decide, and the old database misses two uploads meanwhile.
+_DOWNTIME_SECONDS = 10
+# An idle member stores its commit index within this time.
+_COMMIT_SECONDS = 2
+
+
+@action("cluster#recover-from-quorum-loss", weight=1, needs_cluster=True, needs_running_node=True)
+async def recover_from_quorum_loss(site, node):
+    skip_unless(not node.paused_in)
+    async with site.workload.paused():
+        await invariants.check(site)
+        await _lose_all_nodes(site)
+        directory = ("--data-dir", node.directory, *node.key_flags)
+        tool("cluster", "recover", *directory)
+        tool("cluster", "recover", *directory, "--yes")
+        members.begin_database(site, node)
+        await site.start(node)
+    await members.add_two_voters(site)
+    # Both modes of maintenance outlast this recovery.
+    await invariants.check(site)
+    await _resume_writes(site)
+
+
+@action("cluster#back-to-standalone", weight=1, needs_cluster=True)
+async def back_to_standalone(site, _node):
+    await site.start(*(node for node in site.nodes.values() if not node.process))
+    await invariants.check(site)
+    node = site.leader
+    for other in [each for each in site.nodes.values() if each is not node]:
+        await members.remove_node(site, other)
+    await site.stop(node)
+    tool(
+        "cluster", "recover", "--data-dir", node.directory, *node.key_flags, "--standalone", "--yes"
+    )
+    await asyncio.sleep(_DOWNTIME_SECONDS)
+    node.flags = {flag: value for flag, value in node.flags.items() if flag == "key-file"}
+    node.stopped_writes_in = "standalone"
+    members.begin_database(site, node)
+    await site.start(node)
+    await _resume_writes(site)
+
+
+@action("cluster#a-cluster-from-a-copy", weight=1.5, needs_running_node=True)
+async def restore_copy(site, node):
+    """A point-in-time recovery to the end of a copy, after the loss of all machines."""
+    skip_unless(not node.paused_in)
+    async with site.workload.paused():
+        await invariants.check(site)
+        copy = site.new_path("copy")
+        await asyncio.sleep(_COMMIT_SECONDS)
+        tool("storage", "copy", "--data-dir", node.directory, *node.key_flags, "--target-dir", copy)
+        await _lose_all_nodes(site)
+        _, latest = restores.pitr_window(site, copy, node.key_flags)
+        directory = restores.pitr_restore(site, copy, node.key_flags, "--to-sequence", latest)
+        await _start_on(site, directory, site.checkpoints[-1])
+
+
+@action(weight=1.5, needs_running_node=True)
+async def pitr_to_earlier_entry(site, node):
+    skip_unless(not node.paused_in)
+    await invariants.check(site)
+    site.workload.kill()
+    await site.stop(*site.running)
+    await asyncio.sleep(_DOWNTIME_SECONDS)
+    earliest, _ = restores.pitr_window(site, node.directory, node.key_flags)
+    if reachable := [each for each in site.checkpoints if each.index >= earliest]:
+        checkpoint = site.draw.choice(reachable)
+        point = ("--to-sequence", checkpoint.index)
+        directory = restores.pitr_restore(site, node.directory, node.key_flags, *point)
+        await _start_on(site, directory, checkpoint)
+    else:
+        await site.start(*site.nodes.values())
+    await site.workload.start()
+
+
+@action("backup#all-machines-are-lost", weight=1.5)
+async def lose_all_machines(site, _node):
+    async with site.workload.paused():
+        await invariants.check(site)
+        await _lose_all_nodes(site)
+        directory = site.new_path("restored")
+        tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", directory)
+        await _start_on(site, directory, site.checkpoints[-1])
+
+
+@action("backup#go-back-in-time", weight=1.5)
+async def go_back_in_time(site, _node):
+    await invariants.check(site)
+    await asyncio.sleep(restores.UPLOAD_SECONDS)
+    checkpoint = site.draw.choice(restores.checkpoints_in_backup(site, unix_time())[-2:])
+    skip_unless(directory := restores.restore_to_time(site, checkpoint))
+    await restores.directory_has(site, directory, checkpoint, "backup restore --to-time")
+    site.workload.kill()
+    await site.stop(*site.running)
+    directory = site.new_path("restored")
+    point = ("--to-time", checkpoint.log_time)
+    tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", directory, *point)
+    await asyncio.sleep(_DOWNTIME_SECONDS)
+    await _start_on(site, directory, checkpoint)
+    await site.workload.start()
+
+
+async def _lose_all_nodes(site):
+    """Kill all nodes when they have uploaded the last checkpoint."""
+    await asyncio.sleep(2 * int(site.flags["backup-interval-seconds"]))
+    site.kill(*site.running)
+    await asyncio.sleep(_DOWNTIME_SECONDS)
+
+
+async def _start_on(site, directory, checkpoint):
+    """Replace the site by one on new machines, whose first node has a restored directory."""
+    was_standalone = site.is_standalone
+    node = site.new_node("a")
+    node.directory = directory
+    members.begin_database(site, node)
+    if not was_standalone:
+        node.flags = {"node-id": node.name, "replication-role": "leader"}
+    await site.start(node)
+    found = await eventually(node.contents)
+    restores.same_contents(found, found._replace(keys=checkpoint.contents.keys), "a recovery")
+    if not was_standalone:
+        await members.add_two_voters(site)
+    await _resume_writes(site)
+
+
+async def _resume_writes(site):
+    """The tools of the backup take a new database once it has a write of its own."""
+    await site.tell_leader("cluster maintenance off")
+    site.is_in_maintenance = False
+    await site.tell_leader(f"set probe {next(site.numbers)}")

@@ -1,0 +1,176 @@
+"""What the manual promises about running servers. The applications check their own data."""
+
+import asyncio
+import re
+
+from simulation.node import RefusedError
+from simulation.rules import eventually, expect, require
+from simulation.site import Checkpoint
+from simulation.world.journal import iso_time
+from simulation.world.loop import loop, unix_time
+from simulation.world.network import network
+from simulation.world.syslog import receiver
+
+# Longer than any retry that logs something.
+IDLE_SECONDS = 1.2
+BACKUP_LAG_SECONDS_MAX = 15
+
+
+async def check(site):
+    """Pause the applications, wait for the promises of a settled site, and add a checkpoint."""
+    async with site.workload.paused():
+        while network.cuts:
+            await asyncio.sleep(0.2)
+        await eventually(_check_settled if site.spare_voters >= 0 else _check_minority, site)
+
+
+async def _check_minority(site):
+    for node in site.voters:
+        if node.process:
+            try:
+                health = await node.ask("health")
+            except RefusedError:
+                continue
+            expect(health["ready"] == "false", "no voter is ready without a majority", node)
+
+
+async def _check_settled(site):
+    leader = await site.find_leader()
+    for node in site.running:
+        await health_is_true(site, node)
+    current = [node for node in site.running if not node.paused_in]
+    for node in current:
+        if not site.is_standalone:
+            await show_cluster_is_true(site, node)
+        await passwords_are_as_configured(site, node)
+    await writes_work_unless_stopped(site)
+    await paused_nodes_keep_their_data(site)
+    await site.workload.verify()
+    index = await _commit_index(leader)
+    await asyncio.sleep(IDLE_SECONDS / 2)
+    times = unix_time(), iso_time((await leader.ask("read probe")).now_ms / 1000)
+    contents = [await node.contents() for node in current]
+    await asyncio.sleep(IDLE_SECONDS / 2)
+    expect(index == await _commit_index(leader), "an idle cluster logs only its periodic checks")
+    require(all(each == contents[0] for each in contents), "all nodes have the same data", current)
+    site.checkpoints.append(Checkpoint(*times, index, contents[0]))
+
+
+async def health_is_true(site, node):
+    health = await node.ask("health")
+    if node.paused_in and "replication_paused" not in health["reason"]:
+        was_elected = node.is_voter and health["current_term"] != node.paused_in
+        require(was_elected, "a pause lasts until the node is elected", node, health["reason"])
+        node.paused_in = None
+    explained = {
+        "none": True,
+        "replication_paused": node.paused_in,
+        "ack_unavailable": site.lacks_acknowledgements,
+        "audit_sink_behind": not receiver.is_up,
+        # The node stays ready. Late messages can leave log time behind the right clocks.
+        "clock_offset_ms": "clock_offset_ms" in health["reason"] and await _log_time_lags(site),
+    }
+    for reason in re.findall(r"(?:^|; )([a-z_]+)(?=:|;|$)", health["reason"]):
+        expect(explained.get(reason), f"HEALTH recovers from {reason}", node, health["reason"])
+    expect((health["ready"] == "false") == bool(node.paused_in), "HEALTH is ready", node, health)
+    if not node.paused_in:
+        is_in_maintenance = node.is_in_maintenance or site.is_in_maintenance
+        is_shown = health["maintenance_mode"] == "true"
+        expect(is_shown == is_in_maintenance, "HEALTH shows maintenance", node, health)
+        lag_seconds = int(health["backup_lag_seconds"])
+        expect(lag_seconds < BACKUP_LAG_SECONDS_MAX, "the backup keeps up", node, lag_seconds)
+
+
+async def show_cluster_is_true(site, node):
+    expected = {"member_count": len(site.nodes), "leader_node_id": site.leader.name}
+    if site.flags["write-ack-mode"] != "all":
+        expected["failure_tolerance"] = site.spare_voters
+    if all(each.process and not each.paused_in for each in site.nodes.values()):
+        expected["cluster_secret"] = "current"
+    for name, each in site.nodes.items():
+        expected[f"member.{name}.voter"] = str(each.is_voter).lower()
+        expected[f"member.{name}.advertise_addr"] = each.address
+        if each.is_voter or not (each.process and each.paused_in):
+            expected[f"member.{name}.state"] = "ok" if each.process else "unreachable"
+    shown = await node.ask("show cluster")
+    for field, value in expected.items():
+        rule = f"show cluster has the true {field.rpartition('.')[2]}"
+        expect(shown.get(field) == str(value), rule, node, field, shown.get(field), "not", value)
+
+
+async def passwords_are_as_configured(site, node):
+    await node.ask("whoami", site.administrator)
+    # One try for each, since more would rightly lock the administrator out.
+    if site.replaced_logins and await logs_in(node, site.replaced_logins[-1]):
+        expect(False, "a replaced password is refused", node, site.replaced_logins[-1])
+    if node is site.running[-1]:
+        site.replaced_logins.clear()
+
+
+async def logs_in(node, login):
+    """Return whether the node accepts a login; raises if it cannot say."""
+    try:
+        await node.ask("whoami", login)
+    except RefusedError as error:
+        if error.code != "SRV-008":
+            raise
+        return False
+    return True
+
+
+async def writes_work_unless_stopped(site):
+    leader = site.leader
+    term = (await leader.ask("health")).get("current_term", "standalone")
+    can_lead = [n for n in site.voters if n.process and not (n.is_in_maintenance or n.paused_in)]
+    if leader.is_in_maintenance and leader.stopped_writes_in != term:
+        rule = "a node that is elected in maintenance hands over"
+        expect(not can_lead, rule, leader, "and not", can_lead)
+    for node in site.running:
+        expected = set()
+        if site.is_in_maintenance or leader.is_in_maintenance or node.is_in_maintenance:
+            expected.add("SRV-033")
+        if site.lacks_acknowledgements:
+            expected.add("SRV-036")
+        if node is not leader and (node.paused_in or site.flags["follower-mode"] != "serve"):
+            expected.add("SRV-037")
+        try:
+            await node.ask(f"set probe {next(site.numbers)}")
+        except RefusedError as error:
+            rule = "writes work unless an operator has stopped them"
+            expect(error.code in expected, rule, error, "instead of", expected or "OK")
+        else:
+            expect(not expected, "writes that an operator has stopped are refused", node, expected)
+
+
+async def paused_nodes_keep_their_data(site):
+    """The last write of `probe` has followed each pause. A node that serves refuses to read."""
+    for node in site.running:
+        if node.paused_in and site.accepts_writes and site.flags["follower-mode"] != "serve":
+            is_outdated = await node.ask("get probe") != await site.leader.ask("get probe")
+            expect(is_outdated, "a paused node keeps its data", node)
+
+
+async def idle_log_stays_short(site, seconds):
+    """Let time pass. The applications must be paused, and their keys expired."""
+    began, index = loop.now, await _commit_index(site.leader)
+    await asyncio.sleep(seconds)
+    count = await _commit_index(site.leader) - index
+    checks = (loop.now - began) // int(site.flags["data-check-interval-seconds"]) + 1
+    expect(count <= checks, "an idle cluster logs only its periodic checks", count, "entries")
+
+
+async def data_are_compared(site, index):
+    """All members must run."""
+    for node in site.running if len(site.voters) > 1 else ():
+        health = await node.ask("health")
+        rule = "the nodes compare their data"
+        expect(int(health.get("data_agreed_index", 0)) >= index, rule, node, health)
+
+
+async def _log_time_lags(site):
+    """HEALTH reports more than two seconds; a follower sees log time a little later."""
+    return (await site.leader.ask("read probe")).now_ms < 1000 * (unix_time() - 1.8)
+
+
+async def _commit_index(node):
+    return int((await node.ask("show cluster"))["commit_index"])

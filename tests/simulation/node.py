@@ -1,0 +1,177 @@
+"""One machine with a data directory, and what the operator does there."""
+
+import asyncio
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import vaylix_protocol as vtp
+from simulation.rules import NotYetError, eventually, expect, require
+from simulation.world.journal import journal
+from simulation.world.loop import current_process, loop
+from simulation.world.programs import ServerProcess, run_tool
+from vaylix_server.testing import WireClient
+
+PORT, REDIS_PORT, PROBE_PORT = 9173, 6379, 9180
+OPERATOR = ("operator", "operator-password-1")
+_WITH_HASHES = vtp.ConnectionSettings(capabilities=vtp.Capabilities.ALL | vtp.Capabilities.KINDS)
+_REPLY_SECONDS = 25
+LOST = "connection lost"
+
+# The commands and tools that have succeeded in this scenario.
+used = set()
+
+
+class RefusedError(NotYetError):
+    """A command has failed. `code` is that of the error, or `LOST`."""
+
+    def __init__(self, node, command, code, message):
+        super().__init__(f"{type(command).__name__} fails with {code}", f"at {node}:", message)
+        self.code = code
+        self.may_be_applied = code in {LOST, "SRV-035", "SRV-036"}
+
+
+class Contents(NamedTuple):
+    """All that a backup must bring back."""
+
+    # Those that do not expire, with their values.
+    keys: dict
+    users: dict
+    roles: dict
+
+
+@dataclass(eq=False, repr=False)
+class Node:
+    name: str
+    host: str
+    directory: Path
+    # Beside those of the site.
+    flags: dict = field(default_factory=dict)
+    is_voter: bool = True
+    process: ServerProcess | None = None
+    # The name and password of the administrator in the configuration of that process.
+    administrator: tuple = ()
+    is_in_maintenance: bool = False
+    # The terms in which it led when it got `maintenance on`, and followed when it was paused.
+    stopped_writes_in: str | None = None
+    paused_in: str | None = None
+    # Those that are logged in and idle, by the process that has opened them.
+    _connections: dict = field(default_factory=dict)
+
+    def __repr__(self):
+        return self.name
+
+    @property
+    def address(self):
+        return f"{self.host}:{PORT}"
+
+    @property
+    def key_flags(self):
+        """For offline tools."""
+        return ["--key-file", self.flags["key-file"]] if "key-file" in self.flags else []
+
+    async def start(self, site_flags):
+        ports = {"listen": f"resp={self.host}:{REDIS_PORT}"}
+        ports |= {"http-bind": f"{self.host}:{PROBE_PORT}"}
+        flags = site_flags | self.flags | ports | {"data-dir": self.directory}
+        self.administrator, self.paused_in = (flags.get("user"), flags.get("password")), None
+        self.process = process = ServerProcess(self.name, self.host, flags)
+
+        async def has_started():
+            require(process.exit_code is None, "a server starts", self, *process.last_lines)
+            expect(process.is_started, "a server starts in time", self, *process.last_lines)
+
+        await eventually(has_started)
+
+    def kill(self):
+        process, self.process = self.process, None
+        if process is not None:
+            journal.note(self.name, "is killed")
+            process.kill()
+
+    async def stop(self):
+        process, self.process = self.process, None
+        if process is None:
+            return
+        process.terminate()
+        # The default of --stop-timeout-seconds, after which a real process exits with 1.
+        deadline = loop.now + 5
+        while process.exit_code is None and loop.now < deadline:
+            await asyncio.sleep(0.1)
+        rule = "a server stops within its timeout, and exits with 0"
+        require(process.exit_code == 0, rule, self, process.exit_code, *process.last_lines)
+
+    async def ask(self, command, login=None):
+        """Send a command or its text, as the operator or on a new connection with `login`.
+
+        Returns the reply, or a dict for one with fields. Raises `RefusedError`.
+        """
+        command = vtp.parse_command(command) if isinstance(command, str) else command
+        idle = self._connections.setdefault(current_process.get(), [])
+        idle[:] = [each for each in idle if not each.closed.is_set()]
+        client = idle.pop() if idle and login is None else await self._log_in(login or OPERATOR)
+        reply = await self._exchange(client, command)
+        if login is None:
+            idle.append(client)
+        else:
+            client.close()
+        used.add(type(command).__name__)
+        if isinstance(reply, vtp.Entries):
+            return {name.decode(): text.decode() for name, text in reply.pairs}
+        return reply
+
+    async def contents(self):
+        keys, after = {}, None
+        while True:
+            page = await self.ask(vtp.ReadPrefix(b"", after, 10_000))
+            keys |= {item.key: item.value for item in page.items if not item.expires_at_ms}
+            if not page.has_more:
+                return Contents(keys, await self.ask("show users"), await self.ask("show roles"))
+            after = page.items[-1].key
+
+    async def connect(self):
+        connecting = loop.create_connection(partial(WireClient, _WITH_HASHES), self.host, PORT)
+        _, client = await connecting
+        await client.say_hello()
+        return client
+
+    async def _log_in(self, login):
+        try:
+            async with asyncio.timeout(_REPLY_SECONDS):
+                client = await self.connect()
+        except OSError as error:
+            raise RefusedError(self, vtp.Auth(*login), LOST, repr(error)) from None
+        await self._exchange(client, vtp.Auth(*login))
+        return client
+
+    async def _exchange(self, client, command):
+        try:
+            async with asyncio.timeout(_REPLY_SECONDS):
+                reply = await client.ask(command)
+        except OSError as error:
+            code, message = LOST, repr(error)
+        else:
+            if not isinstance(reply, vtp.ErrorReply):
+                return reply
+            code, message = str(reply.code), reply.message
+        with closing(client):
+            raise RefusedError(self, command, code, message)
+
+
+def try_tool(*words):
+    """Run `vaylix WORDS`, and return its result."""
+    words = list(map(str, words))
+    result = run_tool(words)
+    journal.note("tool", f"vaylix {' '.join(words)}: {result.exit_code} {result.stderr.strip()}")
+    if result.exit_code == 0:
+        used.add(" ".join(words[:2]))
+    return result
+
+
+def tool(*words):
+    """Run `vaylix WORDS`, which must succeed, and return its standard output."""
+    result = try_tool(*words)
+    require(result.exit_code == 0, f"vaylix {words[0]} {words[1]} works", *words[2:], result.stderr)
+    return result.stdout

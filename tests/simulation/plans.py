@@ -1,0 +1,79 @@
+"""A plan is a list of words, and each part of a plan is a plan.
+
+    nodes=5 latency-ms=25 balancer=on     the site; 1 node is a standalone server
+    application=locks                     an application that runs all the time
+    follower-mode=serve                   any other name is a flag of all servers
+    kill:leader                           an action, and the node that it is about
+
+That node is `leader`, `follower`, `same` as in the last step, or a name from `a` to `e`.
+"""
+
+import random
+
+from simulation.actions import ACTIONS
+from simulation.applications import APPLICATIONS
+from simulation.site import DATA_CENTRE, NAMES
+
+STEPS = 14
+TARGETS = ("leader", "leader", "follower", "follower", "same", "same", *NAMES)
+# A seed takes each of these with its probability.
+_SETTINGS = {
+    "follower-mode=serve": 0.35,
+    "follower-mode=serve balancer=on": 0.25,
+    "latency-ms=25": 0.2,
+    "write-ack-mode=all": 0.12,
+    "write-ack-mode=local": 0.08,
+    "wal-retain-segments=0": 0.35,
+    "wal-retain-seconds=20": 0.4,
+    "snapshot-retain=1": 0.3,
+    "snapshot-retain-seconds=30": 0.2,
+    "snapshot-interval-seconds=7": 0.2,
+    "snapshot-wal-bytes=400000": 0.4,
+    "wal-archive-dir=archive": 0.3,
+    "wal-archive-dir=archive wal-archive-retain-seconds=30": 0.15,
+    "backup-window-seconds=20": 0.6,
+    "backup-retain=1": 0.3,
+    "audit-rotate-bytes=65536": 0.5,
+    "state-machine-version-max=9": 0.2,
+    "replication-user=peer replication-password=only-for-peers-1": 0.4,
+    # Rare, since its heartbeats take several times the CPU time.
+    DATA_CENTRE: 0.03,
+}
+
+
+def draw_plan(seed):
+    """Each seed omits about half of the applications and actions, so that rare pairs meet."""
+    draw = random.Random(f"plan {seed}")
+    words = [f"nodes={draw.choice((1, 1, 3, 3, 3, 3, 3, 3, 4, 5))}"]
+    for settings, probability in _SETTINGS.items():
+        if draw.random() < probability:
+            words += [word for word in settings.split() if word not in words]
+    words += [f"application={name}" for name in APPLICATIONS if draw.random() < 0.45]
+    names = [name for name in ACTIONS if draw.random() < 0.5]
+    for name in draw.choices(names, [ACTIONS[name].weight for name in names], k=STEPS):
+        words.append(f"{name}:{draw.choice(TARGETS)}")
+        if draw.random() < 0.2:
+            words.append("check")
+    return words
+
+
+class Plan:
+    """The meaning of the words; raises ValueError for an unknown one."""
+
+    def __init__(self, words):
+        self.settings, self.applications, self.steps = {}, [], []
+        for word in words:
+            name, is_setting, value = word.partition("=")
+            if name == "application":
+                self.applications.append(APPLICATIONS[_one_of(APPLICATIONS, value)])
+            elif is_setting:
+                self.settings[name] = value
+            else:
+                name, _, target = word.partition(":")
+                self.steps.append((_one_of(ACTIONS, name), _one_of(TARGETS, target or "leader")))
+
+
+def _one_of(choices, name):
+    if name not in choices:
+        raise ValueError(f"`{name}` in the plan is none of: {', '.join(sorted(set(choices)))}")
+    return name

@@ -1,0 +1,96 @@
+"""Plays one plan: bootstrap, the steps, the repair of all faults, and the last checks."""
+
+import asyncio
+import random
+
+from simulation import invariants, restores
+from simulation.actions import ACTIONS, SkipError
+from simulation.node import used
+from simulation.plans import Plan
+from simulation.rules import eventually
+from simulation.site import Site
+from simulation.workload import Workload
+from simulation.world.journal import journal
+from simulation.world.loop import current_process
+from simulation.world.network import network
+from simulation.world.syslog import receiver
+
+
+async def play(seed, words):
+    plan = Plan(words)
+    flags = plan.settings
+    count, has_balancer = int(flags.pop("nodes", 3)), flags.pop("balancer", None)
+    network.latency_seconds = int(flags.pop("latency-ms", 1)) / 1000
+    network.nearby.add(current_process.get().host)
+    site = Site(flags, random.Random(f"operator {seed}"))
+    has_balancer = has_balancer and site.flags["follower-mode"] == "serve"
+    site.workload = Workload(site, plan.applications, seed, has_balancer=has_balancer)
+    await site.bootstrap(count)
+    await site.workload.start()
+    await invariants.check(site)
+    node = site.leader
+    for name, target in plan.steps:
+        node = await _step(site, name, target, node)
+    await _repair(site)
+    await _finish(site)
+
+
+async def _step(site, name, target, last_node):
+    """Run an action, and return its node."""
+    action = ACTIONS[name]
+    while action.needs_leader and site.spare_voters < 0:
+        await site.start(next(node for node in site.voters if not node.process))
+    await site.workload.run_until_requests_are_in_flight()
+    if site.spare_voters >= 0:
+        await eventually(site.find_leader)
+    node = _node_of(site, target, last_node)
+    journal.note("operator", f"== {name}:{node}; {site.running} run, {site.voters} vote")
+    try:
+        action.check_preconditions(site, node)
+        await action.run(site, node)
+    except SkipError:
+        journal.note("operator", "skipped")
+    else:
+        used.add(name)
+    return node
+
+
+def _node_of(site, target, last_node):
+    """Return the node that a step names, or another if there is no such node."""
+    nodes = [*site.nodes.values()]
+    if target == "follower":
+        return next((node for node in site.running if node is not site.leader), nodes[-1])
+    name = {"leader": site.leader.name, "same": last_node.name}.get(target, target)
+    return site.nodes.get(name, nodes[-1])
+
+
+async def _repair(site):
+    journal.note("operator", "== repair")
+    receiver.is_up, site.victim = True, None
+    await site.start(*(node for node in site.nodes.values() if not node.process))
+    # First with all that the operator has stopped, since its end may hide a fault.
+    if any(node.is_in_maintenance or node.paused_in for node in site.running):
+        await invariants.check(site)
+    for node in site.running:
+        if node.paused_in:
+            await eventually(site.tell, node, "resume replication")
+            node.paused_in = None
+        if node.is_in_maintenance:
+            await eventually(site.end_maintenance, node)
+    if site.is_in_maintenance:
+        await site.tell_leader("cluster maintenance off")
+        site.is_in_maintenance = False
+
+
+async def _finish(site):
+    async with site.workload.paused():
+        await invariants.check(site)
+        await site.workload.every_client_is_served()
+        await invariants.check(site)
+        site.workload.kill()
+    await asyncio.gather(
+        eventually(invariants.idle_log_stays_short, site, 5),
+        eventually(invariants.data_are_compared, site, site.checkpoints[-1].index),
+    )
+    await site.stop(*site.running)
+    await restores.check_stopped_site(site)
