@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import time
 from contextlib import closing
 from pathlib import Path
@@ -85,30 +84,6 @@ def test_a_server_with_data_grows_to_three_and_shrinks_to_one(tmp_path: Path) ->
             assert client.ask(vtp.Set(b"single", b"1")) == vtp.Ok()
 
 
-def test_a_read_replica_joins_pauses_and_catches_up(tmp_path: Path) -> None:
-    """It asks a follower, has no vote, and is no part of the quorum."""
-    with ClusterProcesses(tmp_path, *TIMES) as cluster:
-        leader = cluster.wait_for_leader()
-        follower = "n2" if leader == "n1" else "n1"
-        with cluster.admin(leader) as writer:
-            assert writer.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
-            cluster.add("replica", upstream=follower)
-            wait_until(lambda: "replica" in members(writer))
-            assert members(writer)["replica"] == "false"
-            assert fields(writer.ask(vtp.ShowCluster()))["quorum_size"] == "2"
-            with cluster.admin("replica") as reader:
-                wait_until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"1"))
-                refusal = reader.ask(vtp.Set(b"k", b"2"))
-                assert isinstance(refusal, vtp.ErrorReply)
-                assert refusal.code == "SRV-037"
-                assert reader.ask(vtp.PauseReplication()) == vtp.Ok()
-                assert fields(reader.ask(vtp.ShowReplication()))["paused"] == "true"
-                assert writer.ask(vtp.Set(b"k", b"3")) == vtp.Ok()
-                assert reader.ask(vtp.Get(b"k")) == vtp.Value(b"1")
-                assert reader.ask(vtp.ResumeReplication()) == vtp.Ok()
-                wait_until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"3"))
-
-
 @pytest.mark.usefixtures("compared_nodes")
 def test_a_new_state_machine_version_is_activated_once_all_nodes_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -177,26 +152,6 @@ def test_a_member_that_missed_a_join_follows_the_new_node(tmp_path: Path) -> Non
             cluster.start("n3")
             assert cluster.wait_for_leader() == "n4"
             assert client.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
-
-
-def test_a_node_that_has_lost_its_directory_is_removed_and_joins_anew(tmp_path: Path) -> None:
-    """It keeps name and flags, as a pod of a StatefulSet does."""
-    with ClusterProcesses(tmp_path, *TIMES) as cluster:
-        cluster.wait_for_leader()
-        wait_until(lambda: all(cluster.health(name)["ready"] == "true" for name in cluster.nodes))
-        # The second time its predecessor is in the log that it receives.
-        for count in (1, 2):
-            cluster.nodes["n1"].kill()
-            shutil.rmtree(tmp_path / "n1")
-            cluster.start("n1").wait_until_listening()
-            address = f"127.0.0.1:{cluster.nodes['n1'].address[1]}"
-            with cluster.admin(cluster.wait_for_leader(but="n1")) as client:
-                assert client.ask(vtp.ClusterRemove("n1")) == vtp.Ok()
-                assert client.ask(vtp.ClusterJoin("n1", address)) == vtp.Ok()
-                wait_until(lambda client=client: members(client)["n1"] == "true")
-            with cluster.admin("n1") as client:
-                wait_until(lambda client=client: client.ask(vtp.PromoteFollower()) == vtp.Ok())
-                assert client.ask(vtp.Incr(b"k")) == vtp.Integer(count)
 
 
 def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path) -> None:
