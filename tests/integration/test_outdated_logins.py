@@ -1,6 +1,7 @@
 """A node that lacks a new user or password does not keep a client from the others."""
 
 import asyncio
+import socket
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -11,11 +12,15 @@ import pytest
 import vaylix_protocol as vtp
 from support.balancer import Balancer
 from support.client_kinds import KINDS, call, opened
+from support.nodes import until
 from support.outdated_node import NEW, PASSWORDS, log_in, with_outdated_node
+from vaylix_client import Pool
+from vaylix_client._base import logins
 from vaylix_client._connection.search import DOUBTS_MAX
 from vaylix_client.errors import AuthenticationError, NotLeaderError
 from vaylix_client.testing import ToyServer
 from vaylix_protocol import refusals
+from vaylix_server.access.lockout import LockoutPolicy
 
 pytestmark = pytest.mark.medium
 
@@ -31,8 +36,8 @@ async def whoami(kind, url, user, password):
         return await call(client.whoami)
 
 
-async def shell(url, password):
-    words = ("--url", url, "--user", "new", "--password", password, "whoami")
+async def shell(url, password, user="new"):
+    words = ("--url", url, "--user", user, "--password", password, "whoami")
     process = await asyncio.create_subprocess_exec(SHELL, *words, stdout=PIPE, stderr=PIPE)
     await process.communicate()
     return process.returncode
@@ -76,7 +81,38 @@ async def test_the_repeats_at_one_address_are_bounded_and_count_once(tmp_path, m
         with pytest.raises(AuthenticationError):
             await whoami("asyncio", url_of(outdated.settings.port), "changed", "wrong")
         assert outdated.server.services.metrics.auth_failures == DOUBTS_MAX
+        assert await shell(url_of(outdated.settings.port), "wrong", "changed") == 4
         assert await log_in(outdated, "changed", PASSWORDS["changed"]) == vtp.Ok()
+
+
+async def test_calls_beside_a_search_in_doubt_add_no_failure(tmp_path, monkeypatch):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), _):
+        metrics = outdated.server.services.metrics
+        # The search waits for this node, which sends no hello.
+        with socket.create_server(("127.0.0.1", 0)) as frozen:
+            url = url_of(outdated.settings.port, frozen.getsockname()[1])
+            async with Pool(url, user="changed", password="wrong") as pool:
+                calls = []
+                for count in range(LockoutPolicy().failures_max):
+                    calls.append(asyncio.ensure_future(pool.get("k")))
+                    await until(lambda count=count: metrics.auth_failures > count)
+                    # The refusal follows the count.
+                    await outdated.fields(vtp.Health())
+                frozen.close()
+                errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert {error.code for error in errors} == {"SRV-008"}
+        assert await log_in(outdated, "changed", PASSWORDS["changed"]) == vtp.Ok()
+
+
+async def test_a_pool_logs_in_soon_after_its_node_has_caught_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(logins, "UNCOUNTED_REPEAT_SECONDS", 0.0)
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), heal):
+        url = url_of(outdated.settings.port)
+        async with Pool(url, user="new", password=NEW) as pool:
+            errors = await asyncio.gather(pool.get("a"), pool.get("b"), return_exceptions=True)
+            assert {error.code for error in errors} == {"SRV-008"}
+            await heal()
+            assert await pool.whoami()
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -103,16 +103,16 @@ class Search:
 
     def steps(self, left_address: str | None, *, is_background: bool) -> Iterator[Attempt | Pause]:
         """Yield the steps. Raise `AuthenticationError` for a login that must not be repeated."""
-        is_single = self._route.is_single
+        is_single, logins = self._route.is_single, self._route.logins
         for step in self._at_one_host() if is_single else self._in_cluster(left_address):
             # At each step, since another connection may have been refused meanwhile.
-            self._route.logins.check(self._login, self._now(), is_background=is_background)
+            logins.check(self._login, self._now(), is_background=is_background)
             if is_background and isinstance(step, Pause) and self._is_refused_for_load:
                 # The task may have another connection to fall back on.
                 return
             self._attempt_at = self._now()
             if isinstance(step, Attempt) and (
-                self._route.logins.is_refused(self._login) or (self._doubt and step.number)
+                logins.is_refused(self._login) or step.node.address in logins.in_doubt
             ):
                 limited = replace(step.limited, repeats_login=True)
                 yield Attempt(step.node, limited, step.hello_seconds, step.number)
@@ -146,6 +146,7 @@ class Search:
         self._timeout_count += is_dial_timeout(error)
         if refusals.is_login_in_doubt(error.message):
             self._doubt, self._doubt_count = self._doubt or error, self._doubt_count + 1
+            self._route.logins.in_doubt.add(self._address or self._route.only.address)
             if self._route.is_single and not self._logs_in_again_after(error):
                 self._give_up(error)
         elif self._route.is_single:

@@ -182,9 +182,8 @@ class ShellConnection:
     def _log_in_elsewhere(self, doubt: ErrorReply) -> Reply:
         """Move to a node that accepts the login, or return the refusal that stands."""
         assert self._link is not None, "not connected"
-        left, logins = self._link, self._route.logins
-        # So the repeats are not counted towards a lockout.
-        logins.on_refusal(self._login, server_error(doubt), time.monotonic())
+        left = self._link
+        self._route.logins.in_doubt.add(self.address)
         try:
             self._reconnect()
         except ClientError as error:
