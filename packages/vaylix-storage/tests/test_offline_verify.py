@@ -84,10 +84,11 @@ def test_entries_count_that_are_not_known_to_be_on_the_disk() -> None:
     assert report.segments[-1].file_bytes > 4 * 1024 * 1024 > report.segments[-1].size_bytes
 
 
-def test_the_audit_log_of_a_server_is_no_stray_file(sample: Sample) -> None:
+def test_the_audit_log_and_the_state_of_a_member_are_no_stray_files(sample: Sample) -> None:
     sample.fill(clean=True)
     logs = ("audit.log", "audit-000000000123.log")
-    for name in (*logs, "audit.checkpoints", "audit.log.digest", "audit.key", "x.key"):
+    state = ("cluster-state.json", "data-agreed.json", "fence.json")
+    for name in (*logs, *state, "audit.checkpoints", "audit.log.digest", "audit.key", "x.key"):
         sample.vfs.create(sample.path / name).close()
     assert verify(sample).notes == (f"{sample.path}/x.key: no file of Vaylix; it was not checked",)
 

@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 _OPEN_BITS: Final = 0o077
 # A secret that another user hands over through the group, as Kubernetes and systemd do.
 _HANDED_OVER_MODE: Final = 0o440
-_OWN_NAMES: Final = frozenset(
+# The files that a server or a store keeps at the top of its directory.
+OWN_NAMES: Final = frozenset(
     {
         "LOCK",
         "UNFINISHED",
@@ -131,7 +132,7 @@ def tighten_modes(findings: Iterable[ModeFinding], *, vfs: Vfs) -> list[ModeFind
 def _own_paths(directory: Path, vfs: Vfs) -> Iterator[Path]:
     """Yield a data directory, and what in it has one of our names, with all backups."""
     yield directory
-    yield from _files(directory, vfs, lambda name: name in _OWN_NAMES or is_audit_name(name))
+    yield from _files(directory, vfs, lambda name: name in OWN_NAMES or is_audit_name(name))
     for name, is_own in (("wal", _is_segment), ("snapshots", _is_snapshot)):
         if vfs.is_directory(directory / name):
             yield directory / name

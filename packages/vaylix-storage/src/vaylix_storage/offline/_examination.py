@@ -16,10 +16,7 @@ import msgspec
 
 from vaylix_storage._names import (
     IDENTITY_NAME,
-    INTERIM_NAME,
-    KEY_NAME,
     KEYRING_NAME,
-    LOG_BEGUN_NAME,
     MANIFEST_NAME,
     SNAPSHOTS_NAME,
     STAGING_SUFFIX,
@@ -27,8 +24,7 @@ from vaylix_storage._names import (
     is_audit_name,
 )
 from vaylix_storage.directory._directory import has_log_begun
-from vaylix_storage.directory._permissions import find_loose_modes
-from vaylix_storage.directory._staging import UNFINISHED_NAME
+from vaylix_storage.directory._permissions import OWN_NAMES, find_loose_modes
 from vaylix_storage.errors import (
     RESTORE_REMEDY,
     CorruptionError,
@@ -42,7 +38,6 @@ from vaylix_storage.log._catalog import STAGING_NAME, SegmentInfo, parse_segment
 from vaylix_storage.log._recovery import LogBase, RecoveredLog, RecoveryOutcome, recover
 from vaylix_storage.offline._layout import (
     OTHER_DIRECTORIES,
-    OTHER_NAMES,
     has_data,
     load_identity,
     load_keyring,
@@ -69,16 +64,8 @@ if TYPE_CHECKING:
     from vaylix_storage.log._segment import FramePosition
 
 
-_KNOWN_NAMES: Final = OTHER_NAMES | {
-    IDENTITY_NAME,
-    INTERIM_NAME,
-    KEYRING_NAME,
-    KEY_NAME,
-    LOG_BEGUN_NAME,
-    MANIFEST_NAME,
-    # A copy is examined before it loses its mark; later users are refused by the mark.
-    UNFINISHED_NAME,
-}
+# That key is left by an interrupted rewrap, which the operator should know of.
+_KNOWN_NAMES: Final = OWN_NAMES - {"storage.key.new"}
 _KNOWN_DIRECTORIES: Final = OTHER_DIRECTORIES | {WAL_NAME, SNAPSHOTS_NAME}
 _T = TypeVar("_T")
 

@@ -23,21 +23,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._key_providers import KeyProvider
 
 
-# Files that an operator keeps in the directory beside the data.
-OTHER_NAMES: Final = frozenset(
-    {
-        "LOCK",
-        "ancestry.json",
-        "clock-offset",
-        "data-engine",
-        "data-engine-origin",
-        "maintenance.mode",
-        "migration.json",
-        "restore.json",
-        "shared-users",
-        "storage-backend",
-    }
-)
 OTHER_DIRECTORIES: Final = frozenset({"backups"})
 
 _SMALL_BYTES_MAX: Final = 1024 * 1024
