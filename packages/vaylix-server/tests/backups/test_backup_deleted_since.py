@@ -75,6 +75,11 @@ async def test_a_removed_key_has_its_last_value(site, case) -> None:
     }
 
 
+async def test_a_restore_within_one_batch_removes_the_keys_of_a_prefix(site) -> None:
+    zero_ms = await back_up(site, [b"config/a"], *((10, each) for each in (*RESTORE, COMMIT)))
+    assert site.exported(since(zero_ms), "--prefix=config/") == {"config/a": "v"}
+
+
 async def test_the_period_includes_both_ends_and_other_keys_do_not_matter(site) -> None:
     keys = [b"config/%d" % number for number in range(5)]
     jobs = [(at, c.Del((b"jobs/%d" % at,))) for at in range(1, 60)]

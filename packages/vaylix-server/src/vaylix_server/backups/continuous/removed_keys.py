@@ -2,8 +2,8 @@
 
 Commands are applied in runs. Before a command that may remove keys joins a run, their entries are
 copied; those that are absent after the run were removed. A run therefore ends before such a command
-if it already names one of these keys. Within a transaction that is impossible, so its parts are
-first tried one by one, and rolled back.
+if it already names one of these keys. A transaction that names such a key twice cannot be split, so
+its parts are first tried one by one, and rolled back.
 
 A key is forgotten as soon as it exists again. So one that then expires or is renamed stays out.
 """
@@ -11,7 +11,7 @@ A key is forgotten as soon as it exists again. So one that then expires or is re
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from vaylix_protocol.consul_keys import META
 from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
@@ -42,18 +42,14 @@ _EXPIRES_NOW: Final[dict[type, Callable[[Any, int], bool]]] = {
     c.ExpireAt: lambda command, now_ms: command.expires_at_ms <= now_ms,
     c.SetTyped: lambda command, now_ms: 0 < (command.expires_at_ms or 0) <= now_ms,
 }
-# A payload without these bytes holds neither command.
+_TRANSACTIONS: Final = frozenset({c.Exec, c.ExecEach, c.Atomic})
+# The bytes with which the commands on all keys begin. A search for one first byte is much faster.
 _CLEAR: Final = re.compile(
     b"|".join(re.escape(encode_items([each])) for each in (c.Clear(), c.ClearSoleDatabase()))
 )
-
-
-class Removal(NamedTuple):
-    """When a key was removed, its entry until then, and whether that belonged to a lock."""
-
-    time_ms: int
-    entry: Entry
-    is_of_holder: bool
+_COMMIT: Final = re.compile(re.escape(encode_items([c.RestoreCommit(b"", 0)])[:2]))
+# When a key was removed, its entry until then, and whether that belonged to a lock.
+Removal: TypeAlias = "tuple[int, Entry, bool]"
 
 
 class RemovedKeys:
@@ -80,87 +76,96 @@ class RemovedKeys:
             # After a damaged file, the replay begins again.
             self._keyspace, self._removed = keyspace, {}
         self._now_ms = now_ms
-        may_matter = batch.kind == BatchKind.KEYSPACE and (
-            self._prefix in payload
-            or keyspace.is_being_restored
-            or _CLEAR.search(payload) is not None
-        )
-        keyspace.table.changed = self._changed if may_matter else None
-        if may_matter and self._may_remove((decoded := decode_payload(payload)).commands):
-            self._apply_commands(machine.permitted(decoded))
+        if batch.kind != BatchKind.KEYSPACE or not (
+            self._prefix in payload or _CLEAR.search(payload) or _COMMIT.search(payload)
+        ):
+            keyspace.table.changed = None
+            apply_batch(machine, batch)
+            return
+        keyspace.table.changed = self._changed
+        commands = machine.permitted(decode_payload(payload))
+        start, exposed = self._apply_all_but_last_run(commands)
+        if start:
+            keyspace.apply(commands[start:], now_ms, want_results=False)
             machine.advance(batch)
             reclaim_after(machine, batch)
         else:
             apply_batch(machine, batch)
-            self._settle({})
+        self._settle(exposed)
 
-    def _may_remove(self, commands: Iterable[c.Command]) -> bool:
-        for command in commands:
-            kind = type(command)
-            if kind in _HARMLESS:
-                continue
-            if (expires_now := _EXPIRES_NOW.get(kind)) is not None:
-                if expires_now(command, self._now_ms):
-                    return True
-            elif (parts := _parts(command)) is None or self._may_remove(parts):
-                return True
-        return False
-
-    def _apply_commands(self, commands: Sequence[c.Command]) -> None:
-        run: list[c.Command] = []
+    def _apply_all_but_last_run(
+        self, commands: Sequence[c.Command]
+    ) -> tuple[int, dict[bytes, Removal]]:
+        """Return where the last run starts, and what it may remove."""
+        start = 0
         named: set[bytes] = set()
         exposed: dict[bytes, Removal] = {}
-
-        def end_run() -> None:
-            if run:
-                self._keyspace.apply(run, self._now_ms, want_results=False)
-                self._settle(exposed)
-                for each in (run, named, exposed):
-                    each.clear()
-
-        for command in commands:
+        for position, command in enumerate(commands):
             # The most frequent command needs no call.
             if type(command) is c.Set and command.options is None:
-                run.append(command)
                 named.add(command.key)
                 continue
-            keys = keys_of(command)
-            if not self._may_remove((command,)):
-                run.append(command)
-                named.update(keys)
-            elif (parts := _parts(command)) is not None:
-                end_run()
-                self._apply_transaction(command, parts)
-            elif keys:
-                if not named.isdisjoint(keys):
-                    end_run()
-                exposed.update(self._exposed(command))
-                run.append(command)
-                named.update(keys)
-            else:
-                end_run()
-                self._apply_to_all_keys(command)
-        end_run()
+            keys = self._keys_at_risk(command)
+            if keys is None or not named.isdisjoint(keys):
+                self._keyspace.apply(commands[start:position], self._now_ms, want_results=False)
+                self._settle(exposed)
+                start, named, exposed = position, set(), {}
+            if keys is None:
+                self._apply_alone(command)
+                start += 1
+                continue
+            if keys:
+                self._expose(keys, exposed)
+            named.update(keys if type(command) is c.Del else keys_of(command))
+        return start, exposed
 
-    def _apply_to_all_keys(self, command: c.Command) -> None:
-        exposed = self._exposed(command)
-        self._keyspace.apply((command,), self._now_ms, want_results=False)
-        self._settle(exposed)
-        if type(command) is c.RestoreCommit:
-            # It brings keys that `changed` does not show.
-            self._forget(list(self._removed))
+    def _keys_at_risk(self, command: Any) -> Sequence[bytes] | None:  # noqa: ANN401 - by its type
+        """Return the keys that a command may remove; None if it must be applied alone."""
+        kind = type(command)
+        if kind is c.Del:
+            return command.keys  # type: ignore[no-any-return]
+        if kind in _HARMLESS:
+            return ()
+        if (expires_now := _EXPIRES_NOW.get(kind)) is not None:
+            return (command.key,) if expires_now(command, self._now_ms) else ()
+        if kind is c.Bounded:
+            return self._keys_at_risk(command.command)
+        if kind not in _TRANSACTIONS:
+            return None if kind in {c.Rename, c.RenameNx} else keys_of(command) or None
+        at_risk: list[bytes] = []
+        # The keys of the first `known` parts. Most transactions remove nothing, and need none.
+        earlier: set[bytes] = set()
+        known = 0
+        for position, part in enumerate(command.commands):
+            if (keys := self._keys_at_risk(part)) is None:
+                return None
+            if keys and position:
+                earlier.update(*map(keys_of, command.commands[known:position]))
+                known = position
+                if not earlier.isdisjoint(keys):
+                    return None
+            at_risk += keys
+        return at_risk
 
-    def _apply_transaction(self, command: c.Command, parts: Sequence[c.Command]) -> None:
+    def _apply_alone(self, command: c.Command) -> None:
         keyspace, now_ms, table = self._keyspace, self._now_ms, self._keyspace.table
+        inner = command.command if type(command) is c.Bounded else command
+        if not isinstance(inner, c.Exec | c.ExecEach | c.Atomic):
+            exposed = self._exposed_by(inner)
+            keyspace.apply((command,), now_ms, want_results=False)
+            if type(inner) is c.RestoreCommit:
+                # It brings keys that `changed` does not show.
+                self._changed += self._removed
+            self._settle(exposed)
+            return
         # None stands for a key that has existed since its last removal.
         found: dict[bytes, Removal | None] = {}
         table.begin()
-        for part in filter(is_write, parts):
-            exposed = self._exposed(part) if self._may_remove((part,)) else {}
+        for part in filter(is_write, inner.commands):
+            found.update(self._exposed_by(part))
             apply = OPERATIONS[type(part)].apply
             assert apply is not None, "transactions do not nest"
             apply(keyspace, part, now_ms)
-            found.update(exposed)
             found.update((key, None) for key in keys_of(part) if table.stamp(key, now_ms))
         table.roll_back()
         (result,) = keyspace.apply((command,), now_ms, want_results=True)
@@ -173,51 +178,35 @@ class RemovedKeys:
                 self._removed[key] = removal
         self._settle({})
 
-    def _exposed(self, command: c.Command) -> dict[bytes, Removal]:
-        """Return what a command would remove of the present entries, at most."""
-        keyspace, now_ms, prefix = self._keyspace, self._now_ms, self._prefix
-        find, restore = keyspace.table.find, keyspace.restore
-        found: Iterable[tuple[bytes, Entry | None]]
-        if type(command) is c.Rename or type(command) is c.RenameNx:
-            return {}
-        if keys := keys_of(command):
-            found = [(key, find(key, now_ms)) for key in keys if key.startswith(prefix)]
-        else:
-            found = entries(keyspace, prefix, now_ms)
+    def _exposed_by(self, command: c.Command) -> dict[bytes, Removal]:
+        """Return what a command that holds no others would remove, at most."""
+        keys, restore, now_ms = self._keys_at_risk(command), self._keyspace.restore, self._now_ms
+        if keys is None and not keys_of(command):
+            keys = [key for key, _ in entries(self._keyspace, self._prefix, now_ms)]
             if type(command) is c.RestoreCommit and restore is not None:
-                found = (pair for pair in found if not restore.table.stamp(pair[0], now_ms))
-        return {
-            key: Removal(now_ms, entry, belongs_to_holder(keyspace, key, entry, now_ms, self._lock))
-            for key, entry in found
-            if entry is not None
-        }
+                keys = [key for key in keys if not restore.table.stamp(key, now_ms)]
+        exposed: dict[bytes, Removal] = {}
+        self._expose(keys or (), exposed)
+        return exposed
+
+    def _expose(self, keys: Iterable[bytes], exposed: dict[bytes, Removal]) -> None:
+        keyspace, now_ms = self._keyspace, self._now_ms
+        for key in keys:
+            if key.startswith(self._prefix) and (entry := keyspace.table.find(key, now_ms)):
+                is_of_holder = belongs_to_holder(keyspace, key, entry, now_ms, self._lock)
+                exposed[key] = now_ms, entry, is_of_holder
 
     def _lock(self, name: bytes, locked: Entry) -> bytes | None:
         """Return a lock that was removed without a release, which writes the locked key again."""
         removal = self._removed.get(name)
-        is_held = removal is not None and removal.entry.revision >= locked.revision
-        return removal.entry.value if removal and is_held else None
+        return removal[1].value if removal and removal[1].revision >= locked.revision else None
 
     def _settle(self, exposed: dict[bytes, Removal]) -> None:
-        """Take the result of commands that have run."""
-        if exposed:
-            self._removed.update(exposed)
-            self._forget(exposed)
-        if self._removed:
-            self._forget(self._removed.keys() & self._changed)
-        self._changed.clear()
-
-    def _forget(self, keys: Iterable[bytes]) -> None:
-        """Forget those of these removed keys that exist."""
-        stamp = self._keyspace.table.stamp
-        for key in keys:
-            if stamp(key, self._now_ms):
-                del self._removed[key]
-
-
-def _parts(command: c.Command) -> Sequence[c.Command] | None:
-    """Return the commands of a transaction; None for a command that holds no others."""
-    if type(command) is c.Bounded:
-        parts = _parts(command.command)
-        return (command.command,) if parts is None else parts
-    return command.commands if isinstance(command, (c.Exec, c.ExecEach, c.Atomic)) else None
+        """Take the result of commands that have run: forget the keys that exist."""
+        removed, changed = self._removed, self._changed
+        removed.update(exposed)
+        changed += exposed
+        for key in removed.keys() & changed:
+            if self._keyspace.table.stamp(key, self._now_ms):
+                del removed[key]
+        changed.clear()
