@@ -1,6 +1,7 @@
 """What the comparison with Valkey cannot show of hashes: size, grants, upgrades and contention."""
 
 import asyncio
+import random
 from contextlib import closing
 
 import pytest
@@ -137,6 +138,28 @@ async def test_a_script_may_rename_more_keys_than_an_atomic_has_commands(tmp_pat
         script = "for n = 1, 9 do redis.call('rename', KEYS[n], KEYS[n + 1]) end return 1"
         assert await client.ask(["EVAL", script, 10, *(f"k{n}" for n in range(10))]) == 1
         assert await client.ask_all("GET k9", "DBSIZE") == [b"v", 1]
+
+
+async def test_no_limit_counts_the_writes_to_keys_that_a_script_deletes(tmp_path):
+    def script(call):
+        text = f"for _, k in ipairs(KEYS) do redis.call({call}) redis.call('del', k) end return 1"
+        return ["EVAL", text, 10, *(f"k{n}" for n in range(10))]
+
+    async with serve_resp(tmp_path, max_transaction_queue_len=4) as server:
+        client = await server.login()
+        assert await client.ask(script("'hset', k, 'f', 'v'")) == 1
+        await client.ask("SET k0 v")
+        server.memory.server.services.memory.is_full = True
+        assert await client.ask_all(script("'expire', k, 100"), "DBSIZE") == [1, 0]
+
+
+async def test_the_log_gets_the_last_values_of_deleted_keys_up_to_a_mebibyte(tmp_path):
+    script = "for _, k in ipairs(KEYS) do redis.call('set', k, ARGV[1]) redis.call('del', k) end"
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask(["EVAL", script, 4, *"abcd", random.Random(0).randbytes(2**19)])
+        size = sum(len(path.read_bytes().rstrip(b"\0")) for path in tmp_path.rglob("wal/*"))
+        assert 2**20 < size < 2**20 + 2**18
 
 
 async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):

@@ -180,6 +180,40 @@ async def test_the_redis_port_removes_hashes_and_renames_without_a_removal(site)
     }
 
 
+@pytest.mark.parametrize("way", ["pipeline", "watch", "script"])
+async def test_evaluated_commands_leave_the_value_from_just_before_a_removal(site, way) -> None:
+    commands = [
+        *("INCRBYFLOAT n 0.5", "DEL n"),
+        *("HSET h b 2", "DEL h"),
+        *("SET new 1", "DEL new", "SET new 2", "DEL new"),
+        *("PEXPIREAT e 4102444800000", "DEL e"),
+        *("SET tmp 3", "RENAME tmp kept"),
+        *("RENAME r gone", "DEL gone"),
+        *("SET back 4", "DEL back", "SET back 5"),
+    ]
+    if way == "watch":
+        commands = ["WATCH n", "MULTI", *commands, "EXEC"]
+    elif way == "script":
+        keys = ["n", "h", "new", "e", "tmp", "kept", "r", "gone", "back"]
+        script = " ".join(f"redis.call{tuple(each.split())}" for each in commands)
+        commands = [["EVAL", script, len(keys), *keys]]
+    async with serve_resp(site.path, **site.settings) as server:
+        client = await server.login()
+        begin_ms = await next_ms(site, server.memory.server.services)
+        await client.ask_all("MSET n 1 e 6 r 7", "HSET h a 1")
+        await client.ask_all(*commands)
+        assert await client.ask_all("DBSIZE", "MGET kept back") == [2, [b"3", b"5"]]
+    lines = list(map(json.loads, site.tool("export", since(begin_ms)).stdout.splitlines()))
+    assert {line["key"]: line.get("hash") or line["value"] for line in lines} == {
+        "n": "1.5",
+        "h": {"a": "1", "b": "2"},
+        "new": "2",
+        "e": "6",
+        "gone": "7",
+    }
+    assert [line["key"] for line in lines if 4102444800000 in line.values()] == ["e"]
+
+
 @pytest.mark.parametrize("is_lock_first", [False, True])
 async def test_holders_of_locks_are_left_out(site, is_lock_first) -> None:
     async with serve_http(site.path, **site.settings) as server:

@@ -11,6 +11,7 @@ from vaylix_resp._wire.values import WRONG_TYPE, Error, error_of
 # Redis's name for each kind of entry.
 TYPE_NAMES: Final = {0: "string", KIND: "hash"}
 _NO_FIELDS: Final = Hash()
+LAST_BYTES_MAX: Final = 1024**2
 
 
 def content_of(value: bytes, kind: int) -> bytes | Hash:
@@ -37,6 +38,27 @@ class Entry:
         return content if isinstance(content, bytes) else content.value
 
 
+class LastEntries:
+    """Keys that were changed and then deleted. An undo needs their last entries in the log."""
+
+    def __init__(self) -> None:
+        # With whether the value is new, or else only the expiry.
+        self.by_key: dict[bytes, tuple[Entry, bool]] = {}
+        self._size_bytes = 0
+
+    def keep(self, key: bytes, entry: Entry, *, is_written: bool) -> None:
+        """Keep the entry of a key that is deleted now, if there is room."""
+        self.forget(key)
+        if self._size_bytes + entry.size <= LAST_BYTES_MAX:
+            self.by_key[key] = entry, is_written
+            self._size_bytes += entry.size
+
+    def forget(self, key: bytes) -> None:
+        """Drop the entry of a key, if there is one."""
+        if key in self.by_key:
+            self._size_bytes -= self.by_key.pop(key)[0].size
+
+
 class Entries:
     """What commands work on. A command that raises `Error` has changed nothing before."""
 
@@ -53,6 +75,7 @@ class Entries:
         self.changed: set[bytes] = set()
         # The source and destination of each rename, in order. The result does not depend on them.
         self.moves: list[tuple[bytes, bytes]] = []
+        self.last = LastEntries()
         # Of the values of the keys in `replaced`.
         self.written_bytes = 0
 
@@ -132,8 +155,12 @@ class Entries:
             raise error_of(ErrorReply(code.code, code.title, why))
 
     def _replace(self, key: bytes, entry: Entry | None) -> None:
-        if key in self.replaced and (previous := self.current[key]) is not None:
-            self.written_bytes -= previous.size
+        if key in self.changed and (previous := self.current[key]) is not None:
+            is_written = key in self.replaced
+            if is_written:
+                self.written_bytes -= previous.size
+            if entry is None:
+                self.last.keep(key, previous, is_written=is_written)
         if entry is not None:
             self.written_bytes += entry.size
         self.current[key] = entry

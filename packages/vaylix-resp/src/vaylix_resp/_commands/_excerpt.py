@@ -68,29 +68,34 @@ class Excerpt:
                 guards.append(_GUARD(key, item.revision, item.expires_at_ms))
         return tuple(guards)
 
-    def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
+    def writes(self, keys_max: int, *, for_undo: bool = False) -> tuple[vtp.AtomicPart, ...]:
         """Return the changes: renames, DELs and MSETs of up to `keys_max` keys, hashes, expiries.
 
         A key whose expiry is all that changed is not written, and so keeps revision and version.
-        A rename is logged as such, so that neither the memory limit nor an undo mistakes it.
+        With `for_undo`, a rename is logged as such, which the memory limit allows, too. A key that
+        was changed before its deletion is then written, and deleted at the end.
         """
         entries = self.entries
-        renames, moved = self._renames()
+        renames, moved = self._renames() if for_undo else ([], {})
         deleted: list[bytes] = []
+        deleted_last: list[bytes] = []
         pairs: list[tuple[bytes, bytes]] = []
         parts: list[vtp.AtomicPart] = []
         for key in sorted(entries.changed.union(moved)):
             entry, item = entries.current[key], moved.get(key, self._stored[key])
+            is_written = key in entries.replaced
+            if entry is None and key in entries.last.by_key and for_undo:
+                entry, is_written = entries.last.by_key[key]
+                deleted_last.append(key)
             if entry is None:
                 is_unknown = key not in entries.observed
                 if item is not None and (item.value is not None or is_unknown):
                     deleted.append(key)
                 continue
-            is_written = key in entries.replaced
-            if key in moved and item is not None and self._has_content(item, entry):
-                if item.expires_at_ms == entry.expires_at_ms:
-                    continue
-                is_written = False
+            is_moved = key in moved and self._has_content(item, entry)
+            if is_moved and item is not None and item.expires_at_ms == entry.expires_at_ms:
+                continue
+            is_written = is_written and not is_moved
             if is_written:
                 if entry.kind:
                     parts.append(_SET_TYPED(key, entry.value, entry.kind, entry.expires_at_ms))
@@ -102,9 +107,10 @@ class Excerpt:
                 parts.append(vtp.Persist(key))
         return (
             *renames,
-            *[vtp.Del(tuple(deleted[i : i + keys_max])) for i in range(0, len(deleted), keys_max)],
+            *_deletions(deleted, keys_max),
             *[vtp.MSet(tuple(pairs[i : i + keys_max])) for i in range(0, len(pairs), keys_max)],
             *parts,
+            *_deletions(deleted_last, keys_max),
         )
 
     def _renames(self) -> tuple[list[vtp.AtomicPart], dict[bytes, vtp.Item | None]]:
@@ -118,7 +124,12 @@ class Excerpt:
                 moved[source], moved[destination] = None, item
         return renames, moved
 
-    def _has_content(self, item: vtp.Item, entry: Entry) -> bool:
+    def _has_content(self, item: vtp.Item | None, entry: Entry) -> bool:
         """Return whether a guard ensures that a stored item has the content of an entry."""
-        is_guarded = item.key in self.entries.observed
-        return is_guarded and item.kind == entry.kind and item.value == entry.value
+        if item is None or item.key not in self.entries.observed:
+            return False
+        return item.kind == entry.kind and item.value == entry.value
+
+
+def _deletions(keys: list[bytes], keys_max: int) -> list[vtp.Del]:
+    return [vtp.Del(tuple(keys[i : i + keys_max])) for i in range(0, len(keys), keys_max)]

@@ -53,6 +53,7 @@ def rename(entries: Entries, arguments: Sequence[bytes]) -> Value:
     if source != destination:
         entries.put(destination, entry.content, entry.expires_at_ms)
         entries.delete(source)
+        entries.last.forget(source)
         entries.moves.append((source, destination))
     return OK
 

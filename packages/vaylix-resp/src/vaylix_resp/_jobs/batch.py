@@ -151,6 +151,8 @@ class _Attempts:
         # See `unguarded`. The keys on which commands fail are None while they are to be found.
         self._is_unguarded = False
         self._failed_keys: set[bytes] | None = set()
+        # No job is refused for the details that `Excerpt.writes` adds for an undo.
+        self._has_details = self._is_plain = False
 
     async def run(self) -> Replies:
         """Go on until an attempt succeeds, or the batch has no job left."""
@@ -281,11 +283,8 @@ class _Attempts:
     ) -> Sequence[vtp.Reply] | None:
         """Make the writes real. Return the results of `parts`, or None for another attempt."""
         await self._turn.end_if_over()
-        writes = excerpt.writes(self._limits.keys_max)
-        if len(parts) + len(writes) > self._limits.commands_max and self._is_indivisible():
-            # As deletions and writes, any number of renames takes few commands.
-            excerpt.entries.moves.clear()
-            writes = excerpt.writes(self._limits.keys_max)
+        writes = excerpt.writes(self._limits.keys_max, for_undo=not self._is_plain)
+        self._has_details = bool(excerpt.entries.moves or excerpt.entries.last.by_key)
         if not writes and not parts:
             return ()
         bytes_max = self._returned_bytes_max + _RESULT_BYTES * (len(parts) + len(writes))
@@ -338,6 +337,8 @@ class _Attempts:
             self._jobs = jobs[: len(jobs) // 2]
         elif code in _OF_SOME_JOB and jobs[0].shorten():
             pass
+        elif code in _OF_SOME_JOB and self._has_details and not self._is_plain:
+            self._is_plain = True
         elif code in _TOO_LARGE and self._may_drop_guards():
             self._is_unguarded = True
         elif code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
@@ -348,10 +349,6 @@ class _Attempts:
             for pending in jobs[:1] if code == ErrorCode.DEADLINE_EXCEEDED.code else jobs:
                 yield from pending.fail(error_of(refusal))
         self._returned_bytes_max = _RETURNED_BYTES_FIRST
-
-    def _is_indivisible(self) -> bool:
-        job = self._jobs[0].job
-        return len(self._jobs) == 1 and (job.is_exec or len(job.steps) == 1)
 
     def _may_drop_guards(self) -> bool:
         job = self._jobs[0].job

@@ -59,6 +59,8 @@ end)
 define("DEL", true, function(key, count)
   if count ~= 2 then return end
   if not values[key] then return 0 end
+  -- The host keeps the last entry of a key that has changed.
+  if changes[key] then return end
   values[key], expiries[key], changes[key], has_written = false, 0, NEW_VALUE, true
   return 1
 end)

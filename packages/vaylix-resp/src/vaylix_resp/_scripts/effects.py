@@ -73,12 +73,17 @@ def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
     """Carry out writes that were checked. A hot key is written once for all scripts."""
     entries = excerpt.entries
     entries.moves += outcome.moves
+    renamed = {source for source, _ in outcome.moves}
     for write in outcome.writes:
         key, value, expires_at_ms = write.key, write.value, write.expires_at_ms
         if value is not None:
             entries.put(key, content_of(value, write.kind), expires_at_ms)
+            if write.is_deleted:
+                entries.delete(key)
         elif write.is_deleted:
             entries.delete(key)
+            if key in renamed:
+                entries.last.forget(key)
         elif not expires_at_ms:
             entries.persist(key)
         elif entries.get(key) is not None:
@@ -87,7 +92,7 @@ def apply_writes(excerpt: Excerpt, outcome: Outcome) -> None:
 
 def _command_of(write: Write, moved: set[bytes]) -> Arguments:
     """Return a command that needs the same permission as a write."""
-    if write.value is None:
+    if write.value is None or write.is_deleted:
         return b"DEL" if write.is_deleted else b"PERSIST", write.key
     # The memory limit refuses SET. Whether these two add data shows only at the commit.
     return (b"DEL", write.key) if write.kind or write.key in moved else (b"SET", write.key, b"")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from vaylix_resp._commands import Entries, Entry, content_of
+from vaylix_resp._commands import Entries, Entry, LastEntries, content_of
 from vaylix_resp._commands.databases import client_key, is_own_name
 from vaylix_resp._scripts.messages import MOVES_MAX, Write
 
@@ -36,6 +36,7 @@ class LuaEntries:
         # The size of all values that commands of the table have written.
         self.written_bytes = 0
         self.moves: list[tuple[bytes, bytes]] = []
+        self._last = LastEntries()
         values: list[bytes | bool] = []
         for value, expiry, kind in zip(batch.values, batch.expiries, batch.kinds, strict=True):
             content = None if value is None else content_of(value, kind)
@@ -64,6 +65,12 @@ class LuaEntries:
         for key in entries.changed:
             number, entry = numbers[key], entries.current[key]
             value, expiry = (None, 0) if entry is None else (entry.content, entry.expires_at_ms)
+            if entry is None and self._changes[number]:
+                previous = self._entry(number, self._values[number], self._expiries[number])
+                if entries.moves:
+                    self._last.forget(key)
+                elif previous is not None:
+                    self._last.keep(key, previous, is_written=True)
             self._held.pop(number, None)
             self._values[number] = self._for_lua(number, value, expiry)
             self._expiries[number] = expiry
@@ -77,11 +84,14 @@ class LuaEntries:
             for at in range(0, len(taken), 4):
                 number: int = taken[at]
                 key, entry = keys[number - 1], self._entry(number, taken[at + 1], taken[at + 2])
+                is_deleted = entry is None
+                if is_deleted and key in self._last.by_key:
+                    entry = self._last.by_key[key][0]
                 if entry is None:
                     writes.append(Write(key, is_deleted=True))
                 else:
                     value = entry.value if taken[at + 3] == NEW_VALUE else None
-                    writes.append(Write(key, value, entry.expires_at_ms, kind=entry.kind))
+                    writes.append(Write(key, value, entry.expires_at_ms, is_deleted, entry.kind))
         return writes
 
     def _entry(self, number: int, value: object, expiry: object) -> Entry | None:

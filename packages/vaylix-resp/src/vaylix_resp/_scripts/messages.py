@@ -60,7 +60,10 @@ class Batch(msgspec.Struct, array_like=True):
 
 
 class Write(msgspec.Struct, array_like=True, gc=False):
-    """What scripts have left of a key. Without a value or a deletion, only the expiry is new."""
+    """What scripts have left of a key. Without a value or a deletion, only the expiry is new.
+
+    A deletion has the last value of the key if scripts had changed that key.
+    """
 
     key: bytes
     value: bytes | None = None
