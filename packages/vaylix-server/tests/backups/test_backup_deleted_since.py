@@ -80,6 +80,14 @@ async def test_a_restore_within_one_batch_removes_the_keys_of_a_prefix(site) -> 
     assert site.exported(since(zero_ms), "--prefix=config/") == {"config/a": "v"}
 
 
+async def test_an_export_of_many_writes_has_each_key_once(site) -> None:
+    keys = [b"%05d" % number for number in range(6000)]
+    zero_ms = await back_up(site, keys, (10, c.Clear()))
+    done = site.tool("export", since(zero_ms))
+    assert sorted(done.stdout.splitlines()) == [encode_line(k, b"v", 0, 0).decode() for k in keys]
+    assert "exported 6000 keys" in done.stderr
+
+
 async def test_the_period_includes_both_ends_and_other_keys_do_not_matter(site) -> None:
     keys = [b"config/%d" % number for number in range(5)]
     jobs = [(at, c.Del((b"jobs/%d" % at,))) for at in range(1, 60)]

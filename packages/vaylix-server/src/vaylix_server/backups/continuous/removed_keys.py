@@ -105,7 +105,7 @@ class RemovedKeys:
             if type(command) is c.Set and command.options is None:
                 named.add(command.key)
                 continue
-            keys = self._keys_at_risk(command)
+            keys = command.keys if type(command) is c.Del else self._keys_at_risk(command)
             if keys is None or not named.isdisjoint(keys):
                 self._keyspace.apply(commands[start:position], self._now_ms, want_results=False)
                 self._settle(exposed)
@@ -122,8 +122,6 @@ class RemovedKeys:
     def _keys_at_risk(self, command: Any) -> Sequence[bytes] | None:  # noqa: ANN401 - by its type
         """Return the keys that a command may remove; None if it must be applied alone."""
         kind = type(command)
-        if kind is c.Del:
-            return command.keys  # type: ignore[no-any-return]
         if kind in _HARMLESS:
             return ()
         if (expires_now := _EXPIRES_NOW.get(kind)) is not None:

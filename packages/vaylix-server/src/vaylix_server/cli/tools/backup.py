@@ -44,7 +44,7 @@ from vaylix_storage.errors import KeyringError, RestorePointError
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.choice import Lifetime
@@ -57,6 +57,8 @@ if TYPE_CHECKING:
 
 
 _FRESH_SECONDS: Final = 600
+# A write for each line would take longer than the replay.
+_WRITE_BYTES: Final = 64 * 1024
 _IMPORTED_EXPIRY_MAX: Final = 2**63 - 1
 
 
@@ -258,11 +260,12 @@ def export_command(
         restored = _rebuild(files, database, chain, time_ms, deletions.apply)
     _note_damage(restored)
     _warn_if_suspect(restored)
-    keyspace, count = restored.machine.keyspace, 0
+    keyspace, end_ms = restored.machine.keyspace, restored.time_ms
     is_filtered = time_ms is not None and not with_holders
-    for key, entry in entries(keyspace, os.fsencode(prefix), restored.time_ms):
-        is_left_out = is_filtered and belongs_to_holder(keyspace, key, entry, restored.time_ms)
-        count += _export(key, entry, is_left_out=is_left_out)
+    count = _export(
+        (key, entry, is_filtered and belongs_to_holder(keyspace, key, entry, end_ms))
+        for key, entry in entries(keyspace, os.fsencode(prefix), end_ms)
+    )
     _warn_if_within(deletions.interrupted(files, restored))
     _say(f"exported {_keys(count)} of {restored.database.name} as of {time_text(restored.time_ms)}")
 
@@ -278,11 +281,9 @@ def _export_removed(
         )
     _note_damage(restored)
     _warn_if_suspect(restored)
-    times = [
-        time_ms
-        for key, (time_ms, entry, is_of_holder) in removed.of(restored.machine)
-        if _export(key, entry, is_left_out=is_of_holder and not with_holders)
-    ]
+    found = removed.of(restored.machine)
+    _export((key, entry, is_held and not with_holders) for key, (_, entry, is_held) in found)
+    times = [time_ms for _, (time_ms, _, is_held) in found if with_holders or not is_held]
     first, last = (min(times), max(times)) if times else (since_ms, restored.time_ms)
     _say(
         f"exported {_keys(len(times))} of {restored.database.name}, removed between "
@@ -290,14 +291,23 @@ def _export_removed(
     )
 
 
-def _export(key: bytes, entry: Entry, *, is_left_out: bool) -> bool:
-    """Print a key, or a note on it; return whether it was printed."""
-    if is_left_out:
-        _note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
-    else:
+def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
+    """Print keys with their entries, or a note on those to leave out; return how many it prints."""
+    lines: list[str] = []
+    count = size = 0
+    for key, entry, is_left_out in found:
+        if is_left_out:
+            _note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
+            continue
         expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-        _emit(encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
-    return not is_left_out
+        lines.append(line := encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
+        count, size = count + 1, size + len(line)
+        if size >= _WRITE_BYTES:
+            _emit(*lines)
+            lines, size = [], 0
+    if lines:
+        _emit(*lines)
+    return count
 
 
 @backup.command("history")
@@ -347,9 +357,9 @@ def history_command(
         sys.exit(EXIT_CORRUPT)
 
 
-def _emit(line: str) -> None:
+def _emit(*lines: str) -> None:
     # Values and names come from clients and nodes. The escapes are those of JSON.
-    emit(escape_controls(line).encode(errors="backslashreplace"))
+    emit("\n".join(map(escape_controls, lines)).encode(errors="backslashreplace"))
 
 
 def _say(line: str) -> None:
