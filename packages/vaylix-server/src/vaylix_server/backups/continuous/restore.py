@@ -350,8 +350,8 @@ def _lacks_period(
 ) -> CorruptionError | RestorePointError:
     reason = f"the backup lacks a part of the changes since {time_text(since_ms)}"
     remedy = (
-        f"it has all from --deleted-since {time_text(first_ms)} on; `vaylix backup list` shows "
-        "earlier periods, which --to-time can end"
+        f"use --deleted-since {time_text(first_ms)} or later, or end an earlier period with "
+        "--to-time; `vaylix backup list` shows the periods"
     )
     if damage:
         return CorruptionError(
