@@ -65,6 +65,25 @@ async def test_a_database_with_keys_is_not_encrypted(cockroach, tmp_path):
         assert (await store.read([b"k"])).entries == entries
 
 
+async def test_the_grants_of_the_database_open_no_table_of_an_encryption(cockroach, tmp_path):
+    url = cockroach.url(database := cockroach.new_database())
+    async with opened(PostgresStore(url)) as store:
+        await store.tend()
+    for sql in (
+        *(f"CREATE USER {name}" for name in ("revoked", "reader", "app")),
+        f"GRANT ALL ON DATABASE {database} TO revoked, reader",
+        "GRANT SELECT ON vaylix_entries TO reader",
+        "GRANT ALL ON vaylix_entries TO app",
+        "DROP TABLE vaylix_shared",
+    ):
+        cockroach.sql(sql, database)
+    assert (await tool(url, tmp_path / "key", "encrypt")).exit_code == 0
+    of_app = {("app", each) for each in ("SELECT", "INSERT", "UPDATE", "DELETE")}
+    for table in ("vaylix_keys", "vaylix_shared"):
+        grants = {row[-2:] for row in cockroach.sql(f"SHOW GRANTS ON {table}", database)}
+        assert grants == {("admin", "ALL"), ("root", "ALL"), ("reader", "SELECT"), *of_app}
+
+
 async def test_the_default_password_serves_only_until_unreadable_users_exist(cockroach, tmp_path):
     url = cockroach.url(database := cockroach.new_database())
     narrow = settings_for(url.replace("root@", "narrow@"))

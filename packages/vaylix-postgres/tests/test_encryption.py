@@ -1,6 +1,7 @@
 """`vaylix engine encrypt`, `decrypt` and `rewrap` on PostgreSQL."""
 
 import asyncio
+import secrets
 from dataclasses import replace
 from pathlib import Path
 
@@ -67,13 +68,20 @@ class Site:
             await server.login(USER, "app secret 12345")
         return found.items
 
+    def role(self, *statements):
+        """Return the URL of a new role, which the statements call `{role}`."""
+        role = f"role_{secrets.token_hex(4)}"
+        statements = ("CREATE ROLE {role} LOGIN", *statements)
+        self.postgres.execute(*(each.format(role=role) for each in statements), url=self.url)
+        return self.url.replace("user=vaylix", f"user={role}")
+
     def table_files(self):
-        """Return the content of the files of all our tables, with their dead rows."""
+        """Return the content of the files of our tables and the statistics, with dead rows."""
         self.postgres.execute("CHECKPOINT")
         query = """
             SELECT pg_relation_filepath(oid) FROM pg_class WHERE relkind IN ('r', 't') AND (
-                relname ~ '^vaylix' OR oid IN (
-                    SELECT reltoastrelid FROM pg_class WHERE relname ~ '^vaylix'))"""
+                relname ~ '^(vaylix|pg_statistic)' OR oid IN (
+                    SELECT reltoastrelid FROM pg_class WHERE relname ~ '^(vaylix|pg_statistic)'))"""
         paths = [
             Path(self.postgres.home, "data", *row) for row in self.postgres.query(query, self.url)
         ]
@@ -88,7 +96,9 @@ def site(postgres, tmp_path):
 async def test_encryption_keeps_keys_and_users_and_leaves_nothing_readable(site):
     items = await site.items(writes=WRITES)
     assert all(text in site.table_files() for text in (SECRET, USER.encode()))
-    assert f"--data-engine-key-file {site.key}" in await site.tool("encrypt")
+    site.postgres.execute("ANALYZE", url=site.url)
+    output = await site.tool("encrypt")
+    assert output == f"encrypted; start all servers with --data-engine-key-file {site.key}\n"
     assert await site.items(site.key) == items
     items = await site.items(site.key, WRITES[:3])
     assert not any(text in site.table_files() for text in (SECRET, USER.encode()))
@@ -187,3 +197,79 @@ async def test_old_tables_are_upgraded_and_keep_their_owner_and_grants(site, rel
     site.url = owner
     await site.tool("decrypt")
     assert await site.items(data_engine_url=app) == items
+
+
+@pytest.mark.parametrize("obstacle", ["a role that does not own the database", "an old snapshot"])
+async def test_the_command_prints_the_statement_for_clear_samples_that_remain(site, obstacle):
+    owner = site.url
+    if "role" in obstacle:
+        site.url = site.role("GRANT CREATE ON SCHEMA public TO {role}")
+    await site.items(writes=WRITES)
+    site.postgres.execute("ANALYZE vaylix_entries", url=owner)
+    with psycopg.connect(owner, autocommit=True) as other:
+        if "snapshot" in obstacle:
+            other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+        output = await site.tool("encrypt")
+    site.url = owner
+    assert SECRET in site.table_files()
+    site.postgres.execute(output.split("`")[1], url=owner)
+    assert not any(text in site.table_files() for text in (SECRET, USER.encode()))
+
+
+async def test_default_privileges_open_no_table_of_a_conversion(site):
+    await site.items(writes=WRITES[:1] + WRITES[3:])
+    revoked = site.role(
+        "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO {role}, PUBLIC",
+        "DROP TABLE vaylix_shared, vaylix_servers",
+    )
+    open_tables = """
+        SELECT relname FROM pg_class WHERE relname ~ '^vaylix' AND relkind = 'r'
+            AND has_table_privilege(oid, 'SELECT, INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')"""
+    for command in ("encrypt", "decrypt"):
+        await site.tool(command)
+        assert site.postgres.query(open_tables, revoked) == []
+
+
+async def test_row_level_security_protects_the_new_tables_too(site):
+    items = await site.items(writes=WRITES)
+    grants = [
+        f"GRANT ALL ON ALL {kind} IN SCHEMA public TO {{role}}" for kind in ("TABLES", "SEQUENCES")
+    ]
+    excluded = site.role(*grants, "ALTER TABLE vaylix_entries ENABLE ROW LEVEL SECURITY")
+    admitted = site.role(
+        *grants,
+        "ALTER TABLE vaylix_entries FORCE ROW LEVEL SECURITY",
+        'CREATE POLICY "for all" ON vaylix_entries USING (true) WITH CHECK (true)',
+        "CREATE POLICY one ON vaylix_entries AS RESTRICTIVE USING (current_user = '{role}')",
+        "CREATE POLICY adds ON vaylix_entries FOR INSERT TO {role} WITH CHECK (true)",
+    )
+    rules = """
+        SELECT DISTINCT policyname, permissive, roles, cmd, qual, with_check, relforcerowsecurity
+        FROM pg_policies JOIN pg_class ON relname = tablename ORDER BY 1"""
+    before = site.postgres.query(rules, site.url)
+    await site.tool("encrypt")
+    site.postgres.execute("DELETE FROM vaylix_keys", "DELETE FROM vaylix_sealed", url=excluded)
+    assert await site.items(site.key, data_engine_url=admitted) == items
+    await site.tool("decrypt")
+    site.postgres.execute("DELETE FROM vaylix_entries", url=excluded)
+    assert await site.items(data_engine_url=admitted) == items
+    assert site.postgres.query(rules, site.url) == before
+
+
+@pytest.mark.parametrize(
+    ("rule", "remedy"),
+    [
+        ("CREATE POLICY own ON vaylix_entries USING (key > 'a')", "drop it"),
+        ("ALTER TABLE vaylix_entries FORCE ROW LEVEL SECURITY", "use one that bypasses it"),
+    ],
+)
+async def test_row_level_security_that_cannot_be_kept_changes_nothing(site, rule, remedy):
+    superuser, site.url = site.url, site.role("GRANT CREATE ON SCHEMA public TO {role}")
+    await site.items(writes=WRITES)
+    enable = "ALTER TABLE vaylix_entries ENABLE ROW LEVEL SECURITY"
+    site.postgres.execute(enable, rule, "DROP TABLE vaylix_servers", url=site.url)
+    tables = "SELECT oid FROM pg_class WHERE relname ~ '^vaylix' ORDER BY oid"
+    before = site.postgres.query(tables, superuser)
+    output = await site.tool("encrypt", code=1)
+    assert (remedy in output, "nothing was changed" in output) == (True, True)
+    assert site.postgres.query(tables, superuser) == before

@@ -197,3 +197,21 @@ async def test_a_new_connection_needs_no_more_round_trips_than_in_0_13(postgres,
             counts.append(proxy.round_trips)
         await store.close()
     assert counts == [3, 5, 4]
+
+
+async def test_a_role_that_may_not_ask_for_privileges_is_refused_each_function_once(postgres):
+    role = f"distant_{secrets.token_hex(4)}"
+    async with proxy_for(postgres) as proxy:
+        postgres.execute(
+            f"CREATE ROLE {role} LOGIN",
+            f"GRANT ALL ON SCHEMA public TO {role}",
+            """REVOKE ALL ON FUNCTION has_function_privilege(text, text), pg_backend_pid,
+                pg_get_functiondef, pg_try_advisory_xact_lock_shared(bigint) FROM PUBLIC""",
+            url=re.sub("host=[^&]*", f"host={postgres.home}", proxy.url),
+        )
+        store = PostgresStore(proxy.url.replace("user=vaylix", f"user={role}"))
+        for _ in range(2):
+            proxy.round_trips = 0
+            await store.read([b"a"])
+            await store.close()
+    assert proxy.round_trips == 4

@@ -37,6 +37,10 @@ async def shell(command: str, directory: Path, **variables: str) -> int:
     return finished.returncode
 
 
+def name_of(url: str) -> str:
+    return url.partition("///")[2].partition("?")[0]
+
+
 async def kind_in(url: str) -> int:
     store = PostgresStore(url)
     entry = (await store.read(KEYS)).entries[KEY]
@@ -51,6 +55,10 @@ async def test_the_steps_of_the_guide_restore_hashes_and_users(
     section = PAGE.read_text(encoding="utf-8").partition("### Restore a pg_dump")[2]
     back_up, restore = re.search(r"(?s)```sh\n(.*?)```", section)[1].splitlines()
     old, new = postgres.new_database(), postgres.new_database()
+    # The new role could not restore these.
+    postgres.execute("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC", url=old)
+    postgres.execute("CREATE ROLE heir LOGIN", f"ALTER DATABASE {name_of(new)} OWNER TO heir")
+    new = new.replace("user=vaylix", "user=heir")
 
     def server_on(url: str):
         settings = Settings(

@@ -62,7 +62,9 @@ async def test_only_a_server_with_its_own_password_serves_beside_unreadable_user
         ("FUNCTION pg_is_in_recovery, pg_backend_pid", True),
         ("FUNCTION current_setting(text), strpos", True),
         ("FUNCTION pg_postmaster_start_time", False),
-        ("FUNCTION has_function_privilege(text, text)", False),
+        ("FUNCTION has_function_privilege(text, text)", True),
+        ("FUNCTION has_function_privilege(text, text), pg_backend_pid, strpos", True),
+        ("FUNCTION has_function_privilege(text, text), pg_postmaster_start_time", False),
         ("FUNCTION pg_stat_get_bgwriter_stat_reset_time", False),
     ],
 )

@@ -50,7 +50,7 @@ class Calls:
     async def run(self, attempt: Callable[[Connection, Dialect], Awaitable[_T]]) -> _T:
         """Run `attempt`, again after each conflict."""
         async with self.session() as (connection, dialect):
-            return await _retry_conflicts(attempt, connection, dialect)
+            return await retry_conflicts(attempt, connection, dialect)
 
     @asynccontextmanager
     async def session(self) -> AsyncIterator[tuple[Connection, Dialect]]:
@@ -73,11 +73,12 @@ class Calls:
         self._pool.release(connection)
 
 
-async def _retry_conflicts(
+async def retry_conflicts(
     attempt: Callable[[Connection, Dialect], Awaitable[_T]],
     connection: Connection,
     dialect: Dialect,
 ) -> _T:
+    """Run `attempt`, again after each conflict."""
     conflicts, began = 0, time.monotonic()
     while True:
         try:

@@ -40,18 +40,25 @@ async def missing_features(connection: Connection, dialect: Dialect) -> frozense
     )
 
 
-async def apply_upgrade(connection: Connection, upgrade: Upgrade, dialect: Dialect) -> None:
+async def apply_upgrade(
+    connection: Connection, upgrade: Upgrade, dialect: Dialect, *, copies_access: bool = False
+) -> None:
     """Run one step. A new table appears together with its grants, or not at all."""
-    statements = list(upgrade.statements)
-    if (table := upgrade.new_table) is not None:
-        statements += await grants_to_writers(connection, dialect, table)
-        if dialect.has_transactional_ddl:
-            await connection.run(*map(Statement, (b"BEGIN", *statements, b"COMMIT")))
-            return
-        statements = [sql.replace(table, table + b"_new") for sql in statements]
-        statements.append(b"ALTER TABLE %b_new RENAME TO %b" % (table, table))
-    for sql in statements:
-        await connection.run(dialect.statement(sql))
+    if (table := upgrade.new_table) is None:
+        for sql in upgrade.statements:
+            await connection.run(dialect.statement(sql))
+        return
+    if dialect.has_transactional_ddl:
+        name, first, last = table, [b"BEGIN"], b"COMMIT"
+    else:
+        name, first, last = table + b"_new", [], b"ALTER TABLE %b_new RENAME TO %b" % (table, table)
+    grants = await grants_to_writers(connection, dialect, name)
+    for sql in (*first, *upgrade.statements):
+        await connection.run(Statement(sql.replace(table, name)))
+    if copies_access:
+        await dialect.copy_access(connection, name)
+    for sql in (*grants, last):
+        await connection.run(Statement(sql))
 
 
 async def grants_to_writers(connection: Connection, dialect: Dialect, table: bytes) -> list[bytes]:

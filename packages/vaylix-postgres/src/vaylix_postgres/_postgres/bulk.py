@@ -3,10 +3,16 @@
 Each locks the writers out before it takes its snapshot, and lets the readers go on. A restore
 deletes rows: after TRUNCATE, a reader with an older snapshot would find an empty table. A
 conversion copies them to a new table, since the dead rows of the old one would keep clear values.
+
+A serializable transaction keeps the predicate locks of all reads beside it. Only the restore of a
+clear table needs that level: it aborts a server up to 0.14 that has read before, and writes after.
 """
 
 from __future__ import annotations
 
+import asyncio
+import itertools
+import time
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -44,22 +50,27 @@ _NO_VIEW: Final = EngineView({}, 0)
 _REQUIRE_KEY: Final = b"""
 ALTER TABLE {table} ALTER value SET STORAGE EXTERNAL,
     ADD CONSTRAINT has_data_key CHECK (version = 0 OR substr(value, 1, %d) = '\\x%b')"""
-_COPY_PRIVILEGES: Final = b"""
-DO $$
-DECLARE
-    source pg_class := pg_class FROM pg_class WHERE oid = '{table}'::regclass;
-    granted record;
-BEGIN
-    EXECUTE 'ALTER TABLE %(target)b OWNER TO ' || source.relowner::regrole;
-    FOR granted IN SELECT * FROM aclexplode(source.relacl) LOOP
-        EXECUTE 'GRANT ' || granted.privilege_type || ' ON %(target)b TO '
-            || CASE granted.grantee WHEN 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END;
-    END LOOP;
-END $$"""
 # With the higher revision, a server of the other form can no longer swap the row.
 _REPLACE_SHARED: Final = b"UPDATE vaylix_shared SET content = $1, revision = revision + 1"
 # Removes the earlier versions of that row. Not Final: a test replaces it.
 _VACUUM_SHARED = Statement(b"VACUUM (FULL, SKIP_LOCKED) vaylix_shared")
+# These have samples of the values of the dropped table.
+_STATISTICS: Final = b"pg_statistic, pg_statistic_ext_data"
+_VACUUM_STATISTICS: Final = Statement(b"VACUUM (FULL, SKIP_LOCKED) " + _STATISTICS)
+# VACUUM only warns if it skips a table, and keeps the rows that an older transaction can see. In
+# both cases, `relfrozenxid` does not pass the transaction that has stored the data key.
+_FIND_UNERASED: Final = Statement(
+    b"""
+SELECT string_agg(relname, ', ' ORDER BY relname) FROM pg_class
+WHERE oid = ANY('{vaylix_shared, %b}'::regclass[])
+    AND age(relfrozenxid) >= (SELECT max(age(xmin)) FROM vaylix_keys)"""
+    % _STATISTICS
+)
+_VACUUM_ATTEMPTS: Final = 4
+_PAUSE_SECONDS: Final = 0.3
+# Reads queue behind a request for the exclusive lock. So each attempt waits only so much longer.
+_ATTEMPT_STEP_MS: Final = 150
+_IN_USE: Final = "the table stays in use by a long transaction, such as a restore or a dump"
 
 
 async def replace_entries(
@@ -69,6 +80,7 @@ async def replace_entries(
     reserved, _ = await _exclude_writers(
         connection,
         dialect,
+        b"SERIALIZABLE" if dialect.needs_predicate_locks else b"REPEATABLE READ",
         Statement(b"SELECT nextval('vaylix_revisions')"),
         dialect.statement(b"DELETE FROM {table}"),
     )
@@ -89,58 +101,88 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
     *_, shared = await _exclude_writers(
         connection,
         source,
+        b"REPEATABLE READ",
         Statement(b"LOCK TABLE vaylix_shared IN EXCLUSIVE MODE"),
         source.statement(b"SELECT " + revisions.USE_SCHEMA_OF_TABLE),
         Statement(b"SELECT content FROM vaylix_shared"),
     )
+    await source.require_convertible(connection)
     steps, tables = [target.statement(sql) for sql in CREATE_ENTRIES], [target.table]
-    if key is None:
-        steps.append(Statement(b"DROP TABLE vaylix_keys"))
-    else:
+    if key is not None:
         check = _REQUIRE_KEY % (KEY_ID_BYTES, key[:KEY_ID_BYTES].hex().encode())
         steps += [target.statement(check), Statement(CREATE_KEYS), Statement(ADD_KEY, (key,))]
         tables.append(b"vaylix_keys")
-    steps += [source.statement(_COPY_PRIVILEGES % {b"target": table}) for table in tables]
     if shared.ntuples:
         content = conversion.shared(shared.get_value(0, 0) or b"")
         steps.append(Statement(_REPLACE_SHARED, (content,)))
     await connection.run(*steps)
+    for table in tables:
+        await source.copy_access(connection, table)
     async with aclosing(read_pages(connection, source)) as views:
         async for view in views:
             await connection.run(*target.write(conversion.entries(view.entries), {}, _NO_VIEW))
-    # Sealed entries need no trigger: only servers that assign revisions can write them.
-    trigger = [target.statement(revisions.MIGRATE)] if key is None else []
-    await _run_locking(connection, source.statement(b"DROP TABLE {table}"), *trigger)
+    if key is None:
+        drop = source.statement(b"DROP TABLE {table}, vaylix_keys")
+        await _run_exclusively(connection, drop, target.statement(revisions.MIGRATE))
+    else:
+        # Sealed entries need no trigger: only servers that assign revisions can write them.
+        await _run_exclusively(connection, source.statement(b"DROP TABLE {table}"))
     await commit(connection, source)
+
+
+async def erase_clear_copies(connection: Connection) -> str | None:
+    """Rewrite the tables whose dead rows have clear data; return a remedy for those that remain."""
+    tables = b"vaylix_shared, " + _STATISTICS
     # The conversion is complete without it.
     with partly_applied("after the commit"), suppress(StatementError):
-        await connection.run(_VACUUM_SHARED)
+        for attempt in range(_VACUUM_ATTEMPTS):
+            await asyncio.sleep(_PAUSE_SECONDS if attempt else 0)
+            await connection.run(_VACUUM_SHARED)
+            await connection.run(_VACUUM_STATISTICS)
+            if not (tables := (await connection.run(_FIND_UNERASED))[0].get_value(0, 0) or b""):
+                return None
+    return (
+        "clear data may remain in the database; when its older transactions have ended, run "
+        f"`VACUUM FULL {tables.decode()}` as its owner"
+    )
 
 
 async def _exclude_writers(
-    connection: Connection, dialect: Dialect, *statements: Statement
+    connection: Connection, dialect: Dialect, isolation: bytes, *statements: Statement
 ) -> list[PGresult]:
     """Begin the transaction; return the results of its first statements."""
-    results = await _run_locking(
-        connection,
-        Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE"),
+    begin = (
+        Statement(b"BEGIN ISOLATION LEVEL " + isolation),
+        Statement(b"SET LOCAL statement_timeout = 0"),
         # The locks of a server that is lost end after this time.
         Statement(b"SET LOCAL idle_in_transaction_session_timeout = '10s'"),
         Statement(b"SET LOCAL lock_timeout = %d" % (LOCK_SECONDS * 1000)),
         Statement(revisions.DISABLE_TRIGGER),
         dialect.statement(b"LOCK TABLE {table} IN EXCLUSIVE MODE"),
         Statement(b"SELECT pg_advisory_xact_lock(%b)" % _ADVISORY_KEY),
-        *statements,
     )
-    return results[-len(statements) :]
-
-
-async def _run_locking(connection: Connection, *statements: Statement) -> list[PGresult]:
     try:
-        return await connection.run(*statements)
+        return (await connection.run(*begin, *statements))[len(begin) :]
     except StatementError as error:
         if not error.is_lock_timeout:
             raise
-        raise EngineUnavailableError(
-            "the table stays in use by a long transaction, such as a restore or a dump"
-        ) from error
+        raise EngineUnavailableError(_IN_USE) from error
+
+
+async def _run_exclusively(connection: Connection, *statements: Statement) -> None:
+    """Run statements that lock the readers out, and let these pass between the attempts."""
+    deadline, start = time.monotonic() + LOCK_SECONDS, Statement(b"SAVEPOINT attempt")
+    for wait_ms in itertools.count(_ATTEMPT_STEP_MS, _ATTEMPT_STEP_MS):
+        limit = Statement(b"SET LOCAL lock_timeout = %d" % wait_ms)
+        try:
+            await connection.run(start, limit, *statements)
+        except StatementError as error:
+            # A waiting write of a server up to 0.14 has read the table, which is a deadlock.
+            if not (error.is_lock_timeout or error.is_conflict):
+                raise
+            if time.monotonic() >= deadline:
+                raise EngineUnavailableError(_IN_USE) from error
+        else:
+            return
+        start = Statement(b"ROLLBACK TO attempt")
+        await asyncio.sleep(_PAUSE_SECONDS)

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         SealingStore,
         SharingStore,
         UpgradableStore,
+        WarningStore,
     )
     from vaylix_server.settings import Settings
     from vaylix_storage import KeyProvider
@@ -161,6 +162,8 @@ async def _encrypt(store: SealingStore, _source: KeySource, provider: KeyProvide
         raise EngineUnavailableError(error.what) from error
     key = DataKey.generate()
     await store.convert(key.seal_entries, key.seal_shared, key.wrap(provider))
+    if declares(store, "has_warnings") and (warning := cast("WarningStore", store).warning):
+        emit(f"warning: {warning}")
 
 
 async def _decrypt(store: SealingStore, _source: KeySource, provider: KeyProvider) -> None:

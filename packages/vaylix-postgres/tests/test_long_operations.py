@@ -1,0 +1,286 @@
+"""A restore, a conversion or a waiting commit leaves the reads and the fencing intact, and ends."""
+
+import asyncio
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, closing, suppress
+from threading import Event
+
+import psycopg
+import pytest
+
+from support.released_engine import opened, released_store  # noqa: F401  # A fixture.
+from vaylix_postgres import PostgresStore, _watchdog
+from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
+from vaylix_storage import Entry, make_entry
+
+pytestmark = pytest.mark.medium
+
+# It begins with the id of the data key, so both forms of the table take it.
+VALUE = b"1234"
+KEYS = [b"key/%d" % number for number in range(20)]
+WAITING = "SELECT FROM pg_locks WHERE NOT granted"
+
+
+def page_of(keys):
+    return {key: make_entry(VALUE, 1, 0, 1) for key in keys}
+
+
+async def pages(*steps):
+    """Yield the pages among the steps, and await the others."""
+    for step in steps:
+        if isinstance(step, dict):
+            yield step
+        else:
+            await step()
+
+
+async def until(condition):
+    while not condition():
+        await asyncio.sleep(0.02)
+
+
+def store_on(url, *, is_sealed=False):
+    store = PostgresStore(url)
+    if is_sealed:
+        store.expect_sealed()
+    return opened(store)
+
+
+async def fill(url, keys=KEYS, *, is_sealed=False):
+    async with store_on(url) as store:
+        await store.replace_all(pages(page_of(keys)), 0)
+        if is_sealed:
+            await store.convert(dict, bytes, VALUE)
+    return url
+
+
+@asynccontextmanager
+async def paused_write(store, keys, change):
+    """Let a store read now, and write at the end."""
+    has_read, may_write = Event(), Event()
+
+    def pause(view):
+        has_read.set()
+        may_write.wait()
+        return change(view)
+
+    async def write():
+        async with opened(store):
+            await store.transact(keys, pause)
+
+    with ThreadPoolExecutor(1) as threads:
+        call = threads.submit(asyncio.run, write())
+        await until(lambda: has_read.is_set() or call.done())
+        try:
+            yield
+        finally:
+            may_write.set()
+        await asyncio.wrap_future(call)
+
+
+READS = {
+    "keys": lambda store, key: store.read([key]),
+    "prefixes": lambda store, key: store.read_prefix(key, b"", 9, 999),
+    "tags": lambda store, key: store.prefix_tags([key]),
+    "scans": lambda store, key: store.scan_prefix(key, 0, 9),
+}
+
+
+@pytest.mark.parametrize(
+    ("is_sealed", "kind"), [(True, "keys"), *((False, kind) for kind in READS)]
+)
+async def test_reads_beside_a_restore_add_no_predicate_locks(postgres, is_sealed, kind):
+    url = await fill(postgres.new_database(), is_sealed=is_sealed)
+
+    async def read():
+        counts = set()
+        for key in KEYS:
+            await READS[kind](reader, key)
+            counts.update(postgres.query("SELECT count(*) FROM pg_locks WHERE mode ~ 'SIRead'"))
+        assert len(counts) == 1
+        assert list((await reader.read([KEYS[0], b"new"])).entries) == KEYS[:1]
+
+    async with (
+        store_on(url, is_sealed=is_sealed) as store,
+        store_on(url, is_sealed=is_sealed) as reader,
+    ):
+        await store.replace_all(pages(page_of([b"new"]), read), 0)
+        assert list((await reader.read([KEYS[0], b"new"])).entries) == [b"new"]
+
+
+async def test_no_write_of_an_earlier_release_outlives_a_restore(postgres, released_store):  # noqa: F811
+    url, keys = await fill(postgres.new_database()), [KEYS[0], b"copy"]
+
+    def copy(view):
+        return {b"copy": Entry(VALUE, 1, 0)} if view.entries else {}
+
+    async with store_on(url) as store:
+        async with paused_write(released_store(url), keys, copy):
+            await store.replace_all(pages(), 0)
+        assert (await store.read(keys)).entries == {}
+
+
+@pytest.mark.parametrize("moment", ["during the restore", "after the restore"])
+async def test_a_failed_restore_lets_no_fenced_write_follow_a_read_of_the_next_holder(
+    postgres,
+    released_store,  # noqa: F811
+    moment,
+):
+    # Enough for several pages of the index, whose locks would otherwise cover all keys.
+    url = await fill(postgres.new_database(), [b"%d" % number for number in range(3000)])
+    lock = b"0"
+
+    def fenced(view):
+        return {b"data": Entry(VALUE, 1, 0)} if view.entries[lock].value == VALUE else {}
+
+    async def read_data():
+        assert (await store.read([b"data"])).entries == {}
+
+    async def read_and_fail():
+        await store.tend()
+        if "during" in moment:
+            await read_data()
+        raise InterruptedError
+
+    async def restore():
+        with pytest.raises(InterruptedError):
+            await store.replace_all(pages(read_and_fail), 0)
+
+    async with store_on(url) as store:
+        if "after" in moment:
+            await restore()
+        async with paused_write(released_store(url), [lock, b"data"], fenced):
+            await store.transact([lock], lambda _: {lock: Entry(b"next", 2, 0)})
+            await (restore() if "during" in moment else read_data())
+        await read_data()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_reads_beside_a_waiting_commit_go_on_or_name_the_setting(pair, is_sealed):
+    keys = [b"%d" % number for number in range(25_000)]
+    url = await fill(pair.url, keys, is_sealed=is_sealed)
+
+    async def read_all():
+        for start in range(2500):
+            assert len((await store.read(keys[start::2500])).entries) == 10
+
+    async with store_on(url, is_sealed=is_sealed) as store:
+        pair.make_synchronous()
+        await store.tend()
+        pair.cut_off()
+        write = asyncio.create_task(store.transact([b"k"], lambda _: page_of([b"k"])))
+        await until(pair.waiting_commits)
+        if is_sealed:
+            await read_all()
+        else:
+            with pytest.raises(EngineUnavailableError, match="max_pred_locks_per_transaction"):
+                await read_all()
+        pair.reconnect()
+        await write
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_reads_go_on_while_a_conversion_waits_for_a_dump(postgres, is_sealed):
+    url = await fill(postgres.new_database(), is_sealed=is_sealed)
+    table = "vaylix_sealed" if is_sealed else "vaylix_entries"
+    async with (
+        store_on(url, is_sealed=is_sealed) as tool,
+        store_on(url, is_sealed=is_sealed) as reader,
+    ):
+        with psycopg.connect(url) as dump:
+            dump.execute(f"LOCK {table} IN ACCESS SHARE MODE")
+            converting = asyncio.create_task(
+                tool.convert(dict, bytes, None if is_sealed else VALUE)
+            )
+            await until(lambda: postgres.query(WAITING))
+            for key in KEYS:
+                assert (await reader.read([key])).entries
+            assert not is_sealed or await reader.wrapped_keys() == [VALUE]
+            assert len(postgres.query("SELECT FROM pg_locks WHERE mode ~ 'SIRead'")) == 0
+            assert not converting.done()
+        await converting
+    async with store_on(url, is_sealed=not is_sealed) as store:
+        assert await store.count() == len(KEYS)
+
+
+def slow_down_deletes(postgres, url, seconds):
+    postgres.execute(
+        f"""CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep({seconds}); RETURN NULL; END'""",
+        "CREATE TRIGGER slow AFTER DELETE ON vaylix_entries EXECUTE FUNCTION slow()",
+        url=url,
+    )
+
+
+async def test_a_restore_outlasts_the_statement_timeout_of_its_role(postgres):
+    url = await fill(postgres.new_database())
+    slow_down_deletes(postgres, url, 0.7)
+    async with store_on(url + "&options=-cstatement_timeout%3D500") as store:
+        await store.replace_all(pages(page_of([b"new"])), 0)
+        assert await store.count() == 1
+
+
+async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(postgres, monkeypatch):
+    url = await fill(postgres.new_database())
+    slow_down_deletes(postgres, url, 2)
+    monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 1.0)
+    async with store_on(url) as store:
+        store.expect_timeout(0.2)
+        await store.replace_all(pages(page_of([b"new"])), 0)
+        assert await store.count() == 1
+
+
+@pytest.mark.parametrize(
+    ("last_request", "has_successor", "error"),
+    [
+        (b"setval", False, EngineUnavailableError),
+        (b"restored", False, EngineUnavailableError),
+        (b"restored", True, EngineUnavailableError),
+        (b"COMMIT", False, OutcomeUnknownError),
+    ],
+)
+async def test_a_restore_ends_when_its_host_goes_silent(
+    postgres, monkeypatch, last_request, has_successor, error
+):
+    url, relays, is_armed, silent = await fill(postgres.new_database()), [], False, 0
+
+    async def copy(reader, writer, number):
+        nonlocal silent
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                if is_armed and not silent and last_request in data:
+                    silent = len(relays) if has_successor else 999
+                    postgres.execute(
+                        "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE objid > 0"
+                    )
+                if number >= silent:
+                    writer.write(data)
+            await is_over.wait()
+
+    async def relay(reader, writer):
+        number = len(relays)
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        await asyncio.gather(copy(reader, other[1], number), copy(other[0], writer, number))
+
+    async def arm():
+        nonlocal is_armed
+        is_armed = True
+
+    is_over = asyncio.Event()
+    monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 0.8)
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            async with store_on(url.replace(str(postgres.home), home)) as store:
+                store.expect_timeout(0.2)
+                await store.count()
+                is_armed = last_request == b"setval"
+                with pytest.raises(error, match="no answer in 1 seconds"):
+                    await store.replace_all(pages(arm, page_of([b"restored"])), 0)
+                is_armed, silent = False, 0
+                assert await store.count() == len(KEYS)
+                await store.replace_all(pages(), 0)
+            is_over.set()
+            await asyncio.gather(*relays)
