@@ -1,6 +1,7 @@
 """A restore, a conversion or a waiting commit leaves the reads and the fencing intact, and ends."""
 
 import asyncio
+import secrets
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
@@ -95,6 +96,8 @@ async def test_reads_beside_a_restore_add_no_predicate_locks(postgres, is_sealed
 
     async def read():
         counts = set()
+        # This read notices the restore.
+        await READS[kind](reader, b"first")
         for key in KEYS:
             await READS[kind](reader, key)
             counts.update(postgres.query("SELECT count(*) FROM pg_locks WHERE mode ~ 'SIRead'"))
@@ -109,6 +112,22 @@ async def test_reads_beside_a_restore_add_no_predicate_locks(postgres, is_sealed
         assert list((await reader.read([KEYS[0], b"new"])).entries) == [b"new"]
 
 
+async def test_a_role_without_the_sequence_reads_beside_a_restore(postgres):
+    url, role = await fill(postgres.new_database()), f"reader_{secrets.token_hex(4)}"
+    grant = f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}"
+    postgres.execute(f"CREATE ROLE {role} LOGIN", grant, url=url)
+
+    async def read():
+        for key in KEYS:
+            assert list((await reader.read([key])).entries) == [key]
+
+    async with (
+        store_on(url) as store,
+        store_on(url.replace("user=vaylix", f"user={role}")) as reader,
+    ):
+        await store.replace_all(pages(read), 0)
+
+
 async def test_no_write_of_an_earlier_release_outlives_a_restore(postgres, released_store):  # noqa: F811
     url, keys = await fill(postgres.new_database()), [KEYS[0], b"copy"]
 
@@ -121,7 +140,7 @@ async def test_no_write_of_an_earlier_release_outlives_a_restore(postgres, relea
         assert (await store.read(keys)).entries == {}
 
 
-@pytest.mark.parametrize("moment", ["during the restore", "after the restore"])
+@pytest.mark.parametrize("moment", ["during the restore", "after the restore", "during a second"])
 async def test_a_failed_restore_lets_no_fenced_write_follow_a_read_of_the_next_holder(
     postgres,
     released_store,  # noqa: F811
@@ -137,22 +156,23 @@ async def test_a_failed_restore_lets_no_fenced_write_follow_a_read_of_the_next_h
     async def read_data():
         assert (await store.read([b"data"])).entries == {}
 
-    async def read_and_fail():
-        await store.tend()
-        if "during" in moment:
-            await read_data()
+    async def notice():
+        for _ in range(2):
+            await store.read([lock])
+
+    async def fail():
         raise InterruptedError
 
-    async def restore():
+    async def restore(*steps):
         with pytest.raises(InterruptedError):
-            await store.replace_all(pages(read_and_fail), 0)
+            await store.replace_all(pages(notice, *steps, fail), 0)
 
     async with store_on(url) as store:
-        if "after" in moment:
+        if moment != "during the restore":
             await restore()
         async with paused_write(released_store(url), [lock, b"data"], fenced):
             await store.transact([lock], lambda _: {lock: Entry(b"next", 2, 0)})
-            await (restore() if "during" in moment else read_data())
+            await (restore(read_data) if "during" in moment else read_data())
         await read_data()
 
 
