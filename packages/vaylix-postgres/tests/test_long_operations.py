@@ -225,6 +225,19 @@ async def test_reads_go_on_while_a_conversion_waits_for_a_dump(postgres, is_seal
         assert await store.count() == len(KEYS)
 
 
+async def test_a_transaction_that_began_during_an_encryption_hides_no_clear_samples(postgres):
+    url = await fill(postgres.new_database())
+    with psycopg.connect(url) as other:
+
+        def seal(entries):
+            other.execute("SELECT pg_current_xact_id()")
+            return entries
+
+        async with store_on(url) as store:
+            await store.convert(seal, bytes, VALUE)
+    assert "pg_statistic" in (store.warning or "")
+
+
 def slow_down_deletes(postgres, url, seconds):
     postgres.execute(
         f"""CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql

@@ -58,7 +58,7 @@ _VACUUM_SHARED = Statement(b"VACUUM (FULL, SKIP_LOCKED) vaylix_shared")
 _STATISTICS: Final = b"pg_statistic, pg_statistic_ext_data"
 _VACUUM_STATISTICS: Final = Statement(b"VACUUM (FULL, SKIP_LOCKED) " + _STATISTICS)
 # VACUUM only warns if it skips a table, and keeps the rows that an older transaction can see. In
-# both cases, `relfrozenxid` does not pass the transaction that has stored the data key.
+# both cases, `relfrozenxid` does not pass the subtransaction of the DROP, which adds the data key.
 _FIND_UNERASED: Final = Statement(
     b"""
 SELECT string_agg(relname, ', ' ORDER BY relname) FROM pg_class
@@ -110,7 +110,7 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
     steps, tables = [target.statement(sql) for sql in CREATE_ENTRIES], [target.table]
     if key is not None:
         check = _REQUIRE_KEY % (KEY_ID_BYTES, key[:KEY_ID_BYTES].hex().encode())
-        steps += [target.statement(check), Statement(CREATE_KEYS), Statement(ADD_KEY, (key,))]
+        steps += [target.statement(check), Statement(CREATE_KEYS)]
         tables.append(b"vaylix_keys")
     if shared.ntuples:
         content = conversion.shared(shared.get_value(0, 0) or b"")
@@ -126,7 +126,8 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
         await _run_exclusively(connection, drop, target.statement(revisions.MIGRATE))
     else:
         # Sealed entries need no trigger: only servers that assign revisions can write them.
-        await _run_exclusively(connection, source.statement(b"DROP TABLE {table}"))
+        drop = source.statement(b"DROP TABLE {table}")
+        await _run_exclusively(connection, drop, Statement(ADD_KEY, (key,)))
     await commit(connection, source)
 
 
