@@ -255,16 +255,36 @@ async def test_a_restore_outlasts_the_statement_timeout_of_its_role(postgres):
         assert await store.count() == 1
 
 
-async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(postgres, monkeypatch):
-    url = await fill(postgres.new_database())
-    slow_down_deletes(postgres, url, 2)
-    monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 1.0)
-    async with store_on(url) as store:
+@pytest.mark.long
+@pytest.mark.parametrize("connections_max", [1, 9])
+async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(
+    postgres, monkeypatch, connections_max
+):
+    url, role = postgres.new_database(), f"limited_{secrets.token_hex(4)}"
+    postgres.execute(
+        f"CREATE ROLE {role} LOGIN CONNECTION LIMIT {connections_max}",
+        f"GRANT CREATE ON SCHEMA public TO {role}",
+        url=url,
+    )
+    monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 3.0)
+    async with store_on(url.replace("user=vaylix", f"user={role}")) as store:
+        await store.tend()
+        slow_down_deletes(postgres, url, 4)
         store.expect_timeout(0.2)
         await store.replace_all(pages(page_of([b"new"])), 0)
         assert await store.count() == 1
 
 
+async def test_a_restore_passes_on_a_timeout_of_its_pages(postgres):
+    async def time_out():
+        raise TimeoutError
+
+    async with store_on(postgres.new_database()) as store:
+        with pytest.raises(TimeoutError):
+            await store.replace_all(pages(time_out), 0)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("last_request", "has_successor", "error"),
     [

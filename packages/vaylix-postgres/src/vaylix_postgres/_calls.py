@@ -40,7 +40,7 @@ class Calls:
     """Both methods raise `EngineUnavailableError` for an error of the database."""
 
     def __init__(self, pool: Pool) -> None:
-        self._pool = pool
+        self.pool = pool
         self._priority_until = 0.0
 
     def priority(self, dialect: Dialect) -> tuple[Statement, ...]:
@@ -56,21 +56,21 @@ class Calls:
     async def session(self) -> AsyncIterator[tuple[Connection, Dialect]]:
         """Yield a connection for work that is not repeated. It is closed if it has failed."""
         try:
-            connection = await self._pool.acquire()
+            connection = await self.pool.acquire()
             try:
-                yield connection, self._pool.dialect
+                yield connection, self.pool.dialect
             except BaseException as error:
                 if isinstance(error, asyncio.CancelledError):
                     self._priority_until = time.monotonic() + _PRIORITY_SECONDS
                 is_fault = isinstance(error, psycopg.Error | OutcomeUnknownError)
                 if is_fault or not connection.is_idle:
-                    await self._pool.discard(connection)
+                    await self.pool.discard(connection)
                 else:
-                    self._pool.release(connection)
+                    self.pool.release(connection)
                 raise
         except psycopg.Error as error:
             raise EngineUnavailableError(text_of(error)) from error
-        self._pool.release(connection)
+        self.pool.release(connection)
 
 
 async def retry_conflicts(

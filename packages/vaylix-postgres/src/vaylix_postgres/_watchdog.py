@@ -27,11 +27,9 @@ SILENCE_SECONDS = 15.0
 
 
 @asynccontextmanager
-async def watched_session(
-    calls: Calls, timeout_seconds: float
-) -> AsyncIterator[tuple[Connection, Dialect]]:
+async def watched_session(calls: Calls) -> AsyncIterator[tuple[Connection, Dialect]]:
     """Like `Calls.session`. A statement fails after a time without any sign of life."""
-    seconds = timeout_seconds + SILENCE_SECONDS
+    seconds = calls.pool.timeout_seconds + SILENCE_SECONDS
     try:
         async with asyncio.timeout(seconds) as setup, calls.session() as (connection, dialect):
             setup.reschedule(None)
@@ -45,6 +43,8 @@ async def watched_session(
                 watcher.cancel()
                 await asyncio.wait([watcher])
     except TimeoutError:
+        if not setup.expired():
+            raise
         raise EngineUnavailableError(f"no answer in {seconds:g} seconds") from None
 
 
@@ -56,3 +56,5 @@ async def _watch(calls: Calls, watched: Connection) -> None:
                 # If the role cannot see the lock, any answer counts.
                 if await dialect.is_being_replaced(other) or IS_RUNNING.sql in other.substitutes:
                     watched.alive_at = time.monotonic()
+        # So does a refusal: the role may be limited to the watched connection.
+        watched.alive_at = max(watched.alive_at, calls.pool.full_at)
