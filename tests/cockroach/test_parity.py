@@ -70,18 +70,19 @@ async def test_the_grants_of_the_database_open_no_table_of_an_encryption(cockroa
     async with opened(PostgresStore(url)) as store:
         await store.tend()
     for sql in (
-        *(f"CREATE USER {name}" for name in ("revoked", "reader", "app")),
+        *(f"CREATE USER {name}" for name in ("revoked", "reader", "app", "guest")),
         f"GRANT ALL ON DATABASE {database} TO revoked, reader",
-        "GRANT SELECT ON vaylix_entries TO reader",
+        "GRANT SELECT ON vaylix_entries TO reader, guest",
         "GRANT ALL ON vaylix_entries TO app",
         "DROP TABLE vaylix_shared",
     ):
         cockroach.sql(sql, database)
     assert (await tool(url, tmp_path / "key", "encrypt")).exit_code == 0
     of_app = {("app", each) for each in ("SELECT", "INSERT", "UPDATE", "DELETE")}
-    for table in ("vaylix_keys", "vaylix_shared"):
+    for table, readers in ("vaylix_keys", ["reader", "guest"]), ("vaylix_shared", ["reader"]):
         grants = {row[-2:] for row in cockroach.sql(f"SHOW GRANTS ON {table}", database)}
-        assert grants == {("admin", "ALL"), ("root", "ALL"), ("reader", "SELECT"), *of_app}
+        of_readers = {(name, "SELECT") for name in readers}
+        assert grants == {("admin", "ALL"), ("root", "ALL"), *of_readers, *of_app}
 
 
 async def test_the_default_password_serves_only_until_unreadable_users_exist(cockroach, tmp_path):

@@ -230,6 +230,16 @@ async def test_default_privileges_open_no_table_of_a_conversion(site):
         assert site.postgres.query(open_tables, revoked) == []
 
 
+async def test_a_conversion_shows_the_shared_users_to_no_further_reader(site):
+    await site.items(writes=WRITES[:1] + WRITES[3:])
+    reading = "GRANT SELECT ON vaylix_entries TO {role}"
+    reader = site.role(reading, "DROP TABLE vaylix_shared")
+    backup = site.role(reading, "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {role}")
+    await site.tool("encrypt")
+    query = "SELECT has_table_privilege('vaylix_shared', 'SELECT')"
+    assert [site.postgres.query(query, url) for url in (reader, backup)] == [[(False,)], [(True,)]]
+
+
 async def test_row_level_security_protects_the_new_tables_too(site):
     items = await site.items(writes=WRITES)
     grants = [

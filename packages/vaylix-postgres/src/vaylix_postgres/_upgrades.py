@@ -56,7 +56,7 @@ async def apply_upgrade(
     for sql in (*first, *upgrade.statements):
         await connection.run(Statement(sql.replace(table, name)))
     if copies_access:
-        await dialect.copy_access(connection, name)
+        await dialect.copy_access(connection, name, to_all=False)
     for sql in (*grants, last):
         await connection.run(Statement(sql))
 

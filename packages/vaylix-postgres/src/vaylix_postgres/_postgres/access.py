@@ -17,11 +17,14 @@ DO $$ BEGIN
         RAISE 'a policy of {table} uses a column; drop it, and create it on the new table';
     END IF;
 END $$"""
-# The first loop removes what default privileges have granted.
+# The first loop removes what default privileges have granted. Without `{to_all}`, only the roles
+# that had those get the grants of the entries.
 COPY: Final = b"""
 DO $$
 DECLARE
     source pg_class := pg_class FROM pg_class WHERE oid = '{table}'::regclass;
+    defaults oid[] := ARRAY(
+        SELECT grantee FROM pg_class, aclexplode(relacl) WHERE oid = '{target}'::regclass);
     item record;
 BEGIN
     EXECUTE 'ALTER TABLE {target} OWNER TO ' || source.relowner::regrole;
@@ -29,7 +32,8 @@ BEGIN
         WHERE oid = '{target}'::regclass AND grantee <> relowner LOOP
         EXECUTE 'REVOKE ALL ON {target} FROM ' || %(grantee)b;
     END LOOP;
-    FOR item IN SELECT * FROM aclexplode(source.relacl) LOOP
+    FOR item IN SELECT * FROM aclexplode(source.relacl)
+        WHERE {to_all} OR grantee = ANY(defaults) LOOP
         EXECUTE 'GRANT ' || item.privilege_type || ' ON {target} TO ' || %(grantee)b;
     END LOOP;
     IF NOT source.relrowsecurity THEN

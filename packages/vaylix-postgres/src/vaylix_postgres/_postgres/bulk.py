@@ -117,7 +117,7 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
         steps.append(Statement(_REPLACE_SHARED, (content,)))
     await connection.run(*steps)
     for table in tables:
-        await source.copy_access(connection, table)
+        await source.copy_access(connection, table, to_all=True)
     async with aclosing(read_pages(connection, source)) as views:
         async for view in views:
             await connection.run(*target.write(conversion.entries(view.entries), {}, _NO_VIEW))
