@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from vaylix_postgres._postgres.bulk import IS_RUNNING
@@ -51,10 +51,11 @@ async def watched_session(calls: Calls) -> AsyncIterator[tuple[Connection, Diale
 async def _watch(calls: Calls, watched: Connection) -> None:
     while seconds := watched.silence_seconds_max:
         await asyncio.sleep(seconds / 8)
-        with suppress(EngineUnavailableError, TimeoutError):
+        try:
             async with asyncio.timeout(seconds / 2), calls.session() as (other, dialect):
                 # If the role cannot see the lock, any answer counts.
                 if await dialect.is_being_replaced(other) or IS_RUNNING.sql in other.substitutes:
                     watched.alive_at = time.monotonic()
-        # So does a refusal: the role may be limited to the watched connection.
-        watched.alive_at = max(watched.alive_at, calls.pool.full_at)
+        except (EngineUnavailableError, TimeoutError):
+            # So does a refusal: the role may be limited to the watched connection.
+            watched.alive_at = max(watched.alive_at, calls.pool.full_at)
