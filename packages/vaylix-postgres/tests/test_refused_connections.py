@@ -4,10 +4,11 @@ import asyncio
 import secrets
 from contextlib import aclosing, asynccontextmanager
 
+import psycopg
 import pytest
 
 from support.released_engine import opened
-from vaylix_postgres import PostgresStore
+from vaylix_postgres import PostgresStore, _pool
 from vaylix_server.interfaces import EngineUnavailableError
 
 pytestmark = pytest.mark.medium
@@ -45,6 +46,28 @@ async def test_calls_take_turns_on_the_only_connection(postgres):
         assert [view async for view in views] == []
         await calls
     assert set(order[:30]) == set("abc")
+
+
+async def test_calls_keep_their_order_whichever_is_refused_first(postgres, monkeypatch):
+    attempts, order = asyncio.Queue(), []
+
+    async def refuse(*_):
+        attempts.put_nowait(answer := asyncio.Event())
+        await answer.wait()
+        raise psycopg.OperationalError
+
+    async def read(name):
+        await store.read([b"k"])
+        order.append(name)
+
+    async with occupied_store(postgres) as (store, views):
+        monkeypatch.setattr(_pool, "connect", refuse)
+        calls = asyncio.gather(*map(read, "abc"))
+        for answer in reversed([await attempts.get() for _ in "abc"]):
+            answer.set()
+        assert [view async for view in views] == []
+        await calls
+    assert order == list("abc")
 
 
 async def test_a_call_that_waits_in_vain_states_the_refusal(postgres):
