@@ -25,9 +25,7 @@ if TYPE_CHECKING:
     from vaylix_postgres._dialect import Dialect
 
 
-# A transaction of its own: within a stalled read, the lock of this check would delay a restore.
-_CHECK: Final = (BEGIN_UNLOCKED_READ[0], IS_RUNNING, COMMIT)
-# The check adds a tenth to a small read. This time is too short to fill the table.
+# The check for a restore adds a tenth to a small read. This time is too short to fill the table.
 _CHECK_SECONDS: Final = 0.01
 # The last result is empty if no restore runs.
 _BEGIN_BESIDE_RESTORE: Final = (
@@ -61,7 +59,9 @@ class Reads:
         if not dialect.needs_predicate_locks or time.monotonic() < self._check_at:
             return (await connection.run(*begin, *statements))[len(begin) :]
         self._check_at = time.monotonic() + _CHECK_SECONDS
-        _, running, _, *results = await connection.run(*_CHECK, *begin, *statements)
+        # A transaction of its own: in a stalled read, the lock of the check would delay a restore.
+        check = (begin[0], IS_RUNNING, COMMIT)
+        _, running, _, *results = await connection.run(*check, *begin, *statements)
         self._is_restoring = bool(running.ntuples)
         return results[len(begin) :]
 
