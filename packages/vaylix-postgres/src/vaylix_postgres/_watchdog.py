@@ -30,8 +30,9 @@ SILENCE_SECONDS = 15.0
 async def watched_session(calls: Calls) -> AsyncIterator[tuple[Connection, Dialect]]:
     """Like `Calls.session`. A statement fails after a time without any sign of life."""
     seconds = calls.pool.timeout_seconds + SILENCE_SECONDS
+    setup = asyncio.timeout(seconds)
     try:
-        async with asyncio.timeout(seconds) as setup, calls.session() as (connection, dialect):
+        async with setup, calls.session() as (connection, dialect):
             setup.reschedule(None)
             # CockroachDB has no such lock.
             connection.silence_seconds_max = seconds if dialect.can_replace_all else None
