@@ -173,13 +173,14 @@ def test_the_entries_of_a_former_member_are_committed_until_the_next_election() 
         window = reach_of(inspect(SOURCE, vfs=vfs, provider=provider_of(vfs, SOURCE)))
         return window.latest, window.unconfirmed
 
+    assert reach_after([noop(5, 1)], HardState(term=1, commit=3)) == (3, 2)
     # A recovery, and a write of the standalone server.
-    reach_after([noop(5, 1, BatchKind.CONFIGURATION)], HardState(term=1, commit=3))
-    assert reach_after([noop(6, 1)]) == (6, 0)
+    reach_after([noop(6, 2, BatchKind.CONFIGURATION)], HardState(term=2, commit=3))
+    assert reach_after([noop(7, 2)]) == (7, 0)
     # An election, and a change of the members within its term.
-    elected = [noop(7, 2), noop(8, 2, BatchKind.CONFIGURATION)]
-    assert reach_after(elected, HardState(term=2, commit=6)) == (6, 2)
-    assert reach_after([noop(9, 2, BatchKind.CONFIGURATION)]) == (6, 3)
+    elected = [noop(8, 3), noop(9, 3, BatchKind.CONFIGURATION)]
+    assert reach_after(elected, HardState(term=3, commit=7)) == (7, 2)
+    assert reach_after([noop(10, 3, BatchKind.CONFIGURATION)]) == (7, 3)
 
 
 # Holes and damage

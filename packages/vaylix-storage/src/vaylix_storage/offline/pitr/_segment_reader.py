@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
-from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from vaylix_storage.errors import CorruptionError
@@ -49,8 +48,8 @@ class Link(NamedTuple):
 class SegmentContent:
     """What was found in a segment. `times` are those of its first, last and wanted entries.
 
-    `forced_term` is the last term that began with a configuration instead of an election, as in a
-    recovery. `last_term` is that of the last entry.
+    `forced_term` is the last term that a recovery has begun: it follows another, and begins with a
+    configuration instead of an election. `last_term` is that of the last entry.
     """
 
     last_index: int
@@ -93,7 +92,7 @@ class SegmentReader:
         file, scanner, wanted = link.file, _scanner(link), self._wanted
         content = SegmentContent(file.header.first_index - 1)
         position = bisect_left(wanted, file.header.first_index)
-        last_ms, known_term = None, inf
+        last_ms, known_term = None, 0
         try:
             for body in self.bodies(link, scanner):
                 for batch in body.batches:
@@ -102,7 +101,7 @@ class SegmentReader:
                     last_ms = batch.timestamp_ms
                     is_configuration = batch.kind == BatchKind.CONFIGURATION
                     content.configuration |= is_configuration
-                    if is_configuration and batch.term > known_term:
+                    if is_configuration and 0 < known_term < batch.term:
                         content.forced_term = batch.term
                     content.last_term = known_term = batch.term
                     end = bisect_right(wanted, batch.last_index, position)
