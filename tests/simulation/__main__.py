@@ -8,6 +8,7 @@ import secrets
 import sys
 import time
 from concurrent.futures import FIRST_COMPLETED, wait
+from contextlib import suppress
 
 from simulation.plans import Plan, draw_plan
 from simulation.runner import Runner
@@ -24,7 +25,10 @@ def main():
         fresh = itertools.count(secrets.randbits(40))
         seeds = itertools.takewhile(lambda _: time.monotonic() < deadline, fresh)
     outcomes = []
-    with Runner(1 if chosen.seed is not None else chosen.jobs) as runner:
+    with (
+        Runner(1 if chosen.seed is not None else chosen.jobs) as runner,
+        suppress(KeyboardInterrupt),
+    ):
         for outcome in _play_all(runner, seeds, chosen):
             outcomes.append(outcome)
             print(outcome, flush=True)

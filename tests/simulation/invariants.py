@@ -45,6 +45,8 @@ async def _check_settled(site):
         await passwords_are_as_configured(site, node)
     await writes_work_unless_stopped(site)
     await paused_nodes_keep_their_data(site)
+    if site.accepts_writes:
+        await site.workload.every_client_is_served()
     await site.workload.verify()
     index = await _commit_index(leader)
     await asyncio.sleep(IDLE_SECONDS / 2)
@@ -53,6 +55,8 @@ async def _check_settled(site):
     await asyncio.sleep(IDLE_SECONDS / 2)
     expect(index == await _commit_index(leader), "an idle cluster logs only its periodic checks")
     require(all(each == contents[0] for each in contents), "all nodes have the same data", current)
+    for node in current:
+        node.known_hosts = frozenset(each.host for each in site.voters)
     site.checkpoints.append(Checkpoint(*times, index, contents[0]))
 
 
@@ -87,6 +91,8 @@ async def show_cluster_is_true(site, node):
         expected["failure_tolerance"] = site.spare_voters
     if all(each.process and not each.paused_in for each in site.nodes.values()):
         expected["cluster_secret"] = "current"
+        # The field is shown only while a version is held, or waits for its activation.
+        expected["state_machine_version"] = site.flags.get("state-machine-version-max")
     for name, each in site.nodes.items():
         expected[f"member.{name}.voter"] = str(each.is_voter).lower()
         expected[f"member.{name}.advertise_addr"] = each.address
@@ -95,16 +101,21 @@ async def show_cluster_is_true(site, node):
     shown = await node.ask("show cluster")
     for field, value in expected.items():
         rule = f"show cluster has the true {field.rpartition('.')[2]}"
-        expect(shown.get(field) == str(value), rule, node, field, shown.get(field), "not", value)
+        expect(
+            str(shown.get(field)) == str(value), rule, node, field, shown.get(field), "not", value
+        )
 
 
 async def passwords_are_as_configured(site, node):
     await node.ask("whoami", site.administrator)
-    # One try for each, since more would rightly lock the administrator out.
-    if site.replaced_logins and await logs_in(node, site.replaced_logins[-1]):
-        expect(False, "a replaced password is refused", node, site.replaced_logins[-1])
-    if node is site.running[-1]:
-        site.replaced_logins.clear()
+    if site.replaced_login:
+        await login_is_refused(node, site.replaced_login)
+
+
+async def login_is_refused(node, login):
+    if login not in node.refused_logins:
+        expect(not await logs_in(node, login), "a replaced password is refused", node, login)
+        node.refused_logins.add(login)
 
 
 async def logs_in(node, login):
@@ -121,7 +132,7 @@ async def logs_in(node, login):
 async def writes_work_unless_stopped(site):
     leader = site.leader
     term = (await leader.ask("health")).get("current_term", "standalone")
-    can_lead = [n for n in site.voters if n.process and not (n.is_in_maintenance or n.paused_in)]
+    can_lead = [node for node in site.ready if node.is_voter]
     if leader.is_in_maintenance and leader.stopped_writes_in != term:
         rule = "a node that is elected in maintenance hands over"
         expect(not can_lead, rule, leader, "and not", can_lead)
@@ -134,7 +145,7 @@ async def writes_work_unless_stopped(site):
         if node is not leader and (node.paused_in or site.flags["follower-mode"] != "serve"):
             expected.add("SRV-037")
         try:
-            await node.ask(f"set probe {next(site.numbers)}")
+            await node.ask(f"set probe {next(site.numbers)} ex 1000000000")
         except RefusedError as error:
             rule = "writes work unless an operator has stopped them"
             expect(error.code in expected, rule, error, "instead of", expected or "OK")

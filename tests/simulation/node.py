@@ -18,6 +18,7 @@ PORT, REDIS_PORT, PROBE_PORT = 9173, 6379, 9180
 OPERATOR = ("operator", "operator-password-1")
 _WITH_HASHES = vtp.ConnectionSettings(capabilities=vtp.Capabilities.ALL | vtp.Capabilities.KINDS)
 _REPLY_SECONDS = 25
+_YEAR_MS = 365 * 24 * 3600 * 1000
 LOST = "connection lost"
 
 # The commands and tools that have succeeded in this scenario.
@@ -34,9 +35,9 @@ class RefusedError(NotYetError):
 
 
 class Contents(NamedTuple):
-    """All that a backup must bring back."""
+    """The data of a node, without the keys that can expire within a scenario."""
 
-    # Those that do not expire, with their values.
+    # With value and expiry.
     keys: dict
     users: dict
     roles: dict
@@ -51,12 +52,14 @@ class Node:
     flags: dict = field(default_factory=dict)
     is_voter: bool = True
     process: ServerProcess | None = None
-    # The name and password of the administrator in the configuration of that process.
-    administrator: tuple = ()
     is_in_maintenance: bool = False
     # The terms in which it led when it got `maintenance on`, and followed when it was paused.
     stopped_writes_in: str | None = None
     paused_in: str | None = None
+    # The hosts of the members as of its last checkpoint.
+    known_hosts: frozenset = frozenset()
+    # Each is tried once, since more failures would rightly lock the user out.
+    refused_logins: set = field(default_factory=set)
     # Those that are logged in and idle, by the process that has opened them.
     _connections: dict = field(default_factory=dict)
 
@@ -76,7 +79,7 @@ class Node:
         ports = {"listen": f"resp={self.host}:{REDIS_PORT}"}
         ports |= {"http-bind": f"{self.host}:{PROBE_PORT}"}
         flags = site_flags | self.flags | ports | {"data-dir": self.directory}
-        self.administrator, self.paused_in = (flags.get("user"), flags.get("password")), None
+        self.paused_in = None
         self.process = process = ServerProcess(self.name, self.host, flags)
 
         async def has_started():
@@ -85,13 +88,20 @@ class Node:
 
         await eventually(has_started)
 
+    def require_alive(self):
+        if process := self.process:
+            rule = "a server runs until it is stopped"
+            require(process.exit_code is None, rule, self, *process.last_lines)
+
     def kill(self):
+        self.require_alive()
         process, self.process = self.process, None
         if process is not None:
             journal.note(self.name, "is killed")
             process.kill()
 
     async def stop(self):
+        self.require_alive()
         process, self.process = self.process, None
         if process is None:
             return
@@ -126,7 +136,9 @@ class Node:
         keys, after = {}, None
         while True:
             page = await self.ask(vtp.ReadPrefix(b"", after, 10_000))
-            keys |= {item.key: item.value for item in page.items if not item.expires_at_ms}
+            for item in page.items:
+                if not 0 < item.expires_at_ms < page.now_ms + _YEAR_MS:
+                    keys[item.key] = item.value, item.expires_at_ms
             if not page.has_more:
                 return Contents(keys, await self.ask("show users"), await self.ask("show roles"))
             after = page.items[-1].key

@@ -9,10 +9,14 @@ That node is `leader`, `follower`, `same` as in the last step, or a name from `a
 """
 
 import random
+from dataclasses import fields
 
 from simulation.actions import ACTIONS
 from simulation.applications import APPLICATIONS
 from simulation.site import DATA_CENTRE, NAMES
+from vaylix_server import Settings
+from vaylix_server.errors import SettingsError
+from vaylix_server.settings.reading import settings_from_text
 
 STEPS = 14
 TARGETS = ("leader", "leader", "follower", "follower", "same", "same", *NAMES)
@@ -47,7 +51,8 @@ def draw_plan(seed):
     words = [f"nodes={draw.choice((1, 1, 3, 3, 3, 3, 3, 3, 4, 5))}"]
     for settings, probability in _SETTINGS.items():
         if draw.random() < probability:
-            words += [word for word in settings.split() if word not in words]
+            named = {word.partition("=")[0] for word in words}
+            words += [word for word in settings.split() if word.partition("=")[0] not in named]
     words += [f"application={name}" for name in APPLICATIONS if draw.random() < 0.45]
     names = [name for name in ACTIONS if draw.random() < 0.5]
     for name in draw.choices(names, [ACTIONS[name].weight for name in names], k=STEPS):
@@ -61,16 +66,26 @@ class Plan:
     """The meaning of the words; raises ValueError for an unknown one."""
 
     def __init__(self, words):
-        self.settings, self.applications, self.steps = {}, [], []
+        self.flags, self.applications, self.steps = {}, [], []
         for word in words:
             name, is_setting, value = word.partition("=")
             if name == "application":
                 self.applications.append(APPLICATIONS[_one_of(APPLICATIONS, value)])
             elif is_setting:
-                self.settings[name] = value
+                self.flags[name] = value
             else:
                 name, _, target = word.partition(":")
                 self.steps.append((_one_of(ACTIONS, name), _one_of(TARGETS, target or "leader")))
+        self.node_count = int(_one_of([*"12345"], self.flags.pop("nodes", "3")))
+        self.has_balancer = _one_of(("on", "off"), self.flags.pop("balancer", "off")) == "on"
+        self.latency_seconds = int(self.flags.pop("latency-ms", 1)) / 1000
+        texts = {flag.replace("-", "_"): text for flag, text in self.flags.items()}
+        if unknown := texts.keys() - {each.name for each in fields(Settings)}:
+            raise ValueError(f"the server has no setting {', '.join(sorted(unknown))}")
+        try:
+            settings_from_text(texts, {})
+        except SettingsError as error:
+            raise ValueError(str(error)) from None
 
 
 def _one_of(choices, name):

@@ -42,7 +42,8 @@ def audit_logs_are_whole(site):
 
 
 def checkpoints_in_backup(site, until):
-    since = unix_time() - int(site.flags["backup-window-seconds"])
+    """Return those that stay in the window for the few seconds that a restore needs."""
+    since = unix_time() - int(site.flags["backup-window-seconds"]) + 5
     return [each for each in site.checkpoints if since < each.time <= until]
 
 

@@ -57,7 +57,9 @@ class Runner(ExitStack):
         for _ in range(self.jobs):
             command = [sys.executable, "-m", "simulation.worker"]
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-            self._idle.put(self.enter_context(subprocess.Popen(command, env=variables, **pipes)))
+            # In a group of its own, so that Ctrl-C lets it finish its scenario.
+            worker = subprocess.Popen(command, env=variables, process_group=0, **pipes)
+            self._idle.put(self.enter_context(worker))
         self.threads = ThreadPoolExecutor(self.jobs)
         self.callback(self.threads.shutdown, cancel_futures=True)
 

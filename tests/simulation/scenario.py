@@ -18,14 +18,12 @@ from simulation.world.syslog import receiver
 
 async def play(seed, words):
     plan = Plan(words)
-    flags = plan.settings
-    count, has_balancer = int(flags.pop("nodes", 3)), flags.pop("balancer", None)
-    network.latency_seconds = int(flags.pop("latency-ms", 1)) / 1000
+    network.latency_seconds = plan.latency_seconds
     network.nearby.add(current_process.get().host)
-    site = Site(flags, random.Random(f"operator {seed}"))
-    has_balancer = has_balancer and site.flags["follower-mode"] == "serve"
+    site = Site(plan.flags, random.Random(f"operator {seed}"))
+    has_balancer = plan.has_balancer and site.flags["follower-mode"] == "serve"
     site.workload = Workload(site, plan.applications, seed, has_balancer=has_balancer)
-    await site.bootstrap(count)
+    await site.bootstrap(plan.node_count)
     await site.workload.start()
     await invariants.check(site)
     node = site.leader
@@ -85,7 +83,7 @@ async def _repair(site):
 async def _finish(site):
     async with site.workload.paused():
         await invariants.check(site)
-        await site.workload.every_client_is_served()
+        await site.workload.every_application_works()
         await invariants.check(site)
         site.workload.kill()
     await asyncio.gather(

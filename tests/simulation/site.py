@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from simulation.node import OPERATOR, Contents, Node, RefusedError
-from simulation.rules import NotYetError, eventually, require
+from simulation.rules import NotYetError, eventually
 from simulation.world.journal import journal
 from simulation.world.loop import unix_time
 
@@ -54,7 +54,7 @@ class Site:
         # As last seen. A standalone server counts as the leader.
         self.leader = None
         self.is_in_maintenance = False
-        self.replaced_logins = []
+        self.replaced_login = None
         # Those of the present database; a recovery begins a new one.
         self.checkpoints = []
         self.dump = None
@@ -97,6 +97,11 @@ class Site:
     @property
     def administrator(self):
         return self.flags["user"], self.flags["password"]
+
+    @property
+    def ready(self):
+        """The nodes that run, and that the operator has not taken out of service."""
+        return [node for node in self.running if not (node.is_in_maintenance or node.paused_in)]
 
     def can_spare(self, node):
         """Whether a majority remains while the node is down."""
@@ -153,8 +158,7 @@ class Site:
         """Return the leader, or raise `NotYetError`."""
         reasons = {}
         for node in sorted(self.running, key=lambda node: node is not self.leader):
-            rule = "a server runs until it is stopped"
-            require(node.process.exit_code is None, rule, node, *node.process.last_lines)
+            node.require_alive()
             try:
                 health = await node.ask("health", login)
             except RefusedError as error:

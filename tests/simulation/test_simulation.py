@@ -11,7 +11,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from simulation.actions import ACTIONS
-from simulation.plans import draw_plan
+from simulation.plans import Plan, draw_plan
 from simulation.runner import Runner, kept_plans
 from vaylix_server.cli.command import root_command
 
@@ -117,3 +117,9 @@ def test_a_mistyped_plan_is_refused_with_the_choices():
     refused = simulate("--seed", "1", "--plan", "kil:leader")
     assert refused.returncode == 2
     assert re.search(r"`kil` in the plan is none of: .* kill,", refused.stderr)
+
+
+@pytest.mark.parametrize("word", ["folower-mode=serve", "follower-mode=x", "nodes=9", "kill:z"])
+def test_no_word_of_a_plan_is_ignored(word):
+    with pytest.raises(ValueError, match=r"folower|follower-mode|none of"):
+        Plan([word])

@@ -36,8 +36,10 @@ def main():
         if not (child := os.fork()):
             try:
                 outcome_file.write_text(json.dumps(play(**request)), encoding="utf-8")
-            finally:
-                os._exit(0)
+            except BaseException:  # noqa: BLE001 - the fork must not return into this loop.
+                traceback.print_exc()
+                os._exit(1)
+            os._exit(0)
         _, status, usage = os.wait4(child, 0)
         outcome = {"rule": "a scenario ends", "details": f"its process ended with status {status}"}
         if outcome_file.exists():

@@ -45,7 +45,7 @@ class Workload:
         self._pause_count = 0
         # When each running call has begun.
         self._calls = {}
-        self._rush = asyncio.Event()
+        self._wake_all = asyncio.Event()
         # Each host has its own names, since the clients of one real process share their findings.
         for host, name in itertools.product(HOSTS, NAMES):
             network.names[f"{name}.{host}"] = lambda name=name: _host_of(site.nodes.get(name))
@@ -54,15 +54,21 @@ class Workload:
     def is_paused(self):
         return self._pause_count > 0
 
+    @property
+    def served_hosts(self):
+        """The balancer keeps connections to a node in maintenance open, and may have no other."""
+        is_excused = self._balancer is not None and self.site.ready != self.site.running
+        return [host for host in self.hosts if not (is_excused and host.name == "balanced")]
+
     async def start(self):
         """Start the applications on new keys, so that their models hold after a restore."""
         prefix = f"run{next(self.numbers)}"
         self._applications = [kind(self, prefix) for kind in self._kinds]
         self.hosts = [self._new_host(name) for name in HOSTS]
         for host in self.hosts:
-            await host.process.run(eventually(self._connect, host))
+            await _succeeds(self._connect, host, "a client connects")
             for application in self._applications:
-                host.process.run_in_background(application.run_beside(host))
+                host.process.run_in_background(application.run_in_background(host))
                 host.process.run_in_background(self._repeat(application, host))
 
     def kill(self):
@@ -86,29 +92,31 @@ class Workload:
 
     async def run_until_requests_are_in_flight(self):
         await asyncio.sleep(self.draw.random())
-        self._rush.set()
-        loop.call_later(network.latency_seconds * 8, self._rush.clear)
+        self._wake_all.set()
+        loop.call_later(network.latency_seconds * 8, self._wake_all.clear)
         await asyncio.sleep(network.latency_seconds * self.draw.uniform(0, 4))
 
     async def verify(self):
         """Compare the models with the data, while the applications are paused."""
         for application in self._applications:
-            host = self.draw.choice(self.hosts)
+            host = self.draw.choice(self.served_hosts)
             try:
                 await host.process.run(application.verify(host))
             except ClientError as error:
                 raise NotYetError("a client reads from a settled cluster", error) from None
 
-    async def every_client_is_served(self, seconds=25):
+    async def every_client_is_served(self):
         async def write(host):
-            try:
-                await host.client.set(f"served/{host.name}", "yes")
-            except ClientError as error:
-                rule = "clients are served while a majority is connected"
-                raise NotYetError(rule, host.name, error) from None
+            await host.client.set(f"served/{host.name}", "yes")
 
-        writes = [host.process.run(eventually(write, host, seconds=seconds)) for host in self.hosts]
-        await asyncio.gather(*writes)
+        rule = "clients are served while a majority is connected"
+        await asyncio.gather(*(_succeeds(write, host, rule) for host in self.served_hosts))
+
+    async def every_application_works(self):
+        """Their errors are allowed at all other times, so each could have failed throughout."""
+        for each in self._applications:
+            rule = f"the application {type(each).__name__} works on a healthy site"
+            await _succeeds(each.step, self.draw.choice(self.hosts), rule)
 
     def _new_host(self, name):
         servers = [f"{each}.{name}" for each in self.draw.sample(NAMES, len(NAMES))]
@@ -117,13 +125,10 @@ class Workload:
         return Host(name, Process(name, HOSTS[name]), servers)
 
     async def _connect(self, host):
-        if host.name != "client":
-            host.client = vaylix_client.Pool(host.url(OPERATOR), size_max=3)
-            return
-        try:
+        if host.name == "client":
             host.client = await vaylix_client.connect(host.url(OPERATOR))
-        except ClientError as error:
-            raise NotYetError("a client connects", error) from None
+        else:
+            host.client = vaylix_client.Pool(host.url(OPERATOR), size_max=3)
 
     async def _repeat(self, application, host):
         call = type(application).__name__, host.name
@@ -131,7 +136,7 @@ class Workload:
             await asyncio.sleep(0.003)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.draw.expovariate(1 / application.pause_seconds)):
-                    await self._rush.wait()
+                    await self._wake_all.wait()
             if not self.is_paused:
                 self._calls[call] = loop.now
                 try:
@@ -139,6 +144,16 @@ class Workload:
                 except (ClientError, NotYetError) as error:
                     journal.note(host.name, f"{call[0]}: {type(error).__name__}: {error}")
                 del self._calls[call]
+
+
+async def _succeeds(work, host, rule):
+    async def attempt():
+        try:
+            await work(host)
+        except ClientError as error:
+            raise NotYetError(rule, host.name, error) from None
+
+    await host.process.run(eventually(attempt))
 
 
 def _host_of(node):

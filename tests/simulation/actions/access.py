@@ -97,7 +97,7 @@ async def close_clients(site, node):
 async def _configure(site, flag):
     # Otherwise a node may still be about to log the last credentials.
     await invariants.check(site)
-    site.replaced_logins.append(site.administrator)
+    site.replaced_login = site.administrator
     site.flags[flag] = f"{flag}-number-{next(site.numbers)}"
 
 

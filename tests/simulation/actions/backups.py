@@ -48,12 +48,13 @@ async def undo_deletion(site, _node):
     await site.tell_leader(f"del {' '.join(values)}")
     await asyncio.sleep(restores.UPLOAD_SECONDS)
     history = tool("backup", "history", *BACKUP_FLAGS, "config/mode")
-    require("deleted" in history, "history shows a deletion", history)
-    moment = site.checkpoints[-1].log_time
-    export = tool("backup", "export", *BACKUP_FLAGS, "--to-time", moment, "--prefix", "config/")
-    found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
-    require(found == values, "export gives the deleted keys", found, "instead of", values)
-    for key, value in found.items():
+    require(" deleted;" in history.splitlines()[-1], "history shows a deletion", history)
+    for option in ("--to-time", "--deleted-since"):
+        period = (option, site.checkpoints[-1].log_time)
+        export = tool("backup", "export", *BACKUP_FLAGS, *period, "--prefix", "config/")
+        found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
+        require(found == values, f"export {option} gives the deleted keys", found, "not", values)
+    for key, value in values.items():
         await site.tell_leader(f"setnx {key} {value}")
 
 
@@ -65,6 +66,15 @@ async def write_dump(site, _node):
         await site.tell_leader(f"backup to {name}")
         await site.tell_leader(f"backup verify from {name}")
         site.dump = name, site.checkpoints[-1].contents.keys
+
+
+@action("backup#write-a-dump", weight=1)
+async def write_dump_under_load(site, _node):
+    name = f"nightly/{next(site.numbers)}.json"
+    await site.tell_leader(f"backup to {name}")
+    await site.tell_leader(f"backup verify from {name}")
+    # `--backup-retain` may have removed the earlier dump.
+    site.dump = None
 
 
 @action("backup#restore-a-dump", needs_writes=True)

@@ -3,7 +3,7 @@
 import asyncio
 
 from simulation import invariants
-from simulation.actions.partitions import cut_off, service_continues
+from simulation.actions.partitions import can_serve_without, cut_off
 from simulation.actions.registry import action, skip_unless
 from simulation.world.loop import loop
 from simulation.world.network import Fault
@@ -59,9 +59,12 @@ async def crash_machine(site, node):
 
 @action(needs_running_node=True)
 async def freeze(site, node):
+    must_serve = can_serve_without(site, node)
     site.note_outage()
     node.process.freeze()
-    await service_continues(site)
+    await asyncio.sleep(site.draw.uniform(1, 7))
+    if must_serve:
+        await site.workload.every_client_is_served()
     node.process.thaw()
     site.note_outage()
 

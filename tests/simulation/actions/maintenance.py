@@ -1,9 +1,15 @@
 """Both maintenance modes, and the commands that only look at a node."""
 
+import asyncio
+
 from simulation.actions.registry import action, skip_unless
 from simulation.node import tool
-from simulation.rules import eventually
+from simulation.rules import eventually, require
+from simulation.world.loop import unix_time
+from simulation.world.network import network
 
+# An earlier fault causes no election any more.
+_CALM_SECONDS = 6
 _REPORTS = (
     *("info", "metrics", "metrics prom", "maintenance status", "show replication", "show clients"),
     *("show locks", "show audit", "show backups", "show grants for user operator"),
@@ -23,7 +29,13 @@ async def maintenance_on(site, node):
         if health["role"] in {"leader", "standalone"}:
             node.stopped_writes_in = health.get("current_term", "standalone")
 
+    has_led = node is site.leader and site.spare_voters >= 0
     await eventually(attempt)
+    if has_led and not network.cuts:
+        await asyncio.sleep(2)
+        if not site.had_outage(unix_time() - _CALM_SECONDS):
+            rule = "a leader that gets `maintenance on` stays the leader"
+            require(node is await eventually(site.find_leader), rule, node)
 
 
 @action(needs_leader=False)

@@ -3,6 +3,7 @@
 import asyncio
 
 from simulation import invariants
+from simulation.actions.partitions import can_serve_without
 from simulation.actions.registry import action, skip_unless
 from simulation.node import RefusedError
 from simulation.rules import eventually, expect
@@ -11,7 +12,10 @@ from simulation.site import NAMES
 
 @action("cluster#take-a-node-out-of-service", needs_leader=False, needs_running_node=True)
 async def stop(site, node):
+    must_serve = can_serve_without(site, node)
     await site.stop(node)
+    if must_serve:
+        await site.workload.every_client_is_served()
 
 
 @action(weight=3, needs_leader=False)
@@ -26,6 +30,7 @@ async def promote(site, node):
     async def leads():
         if node is not await site.find_leader():
             await site.tell(node, "promote follower")
+        expect(node is await site.find_leader(), "a promoted node leads", node)
 
     await eventually(leads)
 
@@ -88,6 +93,8 @@ async def remove_node(site, node):
 async def start_removed_node(site, _node):
     skip_unless(site.removed)
     node = site.removed.pop()
+    # Only a member that it can reach tells it of its removal.
+    skip_unless(any(each.host in node.known_hosts for each in site.running))
     await site.start(node)
     await _stop_when_fenced(site, node)
 

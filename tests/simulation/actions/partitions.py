@@ -1,6 +1,7 @@
 """Links that fail in one direction or both. The rest of the cluster must work meanwhile."""
 
 import asyncio
+from functools import partial
 
 from simulation import balancer
 from simulation.actions.registry import action, skip_unless
@@ -40,49 +41,54 @@ def cut(site, host, others, fault, *, is_inbound=False, is_outbound=False):
     return heal_and_note
 
 
-async def service_continues(site, *, is_only_fault=None):
-    """Wait while one node fails. If the cluster can spare it, all clients must be served."""
-    is_only_fault = not network.cuts if is_only_fault is None else is_only_fault
-    is_stopped = any(node.is_in_maintenance or node.paused_in for node in site.running)
-    can_continue = site.spare_voters > 0 and site.flags["write-ack-mode"] != "all"
+def can_serve_without(site, node):
+    """Whether all clients must be served if this node, or a link of it, fails now."""
+    has_successor = any(each.is_voter and each is not node for each in site.ready)
+    has_quorum = site.can_spare(node) and site.flags["write-ack-mode"] != "all"
+    return has_successor and has_quorum and site.accepts_writes and not network.cuts
+
+
+async def _partition(site, node, begin_cut):
+    must_serve = can_serve_without(site, node) and can_serve_without(site, site.leader)
+    heal = begin_cut()
     await asyncio.sleep(site.draw.uniform(1, 7))
-    if is_only_fault and can_continue and not is_stopped and not site.is_in_maintenance:
+    if must_serve:
         await site.workload.every_client_is_served()
-
-
-async def _partition(site, begin, *arguments, **options):
-    is_only_fault = not network.cuts
-    heal = begin(site, *arguments, **options)
-    await service_continues(site, is_only_fault=is_only_fault)
     heal()
 
 
 @action(weight=3, needs_cluster=True)
 async def isolate(site, node):
-    await _partition(site, cut_off, node, Fault.DROP, is_inbound=True, is_outbound=True)
+    await _partition(
+        site, node, partial(cut_off, site, node, Fault.DROP, is_inbound=True, is_outbound=True)
+    )
 
 
 @action(weight=1.5, needs_cluster=True)
 async def drop_inbound(site, node):
-    await _partition(site, cut_off, node, Fault.DROP, is_inbound=True)
+    await _partition(site, node, partial(cut_off, site, node, Fault.DROP, is_inbound=True))
 
 
 @action(weight=1.5, needs_cluster=True)
 async def drop_outbound(site, node):
-    await _partition(site, cut_off, node, Fault.DROP, is_outbound=True)
+    await _partition(site, node, partial(cut_off, site, node, Fault.DROP, is_outbound=True))
 
 
 @action(weight=3, needs_cluster=True)
 async def misconfigure_firewall(site, node):
     fault = site.draw.choice((Fault.FIREWALL, Fault.REJECT))
-    await _partition(site, cut_off, node, fault, **site.draw.choice(_DIRECTIONS))
+    await _partition(
+        site, node, partial(cut_off, site, node, fault, **site.draw.choice(_DIRECTIONS))
+    )
 
 
 @action(needs_cluster=True)
 async def cut_link_to_leader(site, node):
     skip_unless(node is not site.leader)
     fault, directions = site.draw.choice([*Fault]), site.draw.choice(_DIRECTIONS)
-    await _partition(site, cut, node.host, [site.leader.host], fault, **directions)
+    await _partition(
+        site, node, partial(cut, site, node.host, [site.leader.host], fault, **directions)
+    )
 
 
 @action(weight=4, needs_cluster=True)

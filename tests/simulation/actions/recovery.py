@@ -21,7 +21,7 @@ async def recover_from_quorum_loss(site, node):
     skip_unless(not node.paused_in)
     async with site.workload.paused():
         await invariants.check(site)
-        await _lose_all_nodes(site)
+        await _kill_all_after_upload(site)
         directory = ("--data-dir", node.directory, *node.key_flags)
         tool("cluster", "recover", *directory)
         tool("cluster", "recover", *directory, "--yes")
@@ -61,7 +61,7 @@ async def restore_copy(site, node):
         copy = site.new_path("copy")
         await asyncio.sleep(_COMMIT_SECONDS)
         tool("storage", "copy", "--data-dir", node.directory, *node.key_flags, "--target-dir", copy)
-        await _lose_all_nodes(site)
+        await _kill_all_after_upload(site)
         _, latest = restores.pitr_window(site, copy, node.key_flags)
         directory = restores.pitr_restore(site, copy, node.key_flags, "--to-sequence", latest)
         await _start_on(site, directory, site.checkpoints[-1])
@@ -89,10 +89,10 @@ async def pitr_to_earlier_entry(site, node):
 async def lose_all_machines(site, _node):
     async with site.workload.paused():
         await invariants.check(site)
-        await _lose_all_nodes(site)
+        await _kill_all_after_upload(site)
         directory = site.new_path("restored")
         tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", directory)
-        await _start_on(site, directory, site.checkpoints[-1])
+        await _start_as_configured(site, directory, site.checkpoints[-1])
 
 
 @action("backup#go-back-in-time", weight=1.5)
@@ -108,31 +108,49 @@ async def go_back_in_time(site, _node):
     point = ("--to-time", checkpoint.log_time)
     tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", directory, *point)
     await asyncio.sleep(_DOWNTIME_SECONDS)
-    await _start_on(site, directory, checkpoint)
+    await _start_as_configured(site, directory, checkpoint)
     await site.workload.start()
 
 
-async def _lose_all_nodes(site):
-    """Kill all nodes when they have uploaded the last checkpoint."""
+async def _kill_all_after_upload(site):
     await asyncio.sleep(2 * int(site.flags["backup-interval-seconds"]))
     site.kill(*site.running)
     await asyncio.sleep(_DOWNTIME_SECONDS)
 
 
 async def _start_on(site, directory, checkpoint):
-    """Replace the site by one on new machines, whose first node has a restored directory."""
-    was_standalone = site.is_standalone
-    node = site.new_node("a")
+    """Start one new machine on a restored directory, and grow it if the site was a cluster."""
+    is_cluster, node = not site.is_standalone, site.new_node("a")
     node.directory = directory
+    node.flags = {"node-id": node.name, "replication-role": "leader"} if is_cluster else {}
     members.begin_database(site, node)
-    if not was_standalone:
-        node.flags = {"node-id": node.name, "replication-role": "leader"}
     await site.start(node)
-    found = await eventually(node.contents)
-    restores.same_contents(found, found._replace(keys=checkpoint.contents.keys), "a recovery")
-    if not was_standalone:
+    await _require_keys(node, checkpoint)
+    if is_cluster:
         await members.add_two_voters(site)
     await _resume_writes(site)
+
+
+async def _start_as_configured(site, directory, checkpoint):
+    """Start all voters at their old addresses. The first has the restored directory."""
+    nodes = []
+    for old in sorted(site.voters, key=str):
+        flags = {"node-id": old.name, "cluster-peers": site.peer_list()}
+        nodes.append(site.new_node(old.name, {} if site.is_standalone else flags, old.host))
+    first, *others = nodes
+    first.directory = directory
+    members.begin_database(site, first)
+    site.nodes |= {node.name: node for node in others}
+    await site.start(*nodes)
+    await _require_keys(first, checkpoint)
+    for node in others:
+        await members.join(site, node)
+    await _resume_writes(site)
+
+
+async def _require_keys(node, checkpoint):
+    found = await eventually(node.contents)
+    restores.same_contents(found, found._replace(keys=checkpoint.contents.keys), "a recovery")
 
 
 async def _resume_writes(site):

@@ -18,7 +18,7 @@ class Application:
         """Make a few calls. A `ClientError` or a `NotYetError` only ends the step."""
         raise NotImplementedError
 
-    async def run_beside(self, host):
+    async def run_in_background(self, host):
         """Do what does not pause, such as a watch."""
 
     async def verify(self, host):

@@ -3,13 +3,13 @@ from enum import IntEnum
 
 import vaylix_client
 from simulation.applications.base import Application
-from simulation.invariants import logs_in
+from simulation.invariants import login_is_refused
 from simulation.node import RefusedError
 from simulation.rules import expect, require
 from simulation.workload import Host
 from simulation.world.loop import unix_time
 from simulation.world.network import network
-from vaylix_client.errors import AuthenticationError, ClientError
+from vaylix_client.errors import AuthenticationError, PermissionDeniedError
 
 
 class _Stage(IntEnum):
@@ -23,6 +23,8 @@ _COMMANDS = {
     _Stage.REVOKED: "revoke role admin from {}",
     _Stage.DROPPED: "drop user {}",
 }
+_WITH_ROLE = (_Stage.GRANTED, _Stage.ALTERED)
+_PERMISSION_DENIED = "SRV-017"
 # Workers of an application that start together; more than the limit of failed logins.
 _WORKERS = 6
 
@@ -71,14 +73,29 @@ class Users(Application):
             for user in self._users:
                 found = user.name in listed, "admin" in listed.get(user.name, "")
                 possible = [
-                    (_Stage.ABSENT < each < _Stage.DROPPED, _Stage.GRANTED <= each < _Stage.REVOKED)
+                    (_Stage.ABSENT < each < _Stage.DROPPED, each in _WITH_ROLE)
                     for each in user.stages
                 ]
                 expect(found in possible, "a user is as acknowledged", node, user.name, user.stages)
-            for user in self._user_of_host.values():
-                if len(user.stages) == 1 and user.name in listed:
-                    works = await user.host.process.run(logs_in(node, user.login))
-                    require(works, "a right password logs in at a current node", node, user.name)
+            for user in self._users[-4:]:
+                if len(user.stages) == 1:
+                    await user.host.process.run(self._verify_access(node, user))
+
+    async def _verify_access(self, node, user):
+        (stage,) = user.stages
+        if stage >= _Stage.ALTERED:
+            await login_is_refused(node, (user.name, "first-password-1"))
+        if stage == _Stage.DROPPED:
+            await login_is_refused(node, user.login)
+        elif stage != _Stage.ABSENT:
+            try:
+                await node.ask("read probe", user.login)
+            except RefusedError as error:
+                if error.code != _PERMISSION_DENIED:
+                    raise
+                require(stage not in _WITH_ROLE, "a grant permits a read", node, user.name)
+            else:
+                require(stage in _WITH_ROLE, "a read needs a grant", node, user.name)
 
     async def _advance(self, user):
         (before,) = user.stages
@@ -104,9 +121,10 @@ class Users(Application):
         except AuthenticationError as error:
             has_led = before is not None and before == await self._leadership(leader)
             was_reachable = not network.is_cut(user.host.process.host, leader.host)
-            has_failed = self.site.had_outage(began)
-            is_owed = has_led and was_reachable and not has_failed and len(user.host.servers) > 1
-            require(not is_owed, "a right password logs in", user.name, user.host.name, error)
+            # A balancer may choose the same outdated node for each try.
+            has_choice = len(user.host.servers) > 1 or self.site.is_standalone
+            if has_led and was_reachable and has_choice and not self.site.had_outage(began):
+                require(False, "a right password logs in", user.name, user.host.name, error)
             raise
 
     async def _leadership(self, node):
@@ -116,12 +134,14 @@ class Users(Application):
             health = await node.ask("health")
         except RefusedError:
             return None
-        return health["current_term"] if health["role"] == "leader" else None
+        return (
+            health.get("current_term", "") if health["role"] in {"leader", "standalone"} else None
+        )
 
     async def _cannot_write(self, user):
         async with user.client as client:
             try:
                 await client.set(self.prefix + "forbidden", user.name)
-            except ClientError:
+            except PermissionDeniedError:
                 return
         require(False, "a revocation applies to open connections", user.name)

@@ -17,7 +17,7 @@ class Watches(Application):
     async def step(self, host):
         await self._counter.add(increment_together(host.client, *self._keys))
 
-    async def run_beside(self, host):
+    async def run_in_background(self, host):
         while True:
             try:
                 await self._watch(host)
@@ -37,5 +37,5 @@ class Watches(Application):
     async def verify(self, host):
         await self._counter.read_with(host.client)
         present = int((await host.client.read(self._keys[0])).value or 0)
-        seen = [self._seen.get(each.name) for each in self.workload.hosts]
+        seen = [self._seen.get(each.name) for each in self.workload.served_hosts]
         expect(set(seen) == {present}, "a watch sees the last change", seen, "not", present)
