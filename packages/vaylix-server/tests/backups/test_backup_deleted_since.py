@@ -272,16 +272,19 @@ async def test_other_chains_of_a_cluster_replace_a_damaged_one(site) -> None:
         await site.uploaded(begin_ms, chains=2)
         for command in (vtp.Set(b"k", b"v"), vtp.Del((b"k",))):
             await leader.ask(command)
-        await site.uploaded(leader.server.services.write_path.read_time_ms() + 1, chains=2)
+        end_ms = leader.server.services.write_path.read_time_ms() + 1
+        await site.uploaded(end_ms, chains=2)
+    # With an end, since only one chain may have the last entry before the stop.
+    period = since(begin_ms), f"--to-time={time_text(end_ms)}"
     bases = sorted(site.store.rglob("*.base"))
     for base in bases:
         content = base.read_bytes()
         base.write_bytes(b"damaged")
-        assert site.exported(since(begin_ms)) == {"k": "v"}
+        assert site.exported(*period) == {"k": "v"}
         base.write_bytes(content)
     for base in bases:
         base.write_bytes(b"damaged")
-    assert site.tool("export", since(begin_ms)).exit_code == 8
+    assert site.tool("export", *period).exit_code == 8
 
 
 async def test_a_time_that_cannot_work_is_explained(site) -> None:
