@@ -7,6 +7,8 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster
 from support.remedies import send
+from vaylix_client import connect
+from vaylix_client.errors import MaintenanceModeError
 
 pytestmark = pytest.mark.medium
 
@@ -74,3 +76,18 @@ async def test_a_node_that_an_operator_promotes_in_maintenance_stays_the_leader(
             assert await send(chosen, command) == vtp.Ok()
         await cluster.roles()
         assert await keeps_leading(chosen)
+
+
+@pytest.mark.parametrize("mode", ["redirect", "serve"])
+async def test_a_client_that_follows_the_leader_leaves_a_former_one_in_maintenance(tmp_path, mode):
+    async with LocalCluster(tmp_path, follower_mode=mode) as cluster:
+        former, successor, _ = await cluster.roles()
+        hosts = ",".join(f"127.0.0.1:{node.settings.port}" for node in cluster.nodes)
+        async with await connect(f"vaylix://{hosts}") as client:
+            assert await send(former, "MAINTENANCE ON") == vtp.Ok()
+            with pytest.raises(MaintenanceModeError):
+                await client.incr("count")
+            assert await send(successor, "PROMOTE FOLLOWER") == vtp.Ok()
+            await cluster.roles()
+            assert await client.incr("count") == 1
+        assert (await former.ask(SET)).code == "SRV-033"
