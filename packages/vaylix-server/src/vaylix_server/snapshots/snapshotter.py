@@ -9,6 +9,7 @@ Life of a snapshot
 3. Between two batches the segment of the log is ended, so that everything before the snapshot is on
    the disk, and the manifest names the snapshot: now it counts.
 4. Files that the retention policy does not keep are archived, if there is an archive, and removed.
+   A continuous backup first uploads their entries.
 
 When the disk is nearly full (`disk_watch`), more history is removed than the policy says, also
 between two snapshots. The size of a compressed snapshot is not known beforehand. So one that finds
@@ -41,7 +42,7 @@ from vaylix_storage.backend import InterimSnapshotPort
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.iteration_lock import IterationLock
@@ -114,6 +115,9 @@ class Snapshotter:
         self._retry_at = 0.0
         # In a cluster: called before the log is shortened.
         self._before_removal = before_removal
+        # Set by a continuous backup, which needs this object: gets the first entry that stays.
+        self.upload_before: Callable[[int], Awaitable[None]] | None = None
+        self._group_snapshots = storage.group_snapshots
         # The id and the chunks of the open restore, and since when they are the same.
         self._restore_progress: tuple[bytes, int] | None = None
         self._progressed_at = 0.0
@@ -340,6 +344,8 @@ class Snapshotter:
                 return True
         self._problems.resolve("snapshot_failed")
         if not is_interim:
+            if self.upload_before and self._group_snapshots and not self._disk.missing_bytes:
+                await self.upload_before(self._group_snapshots.removes_before)
             await self._retain()
             self._log_bytes = self._written_bytes
         return True
