@@ -11,6 +11,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, until
 from vaylix_node.internal.members import joins, membership
+from vaylix_node.internal.members.addresses import Addresses
 from vaylix_node.internal.network.probe import Probe
 from vaylix_node.internal.system.addresses import may_reach
 from vaylix_server.errors import SettingsError
@@ -90,6 +91,30 @@ async def test_a_read_replica_moves_with_its_cluster_and_gets_no_vote(tmp_path) 
         await replica.start()
         await wait_until_logged(cluster.nodes)
         assert await logged(leader, "voter") == {"n1": "true", "r": "false"}
+
+
+@pytest.mark.medium
+async def test_a_replica_that_was_reached_early_learns_where_its_leader_has_moved(
+    tmp_path, monkeypatch
+) -> None:
+    """Its upstream is a follower, and the first hello of the leader has the old address."""
+    async with LocalCluster(tmp_path) as cluster:
+        voters = await cluster.roles()
+        replica = await add_node(cluster, "r", replication_upstream=address_of(voters[0]))
+        await wait_until_logged(cluster.nodes)
+        await replica.stop()
+        *ports, replica_port = free_ports(4)
+        await move(voters, ports)
+        with monkeypatch.context() as patches:
+            patches.setattr(Addresses, "handle_moved", lambda *_: None)
+            for node in voters:
+                await node.start()
+            leader, follower, _ = await cluster.roles()
+            own = {"port": replica_port, "replication_upstream": address_of(follower)}
+            replica.settings = replace(replica.settings, **own)
+            await replica.start()
+            await replica.wait_for_line(f"{leader.name} leads in term")
+        await wait_until_logged(cluster.nodes)
 
 
 @pytest.mark.medium

@@ -57,6 +57,8 @@ class Addresses:
         # Whether this node, as the only member, has compared its own two addresses.
         self._has_checked_self = False
         self._task: asyncio.Task[None] | None = None
+        # The address that the hellos of the open links state.
+        self._stated_address = self._logged_address()
 
     def start(self) -> None:
         """Log where the settings and the stored members differ."""
@@ -90,6 +92,7 @@ class Addresses:
 
     def tick(self) -> None:
         """Begin to correct one address, if any is outdated."""
+        self._restate_address()
         status = self._driver.status.raft
         if status is None or (self._task is not None and not self._task.done()):
             return
@@ -107,6 +110,19 @@ class Addresses:
         own = None if status is None else status.configuration.find(name)
         if own is not None and address == self._configured.get(name):
             self._record(own, address)
+
+    def _logged_address(self) -> str | None:
+        state = self._store.state
+        own = None if state is None else state.find(state.node_id)
+        return None if own is None else own.advertise_addr
+
+    def _restate_address(self) -> None:
+        """Send a new hello after a move: a member that lags learns the address only from that."""
+        earlier, self._stated_address = self._stated_address, self._logged_address()
+        if earlier is not None and earlier != self._stated_address:
+            for name in self._peers.addresses:
+                if not self._peers.has_stream_from(name):
+                    self._peers.restart(name)
 
     def _announce_replica(self, status: Status) -> None:
         name = self._store.node_id
