@@ -113,17 +113,19 @@ async def passwords_are_as_configured(site, node):
 
 
 async def login_is_refused(node, login):
+    """A lockout refuses it, too. That of a stale node lasts if the user was dropped meanwhile."""
     if login not in node.refused_logins:
-        expect(not await logs_in(node, login), "a replaced password is refused", node, login)
+        is_accepted = await logs_in(node, login, refusals=("SRV-008", "SRV-031"))
+        expect(not is_accepted, "a replaced password is refused", node, login)
         node.refused_logins.add(login)
 
 
-async def logs_in(node, login):
+async def logs_in(node, login, refusals=("SRV-008",)):
     """Return whether the node accepts a login; raises if it cannot say."""
     try:
         await node.ask("whoami", login)
     except RefusedError as error:
-        if error.code != "SRV-008":
+        if error.code not in refusals:
             raise
         return False
     return True
