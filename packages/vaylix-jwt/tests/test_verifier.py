@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
@@ -48,7 +49,7 @@ def clock(monkeypatch):
 def api(issuer, tmp_path):
     """The key URL of a Kubernetes API server, with its own CA and a bearer token."""
     api = SimpleNamespace(status=200, bearer="hunter2", count=0, file=tmp_path / "bearer")
-    api.before_reply = lambda: None
+    api.before_reply, api.path = lambda: None, "/openid/v1/jwks"
     api.file.write_text("hunter2\n")
 
     class Handler(BaseHTTPRequestHandler):
@@ -56,7 +57,7 @@ def api(issuer, tmp_path):
             api.count += 1
             api.before_reply()
             asked = (self.path, self.headers["Authorization"])
-            is_allowed = asked == ("/openid/v1/jwks", f"Bearer {api.bearer}")
+            is_allowed = asked == (api.path, f"Bearer {api.bearer}")
             self.send_response(api.status if is_allowed else 401)
             self.send_header("Location", "/elsewhere")
             self.end_headers()
@@ -142,6 +143,113 @@ def test_the_only_usable_key_serves_a_token_without_a_key_id(issuer):
     assert opened(issuer.url).verify(token).name == POD
 
 
+@pytest.mark.parametrize("header", [{"kid": "same"}, {}])
+def test_each_of_several_keys_with_the_same_id_or_none_works(issuer, header):
+    keys, tokens = [], []
+    for key in (None, ed25519.Ed25519PrivateKey.generate(), None, None):
+        issuer.use_key("same", "ES256" if key is None else "EdDSA", key)
+        keys.append({name: each for name, each in issuer.jwk.items() if header or name != "kid"})
+        tokens.append(jwt.encode(issuer.claims(), issuer.key, issuer.algorithm, header))
+    issuer.publish(*keys[1:])
+    verifier = opened(issuer.url)
+    assert [verifier.verify(token).name for token in tokens[1:]] == [POD] * 3
+    assert "wrong signature" in refusal(verifier, tokens[0])
+    expired = jwt.encode(issuer.claims(-1), issuer.key, issuer.algorithm, header)
+    assert "expired" in refusal(verifier, expired)
+
+
+@pytest.mark.parametrize(
+    "members",
+    [{"use": "jwt-svid"}, {"key_ops": ["sign", "verify"]}, {"use": None, "key_ops": []}],
+)
+def test_a_key_for_verifying_tokens_is_taken(issuer, members):
+    issuer.publish(issuer.jwk | members)
+    assert opened(issuer.url).verify(issuer.token()).name == POD
+
+
+@pytest.mark.parametrize(
+    "members", [{"use": "x509-svid"}, {"use": "enc"}, {"key_ops": ["wrapKey"]}]
+)
+def test_a_key_for_another_purpose_is_ignored(issuer, members):
+    issuer.publish(issuer.jwk | members)
+    verifier = opened(issuer.url)
+    assert "no key that can verify" in verifier.vaylix_refresh()
+    assert "not a public key" in refusal(verifier, issuer.token())
+
+
+def test_a_key_whose_private_part_is_published_is_ignored(issuer):
+    private = jwt.get_algorithm_by_name("ES256").to_jwk(issuer.key, as_dict=True)
+    issuer.publish(issuer.jwk | private)
+    assert "not a public key" in refusal(opened(issuer.url), issuer.token())
+
+
+@pytest.mark.filterwarnings("ignore:The RSA key")
+def test_a_short_rsa_key_works_with_a_warning(issuer):
+    issuer.use_key("short", "RS256", rsa.generate_private_key(65537, 1024))
+    verifier = opened(issuer.url)
+    assert "fewer than 2048 bits" in verifier.vaylix_refresh()
+    assert verifier.verify(issuer.token()).name == POD
+
+
+def test_other_parameters_reach_the_issuer_as_they_are(issuer, api):
+    api.path += "?appid=a+b%2Fc&p=B2C_1&p"
+    url = api.url.replace("?", "?appid=a+b%2Fc&") + "&p=B2C_1&p"
+    assert opened(url).verify(issuer.token()).name == POD
+
+
+def test_the_timer_fetches_old_keys_and_a_login_with_a_known_key_does_not(issuer, api, clock):
+    verifier, token = opened(api.url), issuer.token()
+    assert [verifier.vaylix_refresh(), verifier.vaylix_refresh(), api.count] == [None, None, 1]
+    issuer.use_key("second")
+    clock.now = 300
+    assert (verifier.verify(token).name, api.count) == (POD, 1)
+    verifier.vaylix_refresh()
+    assert "not a public key" in refusal(verifier, token)
+
+
+def test_a_fetch_of_the_timer_does_not_hold_back_a_new_key(issuer, clock):
+    verifier = opened(issuer.url)
+    verifier.vaylix_refresh()
+    issuer.use_key("second")
+    assert verifier.verify(issuer.token()).name == POD
+
+
+def test_the_timer_reports_and_repeats_a_failed_fetch_of_a_login(issuer, api, clock):
+    verifier, token = opened(api.url), issuer.token()
+    verifier.vaylix_refresh()
+    api.status = 403
+    issuer.use_key("second")
+    with pytest.raises(OSError, match="403"):
+        verifier.verify(issuer.token())
+    with pytest.raises(OSError, match="403"):
+        verifier.vaylix_refresh()
+    assert verifier.verify(token).name == POD
+    api.status = 200
+    assert verifier.vaylix_refresh() is None
+    assert verifier.verify(issuer.token()).name == POD
+
+
+def test_in_an_outage_no_login_waits_for_the_fetch_of_the_timer(issuer, api, clock):
+    verifier, known = opened(api.url), issuer.token()
+    verifier.vaylix_refresh()
+    api.status, clock.now = 503, 300
+    with pytest.raises(OSError, match="503"):
+        verifier.vaylix_refresh()
+    issuer.use_key("second")
+    asked, answer = threading.Event(), threading.Event()
+    api.status, api.before_reply = 200, lambda: (asked.set(), answer.wait())
+    with ThreadPoolExecutor() as threads:
+        fetch = threads.submit(verifier.vaylix_refresh)
+        try:
+            asked.wait()
+            assert verifier.verify(known).name == POD
+            with pytest.raises(OSError, match="503"):
+                verifier.verify(issuer.token())
+        finally:
+            answer.set()
+        assert fetch.result() is None
+
+
 def test_rotations_of_key_and_bearer_token_are_followed(issuer, api, clock):
     verifier, old = opened(api.url), issuer.token()
     assert api.count == 0
@@ -210,6 +318,11 @@ def test_an_untrusted_host_gets_no_request(issuer, api):
         f"jwt+https://127.0.0.1/keys?{QUERY}&audience=other",
         f"jwt+https://127.0.0.1/keys?{QUERY}&token=hunter2",
         f"jwt+https://127.0.0.1/keys?{QUERY}&token_file=hunter2",
+        *(
+            f"jwt+https://127.0.0.1/keys?appid=7&{QUERY}&{name}=hunter2"
+            for name in ("tokenfile", "token-file", "tokn_file", "CA", "cafile", "audiance", "iss")
+        ),
+        f"jwt+file://{__file__}?{QUERY}&appid=7",
         f"jwt+file://relative/keys?{QUERY}",
         f"jwt+file:///missing/hunter2?{QUERY}",
     ],
