@@ -6,8 +6,10 @@ import json
 import secrets
 import shutil
 import subprocess
+import threading
 import time
 from contextlib import AsyncExitStack, suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,9 +21,10 @@ from support.logins import NEW_USERS, PASSWORD, PORTS, SPIFFE
 from support.logins import issuer as issuer  # noqa: PLC0414 - a fixture
 from support.plugin_examples import example_with
 from vaylix_client import blocking, connect
-from vaylix_client.errors import AuthenticationError
-from vaylix_server.access import tokens
-from vaylix_server.access.passwords import hash_password
+from vaylix_client.errors import AuthenticationError, ClientError, ConnectError
+from vaylix_server import Settings, compose
+from vaylix_server.access import authenticator, tokens
+from vaylix_server.access.passwords import hash_password, verify_password
 from vaylix_server.errors import PluginError, SettingsError
 from vaylix_server.interfaces import Identity
 from vaylix_server.testing import AUTHENTICATOR_CHECKS, AuthenticatorUnderTest
@@ -366,6 +369,163 @@ async def test_a_verifier_that_hangs_times_out_and_delays_no_stop(issuer, monkey
         assert {reply.code for reply in await server.admin.ask_all(logins)} == {"SRV-003"}
         assert "no answer within" in (await health(server.admin))["reason"]
     assert len(issuer.seen) == tokens.THREADS_MAX
+
+
+async def reason_becomes(server, text):
+    async def has_it():
+        return text in (await health(server.admin))["reason"]
+
+    await until(has_it)
+
+
+@pytest.mark.medium
+async def test_failing_refreshes_are_reported_once_and_tokens_still_work(issuer, monkeypatch):
+    monkeypatch.setattr(tokens, "REFRESH_SECONDS", 0)
+    monkeypatch.setattr(tokens, "_REPORT_SECONDS", 0)
+    outcomes, is_repaired = [], threading.Event()
+
+    def refresh():
+        outcomes.append(is_repaired.is_set())
+        if not outcomes[-1]:
+            raise OSError("status 403")
+        return "a weak key"
+
+    async def is_repeated():
+        return outcomes.count(is_repaired.is_set()) > 2
+
+    issuer.vaylix_refresh = refresh
+    async with issuer.serve() as server:
+        await until(is_repeated)
+        assert await server.writable(login=("pod", issuer.token())) == PORTS
+        await reason_becomes(server, "authenticator_outdated: OSError: status 403")
+        assert (await health(server.admin))["ready"] == "true"
+        assert server.output.getvalue().count("authenticator_outdated") == 1
+        is_repaired.set()
+        await until(is_repeated)
+        await reason_becomes(server, "none")
+        issuer.tokens["fault"] = OSError()
+        assert (await server.admin.ask(vtp.Auth("pod", "fault"))).code == "SRV-003"
+        await reason_becomes(server, "none")
+    assert server.output.getvalue().count("--authenticator: a weak key") == 1
+
+
+@pytest.mark.medium
+async def test_a_refresh_that_hangs_is_reported_and_delays_no_start_login_or_stop(
+    issuer, monkeypatch
+):
+    monkeypatch.setattr(tokens, "REFRESH_SECONDS", 0)
+    calls, end = [], threading.Event()
+    issuer.vaylix_refresh = lambda: (calls.append(1), end.wait())
+    try:
+        async with issuer.serve() as server:
+            await reason_becomes(server, "authenticator_outdated: the refresh does not end")
+            await server.login("pod", issuer.token())
+    finally:
+        end.set()
+    assert calls == [1]
+
+
+@pytest.mark.medium
+async def test_only_a_running_server_refreshes_and_only_through_the_hook(issuer, tmp_path):
+    calls = []
+    issuer.refresh = lambda: calls.append("another method")
+    issuer.vaylix_refresh = lambda: calls.append("hook")
+    settings = Settings(port=0, data_dir=tmp_path / "checked", authenticator="test://")
+    await compose(settings, extra_plugins=[issuer]).check()
+    assert calls == []
+    async with issuer.serve():
+        assert calls == ["hook"]
+
+
+@pytest.fixture
+def verifications(monkeypatch):
+    """The passwords that Argon2 gets, and the pauses in its place."""
+    passwords, pauses = [], []
+
+    def verify(password, phc):
+        passwords.append(password)
+        return verify_password(password, phc)
+
+    monkeypatch.setattr(authenticator, "verify_password", verify)
+    # A verification ends at the cap of the recorded times, and nothing else takes time.
+    clock = SimpleNamespace(time=time.time, sleep=pauses.append, monotonic=lambda: len(passwords))
+    monkeypatch.setattr(authenticator, "time", clock)
+    return SimpleNamespace(passwords=passwords, pauses=pauses, clock=clock)
+
+
+@pytest.mark.medium
+async def test_a_refused_token_costs_no_verification_and_reveals_no_user(issuer, verifications):
+    expired = issuer.token(seconds=-1)
+    async with issuer.serve(auth_failure_limit=2) as server:
+        for user, secret in (("pod", expired), ("nobody", expired), ("ann", expired)):
+            replies = await server.admin.ask_all([vtp.Auth(user, secret)] * 3)
+            assert replies[:2] == [vtp.error_reply(vtp.ErrorCode.AUTH_FAILED)] * 2
+            assert replies[2].code == vtp.ErrorCode.LOCKED_OUT.code
+            assert verifications.passwords.count(expired) == (2 if user == "ann" else 0)
+        assert verifications.pauses == [0.25] * 4 + [0] * 2
+        await server.change(vtp.CreateUser("job", "token"))
+        assert (await server.admin.ask(vtp.Auth("job", "opaque"))).code == FAILED
+        assert "opaque" not in verifications.passwords
+
+
+@pytest.mark.medium
+async def test_no_password_waits_behind_refused_tokens(issuer, verifications):
+    waiting, end = threading.Semaphore(0), threading.Event()
+    verifications.clock.sleep = lambda _: (waiting.release(), end.wait())
+    async with issuer.serve() as server:
+        try:
+            pods = [await server.connect("vtp2") for _ in range(4)]
+            for pod in pods:
+                pod.send(vtp.Auth("pod", issuer.token(seconds=-1)))
+            for _ in range(authenticator.CONCURRENT_VERIFICATIONS_MAX):
+                assert await asyncio.to_thread(waiting.acquire, timeout=30)
+            await server.login("ann", PASSWORD)
+            await server.login("pod", issuer.token())
+        finally:
+            end.set()
+        assert [(await pod.receive()).code for pod in pods] == [FAILED] * 4
+
+
+@pytest.mark.medium
+async def test_a_password_that_looks_like_a_token_logs_in(issuer):
+    password = issuer.token("ann")
+    async with issuer.serve() as server:
+        await server.change(vtp.AlterUserPassword("ann", password))
+        assert await server.writable(login=("ann", password)) == PORTS
+    assert issuer.seen == []
+
+
+@pytest.mark.medium
+async def test_the_http_port_names_the_kind_of_login_that_was_refused(issuer):
+    expired = issuer.token(seconds=-1)
+    async with issuer.serve() as server:
+        for token in (expired, f"pod:{expired}", "ann:wrong", PASSWORD):
+            http = await server.connect("consul")
+            http.writer.write(f"GET /v1/kv/a HTTP/1.1\r\nX-Consul-Token: {token}\r\n\r\n".encode())
+            answer = (await http.reader.read()).decode()
+            assert "ACL not found" in answer
+            is_jwt = expired in token
+            assert ("JWT was refused" in answer, "USER:PASSWORD" in answer) == (is_jwt, not is_jwt)
+
+
+@pytest.mark.medium
+async def test_a_token_that_is_too_large_gets_its_size_and_a_remedy(issuer):
+    largest, large, huge = ("t" * size for size in (17 * 1024, 22_000, 70_000))
+    issuer.tokens |= dict.fromkeys((largest, large), Identity("pod", float("inf")))
+    async with issuer.serve() as server:
+        options = {"ssl": issuer.context("db1"), "user": "pod"}
+        address = f"127.0.0.1:{server.port('vtp2')}"
+        with pytest.raises(ClientError, match=r"TRN-006.*not 22000; let the issuer"):
+            await connect(address, password=large, **options)
+        redis = await server.connect("resp")
+        assert "not 22000; let the issuer" in str(await redis.ask(["AUTH", "pod", large]))
+        with pytest.raises(ConnectError) as in_loop:
+            await connect(address, password=huge, **options)
+        with pytest.raises(ConnectError) as in_thread:
+            await asyncio.to_thread(blocking.connect, address, password=huge, **options)
+        assert "has 70000 bytes" in in_loop.value.hint == in_thread.value.hint
+        renewed = await server.login("pod", largest)
+        assert await renewed.ask(vtp.Auth("pod", large)) == OK
 
 
 @pytest.mark.medium

@@ -79,9 +79,11 @@ class HttpError(Exception):
         self.refusal = refusal or _CODES.get(status, ErrorCode.INVALID_ARGUMENTS).reply(text)
 
     @classmethod
-    def of(cls, refusal: ErrorReply) -> HttpError:
-        """Return the error for a refusal of the server."""
+    def of(cls, refusal: ErrorReply, token: bytes = b"") -> HttpError:
+        """Return the error for a refusal of the server, which may be that of a token."""
         status, opening = _REFUSALS.get(refusal.code, (500, ""))
+        if refusal.code == ErrorCode.AUTH_FAILED.code and token.split(b":")[-1].startswith(b"eyJ"):
+            opening = "ACL not found: the JWT was refused, and the server's audit log says why; "
         return cls(status, f"{opening}{refusal.message} [{refusal.code}]", refusal)
 
     @property

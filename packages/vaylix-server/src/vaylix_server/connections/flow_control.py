@@ -181,4 +181,6 @@ def frame_weight(frame: bytes) -> int:
 def unauthenticated_frame_bytes(settings: Settings) -> int:
     """Return the largest frame before a login; the configured credentials always fit."""
     configured = len((settings.user + settings.password).encode())
-    return UNAUTHENTICATED_FRAME_BYTES_MAX + max(0, configured - CREDENTIALS_BYTES_MAX)
+    # A token that is too large can only be answered if its request is read.
+    spare = 0 if settings.authenticator is None else 3 * CREDENTIALS_BYTES_MAX
+    return UNAUTHENTICATED_FRAME_BYTES_MAX + max(spare, configured - CREDENTIALS_BYTES_MAX)
