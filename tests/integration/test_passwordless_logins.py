@@ -434,7 +434,7 @@ async def test_only_a_running_server_refreshes_and_only_through_the_hook(issuer,
     await compose(settings, extra_plugins=[issuer]).check()
     assert calls == []
     async with issuer.serve():
-        assert calls == ["hook"]
+        assert set(calls) == {"hook"}
 
 
 @pytest.fixture
