@@ -17,7 +17,8 @@ SPEC.loader.exec_module(workspace)
 PATTERNS = ("*.md", "docs/*/*.md", "packages/*/*.md", "examples/**/README.md")
 DOCUMENTS = [path for pattern in PATTERNS for path in ROOT.glob(pattern)]
 SOURCE = re.compile(
-    r"(?:[\w-]+(?:\[(?P<named_extra>\w+)\])? @ )?git\+URL(?:#subdirectory=(?P<subdirectory>.+))?"
+    r"(?:[\w-]+(?:\[(?P<named_extra>\w+)\])? @ )?git\+URL(?:@\w+)?"
+    r"(?:#subdirectory=(?P<subdirectory>.+))?"
     r"|(?P<path>\.[^\[]*)(?:\[(?P<extra>\w+)\])?"
 )
 
