@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage._vfs import files_are_equal
+from vaylix_storage._vfs import file_size, files_are_equal, read_file
 from vaylix_storage.directory._staging import copy_file
 from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError
 from vaylix_storage.format._segment_format import HEADER_BYTES, padding_of, parse_header
@@ -270,22 +270,14 @@ def read_snapshot_header(path: Path, vfs: Vfs) -> SnapshotHeader:
 
 def _beginning(path: Path, size: int, vfs: Vfs) -> bytes:
     try:
-        file = vfs.open(path)
-        try:
-            return file.read_at(0, size)
-        finally:
-            file.close()
+        return read_file(vfs, path, size)
     except OSError as error:
         raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def _size(path: Path, vfs: Vfs) -> int:
     try:
-        file = vfs.open(path)
-        try:
-            return file.size()
-        finally:
-            file.close()
+        return file_size(vfs, path)
     except OSError as error:
         raise FileSystemError(f"cannot be read: {error}", path=path) from error
 

@@ -27,7 +27,7 @@ from vaylix_storage._names import (
     SNAPSHOT_SUFFIX,
     SNAPSHOTS_NAME,
 )
-from vaylix_storage._vfs import Lock, Vfs, create_file_durably
+from vaylix_storage._vfs import Lock, Vfs, create_file_durably, read_file
 from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
 from vaylix_storage.errors import (
     CorruptionError,
@@ -311,11 +311,7 @@ def _has_data_of_this_format(path: Path, vfs: Vfs) -> bool:
 def _has_keyring_of_this_format(path: Path, vfs: Vfs) -> bool:
     if not vfs.exists(path):
         return False
-    file = vfs.open(path)
-    try:
-        return file.read_at(0, len(KEYRING_MAGIC)) == KEYRING_MAGIC
-    finally:
-        file.close()
+    return read_file(vfs, path, len(KEYRING_MAGIC)) == KEYRING_MAGIC
 
 
 def _has_segments(wal_path: Path, vfs: Vfs) -> bool:
@@ -344,11 +340,7 @@ def read_identity(path: Path, vfs: Vfs) -> NodeIdentity:
 
     Raises CorruptionError, ForeignFormatError for another format, and OSError.
     """
-    file = vfs.open(path / IDENTITY_NAME)
-    try:
-        content = file.read_at(0, _IDENTITY_BYTES_MAX)
-    finally:
-        file.close()
+    content = read_file(vfs, path / IDENTITY_NAME, _IDENTITY_BYTES_MAX)
     return _parse_identity(content, path / IDENTITY_NAME)
 
 

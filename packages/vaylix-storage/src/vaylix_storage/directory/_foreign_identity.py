@@ -7,10 +7,10 @@ all others, that file was copied from another directory. If all of them agree an
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import TYPE_CHECKING
 
 from vaylix_storage._names import IDENTITY_NAME, MANIFEST_NAME
+from vaylix_storage._vfs import read_file
 from vaylix_storage.errors import FOREIGN_FILE_CAUSE, ForeignFormatError, StorageError
 from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
 from vaylix_storage.format._segment_parts import FormatError
@@ -60,7 +60,6 @@ def _timelines(path: Path, vfs: Vfs) -> set[bytes]:
 
 def _timeline_of_segment(path: Path, vfs: Vfs) -> tuple[bytes, ...]:
     try:
-        with closing(vfs.open(path)) as file:
-            return (parse_header(file.read_at(0, HEADER_BYTES))[0].timeline,)
+        return (parse_header(read_file(vfs, path, HEADER_BYTES))[0].timeline,)
     except (FormatError, OSError):
         return ()

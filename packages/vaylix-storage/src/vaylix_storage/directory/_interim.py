@@ -11,13 +11,12 @@ would refuse a mark in the manifest. Without the list all snapshots and segments
 from __future__ import annotations
 
 from bisect import bisect_left
-from contextlib import closing
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from vaylix_storage._names import INTERIM_NAME
-from vaylix_storage._vfs import replace_file_durably
+from vaylix_storage._vfs import read_file, replace_file_durably
 from vaylix_storage.errors import REPAIR_REMEDY, FileSystemError
 
 if TYPE_CHECKING:
@@ -34,8 +33,7 @@ class InterimList:
     def __init__(self, directory: Path, vfs: Vfs) -> None:
         self._path, self._vfs = directory / INTERIM_NAME, vfs
         try:
-            with closing(vfs.open(self._path)) as file:
-                self.indexes = msgspec.json.decode(file.read_at(0, file.size()), type=set[int])
+            self.indexes = msgspec.json.decode(read_file(vfs, self._path), type=set[int])
         except (OSError, msgspec.MsgspecError):
             self.indexes = set()
 

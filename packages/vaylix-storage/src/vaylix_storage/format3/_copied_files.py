@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from vaylix_storage._vfs import Vfs, files_are_equal
+from vaylix_storage._vfs import Vfs, file_size, files_are_equal
 from vaylix_storage.directory._staging import copy_file, walk_files
 from vaylix_storage.errors import CorruptionError
 
@@ -30,7 +30,7 @@ def take_inventory(path: Path, vfs: Vfs) -> Inventory:
     for file_path in walk_files(path, vfs):
         name = str(file_path.relative_to(path))
         if name != "LOCK":
-            inventory[name] = _size(file_path, vfs)
+            inventory[name] = file_size(vfs, file_path)
     return inventory
 
 
@@ -42,7 +42,7 @@ def left_behind(inventory: Inventory) -> tuple[str, ...]:
 
 def carried_bytes(path: Path, vfs: Vfs) -> int:
     """Return how much there is to copy. Raises OSError."""
-    return sum(_size(file_path, vfs) for file_path in _carried(path, vfs))
+    return sum(file_size(vfs, file_path) for file_path in _carried(path, vfs))
 
 
 def carry_over(
@@ -57,7 +57,7 @@ def carry_over(
     Raises OSError, and CorruptionError for a copy that differs.
     """
     files = _carried(path, vfs)
-    total = sum(_size(file_path, vfs) for file_path in files)
+    total = sum(file_size(vfs, file_path) for file_path in files)
     done = 0
     directories = {target}
     for source in files:
@@ -91,11 +91,3 @@ def _carried(path: Path, vfs: Vfs) -> list[Path]:
         if name in _CARRIED_DIRECTORIES:
             files.extend(walk_files(path / name, vfs))
     return files
-
-
-def _size(path: Path, vfs: Vfs) -> int:
-    file = vfs.open(path)
-    try:
-        return file.size()
-    finally:
-        file.close()

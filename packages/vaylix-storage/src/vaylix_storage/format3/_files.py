@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_storage._vfs import read_file
 from vaylix_storage.errors import FileSystemError
 
 if TYPE_CHECKING:
@@ -15,10 +16,6 @@ if TYPE_CHECKING:
 def read_whole(path: Path, vfs: Vfs) -> bytes:
     """Return the content of a file."""
     try:
-        file = vfs.open(path)
-        try:
-            return file.read_at(0, file.size())
-        finally:
-            file.close()
+        return read_file(vfs, path)
     except OSError as error:
         raise FileSystemError(f"cannot read: {error}", path=path) from error

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_storage._vfs import file_size
 from vaylix_storage.directory._directory import older_format_names
 from vaylix_storage.errors import (
     CorruptionError,
@@ -133,12 +134,7 @@ def _segments(path: Path, vfs: Vfs, warn: Callable[[str], None]) -> list[Segment
     if not vfs.exists(legacy_path):
         return segments
     for segment in segments:
-        file = vfs.open(segment.path)
-        try:
-            is_empty = file.size() == 0
-        finally:
-            file.close()
-        if not is_empty:
+        if file_size(vfs, segment.path):
             raise LogDamageError(
                 f"there are two logs: {LEGACY_LOG_NAME}, and segments in wal/",
                 path=segment.path,
@@ -231,12 +227,7 @@ class _Log:
         )
 
     def _sizes(self) -> dict[Path | None, int]:
-        sizes: dict[Path | None, int] = {}
-        for segment in self._segments:
-            file = self._vfs.open(segment.path)
-            sizes[segment.path] = file.size()
-            file.close()
-        return sizes
+        return {segment.path: file_size(self._vfs, segment.path) for segment in self._segments}
 
 
 def _check_manifest(manifest: Manifest | None, last_sequence: int, path: Path) -> None:

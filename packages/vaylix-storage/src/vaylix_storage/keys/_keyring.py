@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Self
 
 import msgspec
 
-from vaylix_storage._vfs import Vfs, create_file_durably
+from vaylix_storage._vfs import Vfs, create_file_durably, read_file
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
@@ -260,11 +260,7 @@ def encode_keyring(body: KeyringBody, active_key: bytes) -> bytes:
 def read_keyring(path: Path, vfs: Vfs) -> bytes:
     """Return the bytes of a keyring; KeyringError when there is none."""
     try:
-        file = vfs.open(path)
-        try:
-            return file.read_at(0, _FILE_BYTES_MAX)
-        finally:
-            file.close()
+        return read_file(vfs, path, _FILE_BYTES_MAX)
     except FileNotFoundError as error:
         raise KeyringError("the keyring is missing", path=path, remedy=_REMEDY) from error
     except OSError as error:

@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_storage._vfs import files_are_equal
+from vaylix_storage._vfs import files_are_equal, read_file
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     RESTORE_REMEDY,
@@ -327,11 +327,7 @@ def read_segment_header(
 
     Raises CorruptionError, ForeignFormatError, KeyringError, OSError.
     """
-    file = vfs.open(path)
-    try:
-        data = file.read_at(0, HEADER_BYTES)
-    finally:
-        file.close()
+    data = read_file(vfs, path, HEADER_BYTES)
     try:
         header, tag = parse_header(data)
     except VersionError as error:

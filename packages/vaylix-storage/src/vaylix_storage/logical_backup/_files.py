@@ -20,7 +20,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._text import as_utf8
-from vaylix_storage._vfs import NO_SPACE, hold_lock_file
+from vaylix_storage._vfs import NO_SPACE, create_file, hold_lock_file
 from vaylix_storage.errors import (
     BackupError,
     BackupFileError,
@@ -440,7 +440,7 @@ class BackupFile:
             with _as_backup_error(self.path):
                 self._file.sync()
                 self._close()
-                _create_file(vfs, self._sidecar_staging, sidecar.encode())
+                create_file(vfs, self._sidecar_staging, sidecar.encode())
                 if vfs.exists(sidecar_path):
                     vfs.unlink(sidecar_path)
                     vfs.sync_directory(self.path.parent)
@@ -477,15 +477,6 @@ def _foreign(path: Path) -> ForeignBackupError:
         path=path,
         remedy="choose another path, or move the file away, and its manifest",
     )
-
-
-def _create_file(vfs: Vfs, path: Path, content: bytes) -> None:
-    file = vfs.create(path)
-    try:
-        file.write_at(0, content)
-        file.sync()
-    finally:
-        file.close()
 
 
 def _lock_path(path: Path) -> Path:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_storage._vfs import read_file
 from vaylix_storage.errors import BackupVerificationError
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 
@@ -67,7 +68,7 @@ def _readable_files(directory: Path, vfs: Vfs) -> list[Path]:
 
 def _read_sidecar(path: Path, vfs: Vfs) -> Sidecar | None:
     try:
-        with closing(vfs.open(path.with_name(path.name + SIDECAR_SUFFIX))) as file:
-            return Sidecar.parse(file.read_at(0, _SIDECAR_BYTES_MAX))
+        sidecar = path.with_name(path.name + SIDECAR_SUFFIX)
+        return Sidecar.parse(read_file(vfs, sidecar, _SIDECAR_BYTES_MAX))
     except (*_INACCESSIBLE, BackupVerificationError):
         return None

@@ -23,6 +23,7 @@ from vaylix_storage._names import (
     WAL_NAME,
     is_audit_name,
 )
+from vaylix_storage._vfs import read_file
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.directory._permissions import OWN_NAMES, find_loose_modes
 from vaylix_storage.errors import (
@@ -224,8 +225,7 @@ class Examination:
         """Return the timeline that a segment names, to check the rest without node.json."""
         wal = self._path / WAL_NAME
         for name in segment_names(self._path, self._vfs) if self._vfs.exists(wal) else ():
-            with closing(self._vfs.open(wal / name)) as file:
-                data = file.read_at(0, HEADER_BYTES)
+            data = read_file(self._vfs, wal / name, HEADER_BYTES)
             try:
                 return parse_header(data)[0].timeline
             except FormatError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import (
@@ -10,6 +9,7 @@ from vaylix_storage._names import (
     KEYRING_NAME,
     WAL_NAME,
 )
+from vaylix_storage._vfs import read_file
 from vaylix_storage.directory._directory import NodeIdentity, has_log_begun, read_identity
 from vaylix_storage.directory._foreign_identity import refuse_foreign_identity
 from vaylix_storage.errors import CorruptionError
@@ -31,8 +31,7 @@ _SMALL_BYTES_MAX: Final = 1024 * 1024
 def read_small(path: Path, vfs: Vfs) -> bytes | None:
     """Return the content of a small file, or None when there is none; OSError."""
     try:
-        with closing(vfs.open(path)) as file:
-            return file.read_at(0, _SMALL_BYTES_MAX)
+        return read_file(vfs, path, _SMALL_BYTES_MAX)
     except FileNotFoundError:
         return None
 

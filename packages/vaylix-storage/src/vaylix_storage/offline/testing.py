@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage._vfs import read_file
 from vaylix_storage.commands import Command, Incr, List, Set, decode_commands, encode_commands
 from vaylix_storage.directory._engine import Engine, EngineOptions
 from vaylix_storage.directory._staging import walk_files
@@ -22,14 +23,6 @@ if TYPE_CHECKING:
 __all__ = ["NOW_MS", "Sample", "keyspace_of"]
 
 NOW_MS: Final = 1_700_000_000_000
-
-
-def _read(vfs: Vfs, path: Path) -> bytes:
-    file = vfs.open(path)
-    try:
-        return file.read_at(0, file.size())
-    finally:
-        file.close()
 
 
 def keyspace_of(engine: Engine) -> Keyspace:
@@ -136,7 +129,7 @@ class Sample:
     def files(self, path: Path | None = None) -> dict[Path, bytes]:
         """Return every file with its content."""
         root = path or self.path
-        return {file: _read(self.vfs, file) for file in walk_files(root, self.vfs)}
+        return {file: read_file(self.vfs, file) for file in walk_files(root, self.vfs)}
 
     def fill(self, *, clean: bool) -> None:
         """Write 16 entries with snapshots of 6 and of 12, and stop."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._names import IDENTITY_NAME, SNAPSHOTS_NAME, WAL_NAME
+from vaylix_storage._vfs import file_size
 from vaylix_storage.directory._directory import older_format_names
 from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
 from vaylix_storage.errors import (
@@ -225,7 +226,5 @@ def bytes_to_read(path: Path, vfs: Vfs) -> int:
             continue
         for name in vfs.list_directory(directory):
             with suppress(FileNotFoundError):
-                file = vfs.open(directory / name)
-                total += file.size()
-                file.close()
+                total += file_size(vfs, directory / name)
     return total

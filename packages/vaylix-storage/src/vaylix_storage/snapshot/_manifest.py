@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from vaylix_storage._vfs import Vfs, replace_file_durably
+from vaylix_storage._vfs import Vfs, read_file, replace_file_durably
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
@@ -192,11 +192,7 @@ def _read(path: Path, vfs: Vfs) -> bytes | None:
     try:
         if not vfs.exists(path):
             return None
-        file = vfs.open(path)
-        try:
-            return file.read_at(0, _FILE_BYTES_MAX + 1)
-        finally:
-            file.close()
+        return read_file(vfs, path, _FILE_BYTES_MAX + 1)
     except OSError as error:
         raise FileSystemError(f"cannot read the manifest: {error}", path=path) from error
 
