@@ -8,6 +8,7 @@ are the same, so a crash in between changes nothing.
 from __future__ import annotations
 
 import hashlib
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 from vaylix_audit._files import read_chunks, write_whole
@@ -68,16 +69,13 @@ def _save_end(file: File, start: int, *, path: Path, file_system: FileSystem) ->
         digest.update(chunk)
     kept = path.with_name(f"{path.name}.torn-{start}-{digest.hexdigest()[:16]}")
     staging = kept.with_name(kept.name + ".tmp")
-    copy = file_system.open_locked(staging)
-    try:
+    with closing(file_system.open_locked(staging)) as copy:
         copy.truncate(0)
         offset = 0
         for chunk in read_chunks(file, start):
             write_whole(copy, offset, chunk)
             offset += len(chunk)
         copy.sync()
-    finally:
-        copy.close()
     file_system.rename(staging, kept)
     file_system.sync_directory(path.parent)
     return kept

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -78,12 +79,9 @@ def keyspace_section(keyspace: Keyspace) -> Section:
 
 
 def _keyspace_chunks(keyspace: Keyspace) -> Iterator[tuple[bytes, int]]:
-    dump = KeyspaceDump(keyspace.begin_iteration())
-    try:
+    with closing(KeyspaceDump(keyspace.begin_iteration())) as dump:
         while (chunk := dump.next_chunk()) is not None:
             yield chunk
-    finally:
-        dump.close()
 
 
 def build_directory(
@@ -113,14 +111,12 @@ def build_directory(
         directory = DataDirectory.open(
             path, vfs=vfs, random_bytes=random_bytes, is_being_built=True
         )
-        try:
+        with closing(directory):
             keyring = directory.open_keyring(
                 provider, created_at_ms=history.meta.created_at_ms, random_bytes=random_bytes
             )
             snapshot, digests = _write_snapshot(directory, keyring, vfs, history, random_bytes)
             last_index = _write_log(directory, keyring, vfs, history, random_bytes)
-        finally:
-            directory.close()
         if finish:
             finish_building(path, vfs)
     except OSError as error:
@@ -142,8 +138,7 @@ def read_back(
     the metadata of the snapshot, and the last index of the log. Raises subclasses of StorageError.
     """
     try:
-        directory = DataDirectory.open(path, vfs=vfs, is_being_built=True)
-        try:
+        with closing(DataDirectory.open(path, vfs=vfs, is_being_built=True)) as directory:
             keyring = Keyring.load(path / KEYRING_NAME, vfs=vfs, provider=provider)
             entry = load_manifest(
                 path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=directory.timeline
@@ -157,11 +152,9 @@ def read_back(
                 timeline=directory.timeline,
                 end_tag=entry.end_tag,
             )
-            try:
+            with closing(reader):
                 for name, plain in reader.chunks():
                     on_chunk(name, plain)
-            finally:
-                reader.close()
             # Not as installed: a log that does not reach its base is a mistake here.
             base = LogBase(entry.meta.index, entry.meta.term, installed=False)
             log = _open_log(directory, keyring, vfs, base, os.urandom, must_exist=True)
@@ -173,8 +166,6 @@ def read_back(
             finally:
                 log.abandon()
             return reader.meta, log.last_index
-        finally:
-            directory.close()
     except OSError as error:
         raise FileSystemError(f"cannot read back: {error}", path=path) from error
 

@@ -8,6 +8,7 @@ A volume cannot be renamed, so a restore or a copy is built in it, under the sam
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import (
@@ -203,17 +204,10 @@ def copy_file(source: Path, target: Path, vfs: Vfs) -> int:
 
     It must not grow meanwhile. Raises OSError.
     """
-    reader = vfs.open(source)
-    try:
-        writer = vfs.create(target)
-        try:
-            offset = 0
-            while data := reader.read_at(offset, _COPY_BYTES):
-                writer.write_at(offset, data)
-                offset += len(data)
-            writer.sync()
-        finally:
-            writer.close()
-    finally:
-        reader.close()
+    with closing(vfs.open(source)) as reader, closing(vfs.create(target)) as writer:
+        offset = 0
+        while data := reader.read_at(offset, _COPY_BYTES):
+            writer.write_at(offset, data)
+            offset += len(data)
+        writer.sync()
     return offset

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_storage.errors import (
@@ -161,8 +162,7 @@ class _SegmentReader:
 
     def records(self, *, may_be_torn: bool) -> Iterator[Record]:
         try:
-            file = self._vfs.open(self._path)
-            try:
+            with closing(self._vfs.open(self._path)) as file:
                 size = file.size()
                 while self.offset < size:
                     body = self._body(file, size - self.offset, may_be_torn=may_be_torn)
@@ -170,8 +170,6 @@ class _SegmentReader:
                         return
                     yield Record(self._decode(body), self._path, self.offset)
                     self.offset += _PREFIX_BYTES + len(body)
-            finally:
-                file.close()
         except OSError as error:
             raise FileSystemError(f"cannot read: {error}", path=self._path) from error
 

@@ -411,13 +411,10 @@ def _follow_sealed(info: SegmentInfo, successor: SegmentInfo, vfs: Vfs, replay: 
     """Follow the frames of a segment that has a successor: each must be there, whole."""
     predecessor = successor.header.predecessor
     assert predecessor is not None
-    file = vfs.open(info.path)
-    try:
+    with closing(vfs.open(info.path)) as file:
         reader = FrameReader(file, info.cipher, info.end, predecessor.counted_bytes)
         while (frame := reader.next_frame()) is not None:
             replay.follow(info, frame)
-    finally:
-        file.close()
     position = reader.position
     if position.offset != predecessor.counted_bytes or position.previous_tag != predecessor.tag:
         reason = reader.damage or "the segment does not end where its successor says"
@@ -426,8 +423,7 @@ def _follow_sealed(info: SegmentInfo, successor: SegmentInfo, vfs: Vfs, replay: 
 
 def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: RecoveredLog) -> None:
     """Follow the frames of the newest segment, decide how it ends, and find what was synced."""
-    file = vfs.open(info.path)
-    try:
+    with closing(vfs.open(info.path)) as file:
         size = file.size()
         reader = FrameReader(file, info.cipher, info.start, size)
         synced_bytes = 0
@@ -443,8 +439,6 @@ def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: Reco
             file, info, reader, size, is_closed=is_closed
         )
         _cut_unsynced(info, file, synced_bytes)
-    finally:
-        file.close()
     if not is_begun:
         # It was on the disk before the segment got its name, with all that was carried over.
         reason = "the frame with the hard state that every segment begins with is missing"

@@ -13,7 +13,7 @@ import errno
 import os
 import re
 from codecs import getincrementaldecoder
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from hashlib import sha256
 from threading import Lock
@@ -267,11 +267,8 @@ class BackupDirectory:
             # Opening anything else, such as a pipe, could wait for ever.
             if path.name not in self._vfs.list_directory(path.parent):
                 raise BackupFileError("not a regular file", path=path)
-            file = self._vfs.open(path)
-            try:
+            with closing(self._vfs.open(path)) as file:
                 yield file
-            finally:
-                file.close()
 
     # Writing
 

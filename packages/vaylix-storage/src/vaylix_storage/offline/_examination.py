@@ -138,7 +138,7 @@ def check_snapshot(
     Raises CorruptionError, ForeignFormatError, KeyringError, FileSystemError.
     """
     reader = open_snapshot(path, vfs=vfs, keyring=keyring, timeline=timeline, end_tag=entry.end_tag)
-    try:
+    with closing(reader):
         if reader.size_bytes != entry.size_bytes:
             offset = min(reader.size_bytes, entry.size_bytes)
             reason = f"the snapshot has {reader.size_bytes} bytes, not {entry.size_bytes}"
@@ -148,8 +148,6 @@ def check_snapshot(
             reason = "the snapshot is not the one that the manifest describes"
             raise CorruptionError(reason, path=path, offset=0, remedy=RESTORE_REMEDY)
         return {part.name: part.item_count for part in reader.sections}
-    finally:
-        reader.close()
 
 
 class Examination:

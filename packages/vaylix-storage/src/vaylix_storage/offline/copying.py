@@ -236,8 +236,7 @@ def _write(
     for name in (SNAPSHOTS_NAME, WAL_NAME):
         vfs.make_directory(staging / name)
     for part in parts:
-        file = vfs.create(staging / part.path)
-        try:
+        with closing(vfs.create(staging / part.path)) as file:
             offset = 0
             while offset < part.size:
                 data = _read(part, source, offset)
@@ -248,8 +247,6 @@ def _write(
                 done += len(data)
                 progress("copying", done, total)
             file.sync()
-        finally:
-            file.close()
     for name in (SNAPSHOTS_NAME, WAL_NAME):
         vfs.sync_directory(staging / name)
     for name, content in small.items():

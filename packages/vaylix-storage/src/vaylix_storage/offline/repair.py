@@ -23,6 +23,7 @@ more with each step; in each case the same work can be done again.
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -386,20 +387,13 @@ class _Repair:
         staging = wal / STAGING_NAME
         if vfs.exists(staging):
             vfs.unlink(staging)
-        reader = vfs.open(tail.path)
-        try:
-            writer = vfs.create(staging)
-            try:
-                offset = 0
-                while offset < tail.offset:
-                    data = reader.read_at(offset, min(_COPY_BYTES, tail.offset - offset))
-                    writer.write_at(offset, data)
-                    offset += len(data)
-                writer.sync()
-            finally:
-                writer.close()
-        finally:
-            reader.close()
+        with closing(vfs.open(tail.path)) as reader, closing(vfs.create(staging)) as writer:
+            offset = 0
+            while offset < tail.offset:
+                data = reader.read_at(offset, min(_COPY_BYTES, tail.offset - offset))
+                writer.write_at(offset, data)
+                offset += len(data)
+            writer.sync()
         if tail.new_path != tail.path:
             vfs.rename(tail.path, tail.new_path)
             vfs.sync_directory(wal)

@@ -12,7 +12,7 @@ then another process may use it. So what is examined is the directory as it was 
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -197,11 +197,8 @@ def _examine_live(path: Path, vfs: Vfs, provider: KeyProvider, progress: Progres
     attempt = 0
     while True:
         attempt += 1
-        moment = ConsistentViewVfs(path, vfs)
-        try:
+        with closing(ConsistentViewVfs(path, vfs)) as moment:
             found = examine(path, moment, provider, progress)
-        finally:
-            moment.close()
         locations = {_location(problem) for problem in found.problems}
         if not locations or locations & seen or attempt == _ATTEMPTS_MAX:
             break

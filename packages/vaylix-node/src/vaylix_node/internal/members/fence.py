@@ -7,7 +7,7 @@ An operator lifts it by deleting the file.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
@@ -102,11 +102,8 @@ class FenceFile:
         if not self._vfs.exists(self.path):
             return None
         try:
-            file = self._vfs.open(self.path)
-            try:
+            with closing(self._vfs.open(self.path)) as file:
                 fence = _DECODE_FENCE(file.read_at(0, file.size()))
-            finally:
-                file.close()
         except (OSError, msgspec.MsgspecError) as error:
             raise DirectoryError(
                 f"{self.path} says that this node must not serve, but cannot be read: {error}",

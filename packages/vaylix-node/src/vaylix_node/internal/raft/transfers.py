@@ -10,6 +10,7 @@ a while, which is all that a leader of any release needs to know.
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
@@ -154,10 +155,8 @@ class Transfers:
     def _describe(self, transfer: SnapshotTransfer) -> SnapshotMeta | None:
         source = self._storage.snapshots.open_current()
         assert source is not None
-        try:
+        with closing(source):
             section, entry = next(iter(source.chunks()), ("", b""))
-        finally:
-            source.close()
         if section != ENTRY:
             # A standalone server has taken it.
             return None
