@@ -15,14 +15,13 @@ import msgspec
 from vaylix_storage._names import WAL_NAME
 from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
-from vaylix_storage.errors import FileSystemError, StorageError
+from vaylix_storage.errors import StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._examination import missing_log
 from vaylix_storage.offline._layout import load_identity, load_keyring, segment_names
-from vaylix_storage.offline._read_only import ReadOnlyVfs
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
-from vaylix_storage.offline.verify import LIVE_REMEDY, check_is_directory, lock_for_reading
+from vaylix_storage.offline.verify import LIVE_REMEDY, reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -153,18 +152,9 @@ def dump_log(
     but damage of the log is a record. With `live`, another process may use the directory, and what
     it wrote after this began is missing.
     """
-    read_only = ReadOnlyVfs(vfs)
-    try:
-        check_is_directory(path, read_only)
-        lock = None if live else lock_for_reading(path, read_only, remedy=LIVE_REMEDY)
-        try:
-            view = ConsistentViewVfs(path, read_only) if live else read_only
-            yield from _dump(path, view, provider, decode)
-        finally:
-            if lock is not None:
-                lock.release()
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+    with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
+        view = ConsistentViewVfs(path, read_only) if live else read_only
+        yield from _dump(path, view, provider, decode)
 
 
 def _dump(

@@ -24,7 +24,7 @@ from vaylix_storage.keys._keyring_changes import (
     settle_keyring,
 )
 from vaylix_storage.offline._layout import check_keyring_exists, load_keyring
-from vaylix_storage.offline.verify import check_is_directory, lock_for_reading
+from vaylix_storage.offline.verify import check_is_directory, reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,18 +70,11 @@ def key_status(
 
     `key_file` is one that lies elsewhere, whose permissions are checked, too.
     """
-    try:
-        check_is_directory(path, vfs)
-        lock = lock_for_reading(path, vfs)
-        try:
-            status = _status(path, vfs, provider, archive)
-            others = () if key_file is None else (key_file,)
-            loose = find_loose_modes(path, vfs=vfs, others=others)
-            return msgspec.structs.replace(status, loose_modes=tuple(map(str, loose)))
-        finally:
-            lock.release()
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+    with reading(path, vfs, "stop or close what uses it, then try again"):
+        status = _status(path, vfs, provider, archive)
+        others = () if key_file is None else (key_file,)
+        loose = find_loose_modes(path, vfs=vfs, others=others)
+        return msgspec.structs.replace(status, loose_modes=tuple(map(str, loose)))
 
 
 def rotate_keys(

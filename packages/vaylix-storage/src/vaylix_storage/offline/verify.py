@@ -12,7 +12,7 @@ then another process may use it. So what is examined is the directory as it was 
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -38,6 +38,8 @@ from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.report import StorageReport
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from vaylix_storage._vfs import Lock, Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
@@ -107,19 +109,10 @@ def verify_directory(
     that is missing or cannot be read, DirectoryLockedError for a directory in use unless `live`,
     MigrationRequiredError and ForeignFormatError for other formats, KeyringError for a wrong key.
     """
-    read_only = ReadOnlyVfs(vfs)
-    try:
-        check_is_directory(path, read_only)
-        lock = None if live else lock_for_reading(path, read_only, remedy=LIVE_REMEDY)
-        try:
-            if not live:
-                return examine(path, read_only, provider, progress)
-            return _examine_live(path, read_only, provider, progress)
-        finally:
-            if lock is not None:
-                lock.release()
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+    with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
+        if not live:
+            return examine(path, read_only, provider, progress)
+        return _examine_live(path, read_only, provider, progress)
 
 
 def check_is_directory(path: Path, vfs: Vfs) -> None:
@@ -148,10 +141,25 @@ def check_is_directory(path: Path, vfs: Vfs) -> None:
         )
 
 
-def lock_for_reading(
-    path: Path, vfs: Vfs, *, remedy: str = "stop or close what uses it, then try again"
-) -> Lock:
-    """Lock a directory against writers. Raises DirectoryLockedError with `remedy`, and OSError."""
+@contextmanager
+def reading(path: Path, vfs: Vfs, remedy: str, *, live: bool = False) -> Iterator[ReadOnlyVfs]:
+    """Lock a data directory against writers, unless `live`; yield a view that changes nothing.
+
+    Raises what `check_is_directory` raises, and DirectoryLockedError with `remedy`. An OSError,
+    also of the block, becomes FileSystemError.
+    """
+    read_only = ReadOnlyVfs(vfs)
+    try:
+        check_is_directory(path, read_only)
+        with ExitStack() as held:
+            if not live:
+                held.callback(_lock_shared(path, read_only, remedy).release)
+            yield read_only
+    except OSError as error:
+        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+
+
+def _lock_shared(path: Path, vfs: Vfs, remedy: str) -> Lock:
     try:
         return vfs.lock_shared(path / "LOCK")
     except BlockingIOError as error:

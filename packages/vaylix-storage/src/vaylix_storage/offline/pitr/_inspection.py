@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,17 +14,16 @@ from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
 from vaylix_storage.offline.pitr.history import History, Interval, read_history
 from vaylix_storage.offline.progress import Progress, no_progress
-from vaylix_storage.offline.verify import bytes_to_read, check_is_directory, lock_for_reading
+from vaylix_storage.offline.verify import bytes_to_read, reading
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
 _ATTEMPTS_MAX: Final = 5
-_COPY_REMEDY: Final = (
+COPY_REMEDY: Final = (
     "take a consistent copy with `vaylix storage copy`, and use that; only "
     "`vaylix pitr inspect --live` can read it as it is"
 )
@@ -86,29 +84,13 @@ def inspect(
     while True:
         attempts -= 1
         try:
-            with reading(path, vfs, live=live):
+            with reading(path, vfs, COPY_REMEDY, live=live):
                 view = ConsistentViewVfs(path, ReadOnlyVfs(vfs)) if live else vfs
                 return read_metered(path, view, provider, archive, progress, check_snapshots=True)
         except (CorruptionError, FileSystemError):
             # In use, a file may be renamed or removed between two calls.
             if not attempts:
                 raise
-
-
-@contextmanager
-def reading(path: Path, vfs: Vfs, *, live: bool = False) -> Iterator[None]:
-    """Lock a data directory against writers; OSError becomes FileSystemError."""
-    read_only = ReadOnlyVfs(vfs)
-    try:
-        check_is_directory(path, read_only)
-        lock = None if live else lock_for_reading(path, read_only, remedy=_COPY_REMEDY)
-        try:
-            yield
-        finally:
-            if lock is not None:
-                lock.release()
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def read_metered(
