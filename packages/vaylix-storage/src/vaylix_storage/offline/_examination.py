@@ -36,6 +36,7 @@ from vaylix_storage.errors import (
 from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
 from vaylix_storage.format._segment_parts import FormatError, Predecessor
 from vaylix_storage.log._catalog import STAGING_NAME, SegmentInfo, parse_segment_name
+from vaylix_storage.log._log import missing_log
 from vaylix_storage.log._recovery import LogBase, RecoveredLog, RecoveryOutcome, recover
 from vaylix_storage.offline._layout import (
     OTHER_DIRECTORIES,
@@ -416,13 +417,3 @@ class Examination:
         )
         if all((found.path, found.offset) != (known.path, known.offset) for known in self.problems):
             self.problems.append(found)
-
-
-def missing_log(path: Path) -> CorruptionError:
-    """Return the error to raise where there has been a log, and is none."""
-    return CorruptionError(
-        "the log of this node is missing",
-        path=path,
-        offset=0,
-        remedy="bring back the files of the log, or restore the directory from a backup",
-    )

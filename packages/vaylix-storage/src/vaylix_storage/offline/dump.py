@@ -17,8 +17,8 @@ from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
+from vaylix_storage.log._log import missing_log
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
-from vaylix_storage.offline._examination import missing_log
 from vaylix_storage.offline._layout import load_identity, load_keyring, segment_names
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
 from vaylix_storage.offline.verify import LIVE_REMEDY, reading

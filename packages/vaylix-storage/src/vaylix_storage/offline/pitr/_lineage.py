@@ -21,8 +21,9 @@ from vaylix_storage._vfs import files_begin_alike
 from vaylix_storage.directory._archive import ArchivePeriod, is_predecessor
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import CorruptionError, KeyringError
+from vaylix_storage.log._log import missing_log
 from vaylix_storage.log._recovery import LogBase, read_segment_header, recover
-from vaylix_storage.offline._examination import base_of, missing_log
+from vaylix_storage.offline._examination import base_of
 from vaylix_storage.offline.pitr._segment_reader import Link, SegmentFile, SegmentReader
 
 if TYPE_CHECKING:
