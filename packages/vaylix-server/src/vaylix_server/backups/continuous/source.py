@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -41,29 +41,6 @@ class Position(NamedTuple):
     has_keys: bool = False
 
 
-class Source(Protocol):
-    """A node, as the writer sees it. Used on the loop's thread only."""
-
-    def identity(self) -> tuple[str, str | None]:
-        """Return the id of the data directory, and that of the cluster if there is one."""
-
-    def position(self) -> Position:
-        """Return the present position."""
-
-    def log_bytes(self) -> int:
-        """Return the size of the log."""
-
-    @property
-    def suspect_entries(self) -> Callable[[], range | None]:
-        """Returns the entries at which its bases may be wrong, once the node has diverged."""
-
-    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
-        """Open a snapshot of all that is applied."""
-
-    async def read(self, first_index: int, last_index: int) -> list[Batch] | None:
-        """Return about a chunk of these entries; None if the log has lost the first."""
-
-
 def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current: bool) -> Position:
     """Return the position of a state; if it is current, no entry to come precedes `now_ms`."""
     header = BackupHeader(created_at_ms=wall_ms, source_sequence=machine.last_applied)
@@ -80,7 +57,10 @@ def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSource:
-    """The `Source` of a server. A member may miss entries for `stale_ms` before it notices."""
+    """A node, as the writer sees it. Used on the loop's thread only.
+
+    A member may miss entries for `stale_ms` before it notices.
+    """
 
     storage: Storage
     machine: StateMachine
@@ -89,10 +69,11 @@ class NodeSource:
     cluster_id: Callable[[], str | None]
     is_current: Callable[[], bool]
     stale_ms: int
+    # The entries at which its bases may be wrong, once the node has diverged.
     suspect_entries: Callable[[], range | None] = lambda: None
 
     def identity(self) -> tuple[str, str | None]:
-        """Return the ids of the data directory and of the cluster."""
+        """Return the id of the data directory, and that of the cluster if there is one."""
         return self.storage.node_id, self.cluster_id()
 
     def position(self) -> Position:
@@ -107,12 +88,15 @@ class NodeSource:
         return self.storage.log.size_bytes
 
     async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
-        """Take a snapshot and open it; it stays readable when the node removes it."""
+        """Open a new snapshot of all that is applied; it stays readable after its removal."""
         await self.snapshotter.take()
         return await self.write_path.between_batches(self._open_snapshot)
 
     async def read(self, first_index: int, last_index: int) -> list[Batch] | None:
-        """Read between two batches, so a write waits for one chunk at most."""
+        """Return about a chunk of these entries; None if the log has lost the first.
+
+        It reads between two batches, so a write waits for one chunk at most.
+        """
         return await self.write_path.between_batches(lambda: self._read(first_index, last_index))
 
     def _open_snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
