@@ -33,10 +33,6 @@ class Latencies:
             step *= 10
         self._counts[value // step * step] += count
 
-    def merge(self, other: Latencies) -> None:
-        """Add the counts of another histogram."""
-        self._counts.update(other._counts)
-
     def summary(self) -> Summary:
         """Return the percentiles; all 0 without any latency."""
         total = self._counts.total()

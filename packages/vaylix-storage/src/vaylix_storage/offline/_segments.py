@@ -24,7 +24,7 @@ from vaylix_storage.errors import (
 from vaylix_storage.format._segment_format import parse_body
 from vaylix_storage.format._segment_parts import BodyKind, FormatError, Predecessor
 from vaylix_storage.log._catalog import NameKind, SegmentInfo, parse_segment_name
-from vaylix_storage.log._recovery import RecoveryOutcome, classify_end, read_segment_header
+from vaylix_storage.log._recovery import classify_end, read_segment_header
 from vaylix_storage.log._segment import FramePosition, FrameReader
 
 if TYPE_CHECKING:
@@ -56,7 +56,6 @@ class Segments(msgspec.Struct):
 
     chain: list[SegmentInfo]
     counted: dict[int, Predecessor]
-    superseded: list[SegmentInfo]
     errors: list[StorageError]
 
 
@@ -96,18 +95,14 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
         counted[predecessor.number] = predecessor
         number = predecessor.number
     chain.reverse()
-    numbers = {info.header.number for info in chain}
-    others = [info for number, info in sorted(infos.items()) if number not in numbers]
-    return Segments(chain, counted, others, errors)
+    return Segments(chain, counted, errors)
 
 
 class SegmentScanner:
     """The frames of one segment, in order, as far as they are good.
 
     While `frames` is iterated, `good_end` is where the last good frame ends, `next_index` what the
-    entry after it would have, and `hard_state` the last one seen. When it has ended without an
-    error, `outcome` says how the newest segment ends, and `left_out_bytes` what recovery would
-    leave out after `good_end`.
+    entry after it would have, and `hard_state` the last one seen.
     """
 
     def __init__(self, info: SegmentInfo, counted: Predecessor | None) -> None:
@@ -117,8 +112,6 @@ class SegmentScanner:
         self.next_index = info.first_index
         self.hard_state: HardState | None = None
         self.is_closed = False
-        self.outcome: RecoveryOutcome | None = None
-        self.left_out_bytes = 0
         self.file_bytes = 0
         self._last_term = 0
 
@@ -173,9 +166,8 @@ class SegmentScanner:
     def _check_end(self, file: File, reader: FrameReader) -> None:
         info, position = self.info, reader.position
         if self._counted is None:
-            self.outcome, self.left_out_bytes = classify_end(
-                file, info, reader, self.file_bytes, is_closed=self.is_closed
-            )
+            # Raises if the end is damage, and not a torn write.
+            classify_end(file, info, reader, self.file_bytes, is_closed=self.is_closed)
             if not self.is_begun:
                 reason = "the frame with the hard state that every segment begins with is missing"
                 raise _corrupt(info.path, position.offset, reason)

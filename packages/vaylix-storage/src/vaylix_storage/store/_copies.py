@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
+from vaylix_storage.directory._builder import KEYSPACE_SECTION
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
 from vaylix_storage.store._arguments import check_backup_path
 from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import (
-    KEYSPACE_SECTION,
     STORE_SECTION,
     marker_of,
 )

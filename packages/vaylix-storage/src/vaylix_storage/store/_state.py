@@ -29,19 +29,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.snapshot._snapshot import SnapshotReader
 
-__all__ = [
-    "KEYSPACE_SECTION",
-    "MARKER",
-    "MARKER_KIND",
-    "MARKER_WITHOUT_REVISIONS",
-    "STORE_SECTION",
-    "encode_for_log",
-    "load",
-    "marker_of",
-    "reclaim_for",
-    "recovery_epilogue",
-    "replay",
-]
 
 # A kind of batch that servers do not have; the payload gives the state machine version.
 MARKER_KIND: Final = 64
