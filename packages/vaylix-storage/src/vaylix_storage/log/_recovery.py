@@ -46,10 +46,10 @@ import msgspec
 from vaylix_storage._vfs import files_are_equal, read_file
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
-    RESTORE_REMEDY,
     CorruptionError,
     ForeignFormatError,
     KeyringError,
+    damage_at,
 )
 from vaylix_storage.format._batch import HardState
 from vaylix_storage.format._segment_format import (
@@ -155,17 +155,17 @@ class _Replay:
         try:
             body = parse_body(frame.body)
         except FormatError as error:
-            raise _corrupt(info.path, frame.position.offset, str(error)) from error
+            raise damage_at(info.path, frame.position.offset, str(error)) from error
         batches = body.batches
         for batch in batches:
             first_index, term = batch.first_index, batch.term
             if first_index != self.next_index or not batch.count:
                 reason = f"entry {first_index} follows entry {self.next_index - 1}"
-                raise _corrupt(info.path, frame.position.offset, reason)
+                raise damage_at(info.path, frame.position.offset, reason)
             if term != self._last_term:
                 if term < self._last_term:
                     reason = f"term {term} follows term {self._last_term}"
-                    raise _corrupt(info.path, frame.position.offset, reason)
+                    raise damage_at(info.path, frame.position.offset, reason)
                 self.terms.note(first_index, term)
                 self._last_term = term
             self.next_index = first_index + batch.count
@@ -280,7 +280,7 @@ def _begin(segments: list[SegmentInfo], base: LogBase | None) -> _Replay:
         reason = f"entries {base_index + 1} to {first_index - 1} are missing"
         if base is not None:
             reason = f"{reason}: the snapshot ends with entry {base_index}"
-        raise _corrupt(segments[0].path, 24, reason)
+        raise damage_at(segments[0].path, 24, reason)
     begins_at_base = first_index == base_index + 1
     terms = terms_after(base_index, base_term) if begins_at_base else TermRuns()
     return _Replay(first_index, terms, KeptBatches(base_index, KEPT_BYTES_MAX))
@@ -304,8 +304,8 @@ def _compare(recovered: RecoveredLog, first_index: int, base: LogBase, directory
     if not base.installed:
         newest, end = recovered.newest, recovered.whole_end
         if newest is None or end is None:
-            raise _corrupt(directory, 0, reason)
-        raise _corrupt(newest.path, end.offset, reason)
+            raise damage_at(directory, 0, reason)
+        raise damage_at(newest.path, end.offset, reason)
     recovered.superseded.extend(info.path for info in recovered.segments)
     recovered.segments = []
     recovered.terms = terms_after(base.index, base.term)
@@ -314,10 +314,6 @@ def _compare(recovered: RecoveredLog, first_index: int, base: LogBase, directory
     recovered.next_index = base.index + 1
     recovered.kept = KeptBatches(base.index, 0)
     recovered.is_reset = True
-
-
-def _corrupt(path: Path, offset: int, reason: str) -> CorruptionError:
-    return CorruptionError(reason, path=path, offset=offset, remedy=RESTORE_REMEDY)
 
 
 def read_segment_header(
@@ -335,13 +331,13 @@ def read_segment_header(
             str(error), path=path, remedy="start the release that wrote it"
         ) from error
     except FormatError as error:
-        raise _corrupt(path, 0, str(error)) from error
+        raise damage_at(path, 0, str(error)) from error
     try:
         cipher = SegmentCipher(keyring.key(header.key_id), header.salt)
     except KeyringError as error:
         raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
     if cipher.header_tag(data) != tag:
-        raise _corrupt(path, 0, "the header of the segment was altered")
+        raise damage_at(path, 0, "the header of the segment was altered")
     if header.timeline != timeline:
         raise ForeignFormatError(
             f"the segment belongs to another timeline ({header.timeline.hex()})",
@@ -349,7 +345,7 @@ def read_segment_header(
             remedy=FOREIGN_FILE_REMEDY,
         )
     if header.first_index != first_index:
-        raise _corrupt(path, 24, f"the segment begins with entry {header.first_index}")
+        raise damage_at(path, 24, f"the segment begins with entry {header.first_index}")
     return SegmentInfo(path, header, cipher, FramePosition(HEADER_BYTES, 1, tag))
 
 
@@ -362,7 +358,7 @@ def _without_twins(infos: list[SegmentInfo], vfs: Vfs) -> list[SegmentInfo]:
     for info in sorted(infos, key=_name_order):
         twin = found.get(info.header.number)
         if twin is not None and not files_are_equal(vfs, info.path, twin.path):
-            raise _corrupt(info.path, 16, f"{twin.path.name} has the same number")
+            raise damage_at(info.path, 16, f"{twin.path.name} has the same number")
         found[info.header.number] = info
     return list(found.values())
 
@@ -387,7 +383,7 @@ def _link(infos: list[SegmentInfo], base: LogBase | None, history_end: int) -> l
             break
         if previous is None:
             reason = f"segment number {predecessor.number}, which comes before, is missing"
-            raise _corrupt(chain[-1].path, 96, reason)
+            raise damage_at(chain[-1].path, 96, reason)
         chain.append(previous)
     chain.reverse()
     return chain
@@ -404,7 +400,7 @@ def _may_be_the_oldest(
 def _check_first_index(info: SegmentInfo, replay: _Replay) -> None:
     if info.last_index + 1 != replay.next_index:
         reason = f"entry {info.first_index} follows entry {replay.next_index - 1}"
-        raise _corrupt(info.path, 24, reason)
+        raise damage_at(info.path, 24, reason)
 
 
 def _follow_sealed(info: SegmentInfo, successor: SegmentInfo, vfs: Vfs, replay: _Replay) -> None:
@@ -418,7 +414,7 @@ def _follow_sealed(info: SegmentInfo, successor: SegmentInfo, vfs: Vfs, replay: 
     position = reader.position
     if position.offset != predecessor.counted_bytes or position.previous_tag != predecessor.tag:
         reason = reader.damage or "the segment does not end where its successor says"
-        raise _corrupt(info.path, position.offset, reason)
+        raise damage_at(info.path, position.offset, reason)
 
 
 def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: RecoveredLog) -> None:
@@ -442,7 +438,7 @@ def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: Reco
     if not is_begun:
         # It was on the disk before the segment got its name, with all that was carried over.
         reason = "the frame with the hard state that every segment begins with is missing"
-        raise _corrupt(info.path, reader.position.offset, reason)
+        raise damage_at(info.path, reader.position.offset, reason)
 
 
 def _cut_unsynced(info: SegmentInfo, file: File, synced_bytes: int) -> None:
@@ -464,21 +460,21 @@ def classify_end(
     parsed_name = parse_segment_name(info.path.name)
     assert parsed_name is not None
     if parsed_name[1] is NameKind.SEALED:
-        raise _corrupt(info.path, offset, "the segment that followed this one is missing")
+        raise damage_at(info.path, offset, "the segment that followed this one is missing")
     blank = reader.damage is None and is_blank(file, offset, size)
     if is_closed:
         if blank:
             return RecoveryOutcome.CLEAN_END, 0
-        raise _corrupt(info.path, offset, "bytes follow the closing frame of a clean stop")
+        raise damage_at(info.path, offset, "bytes follow the closing frame of a clean stop")
     if parsed_name[1] is NameKind.CLOSED:
         reason = reader.damage or "the closing frame of a clean stop is missing"
-        raise _corrupt(info.path, offset, reason)
+        raise damage_at(info.path, offset, reason)
     if blank:
         return RecoveryOutcome.UNCLEAN_END, 0
     if not is_torn(file, info.cipher, offset, size):
-        raise _corrupt(info.path, offset, reader.damage or "a frame is damaged")
+        raise damage_at(info.path, offset, reader.damage or "a frame is damaged")
     evidence = find_evidence(file, info.cipher, offset, size)
     if evidence is not None:
         reason = f"a frame is blank that the frame at byte {evidence} says was synced"
-        raise _corrupt(info.path, offset, reason)
+        raise damage_at(info.path, offset, reason)
     return RecoveryOutcome.TORN_TAIL, written_end(file, offset, size) - offset

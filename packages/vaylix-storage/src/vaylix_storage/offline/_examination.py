@@ -32,6 +32,7 @@ from vaylix_storage.errors import (
     FileSystemError,
     KeyringError,
     StorageError,
+    damage_at,
 )
 from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
 from vaylix_storage.format._segment_parts import FormatError, Predecessor
@@ -143,11 +144,11 @@ def check_snapshot(
         if reader.size_bytes != entry.size_bytes:
             offset = min(reader.size_bytes, entry.size_bytes)
             reason = f"the snapshot has {reader.size_bytes} bytes, not {entry.size_bytes}"
-            raise CorruptionError(reason, path=path, offset=offset, remedy=RESTORE_REMEDY)
+            raise damage_at(path, offset, reason)
         deque(reader.chunks(), maxlen=0)
         if reader.meta != entry.meta:
             reason = "the snapshot is not the one that the manifest describes"
-            raise CorruptionError(reason, path=path, offset=0, remedy=RESTORE_REMEDY)
+            raise damage_at(path, 0, reason)
         return {part.name: part.item_count for part in reader.sections}
 
 

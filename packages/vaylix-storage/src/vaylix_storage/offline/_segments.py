@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_storage.errors import (
-    RESTORE_REMEDY,
     CorruptionError,
     ForeignFormatError,
     KeyringError,
     StorageError,
+    damage_at,
 )
 from vaylix_storage.format._segment_format import parse_body
 from vaylix_storage.format._segment_parts import BodyKind, FormatError, Predecessor
@@ -80,7 +80,7 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
         except OSError as error:
             if not is_unreadable(error):
                 raise
-            errors.append(_corrupt(path, 0, f"it cannot be read: {error}"))
+            errors.append(damage_at(path, 0, f"it cannot be read: {error}"))
         else:
             infos[info.header.number] = info
     chain: list[SegmentInfo] = []
@@ -133,7 +133,7 @@ class SegmentScanner:
                 if not is_unreadable(error):
                     raise
                 reason = f"it cannot be read: {error}"
-                raise _corrupt(self.info.path, self.good_end.offset, reason) from error
+                raise damage_at(self.info.path, self.good_end.offset, reason) from error
 
     def _follow(self, reader: FrameReader) -> Iterator[tuple[Frame, Body]]:
         info = self.info
@@ -141,7 +141,7 @@ class SegmentScanner:
             try:
                 body = parse_body(frame.body)
             except FormatError as error:
-                raise _corrupt(info.path, frame.position.offset, str(error)) from error
+                raise damage_at(info.path, frame.position.offset, str(error)) from error
             self._check_order(frame, body)
             info.extend(frame.position, frame.end, body.batches)
             self.good_end = frame.end
@@ -156,10 +156,10 @@ class SegmentScanner:
         for batch in body.batches:
             if batch.first_index != next_index or not batch.count:
                 reason = f"entry {batch.first_index} follows entry {next_index - 1}"
-                raise _corrupt(self.info.path, frame.position.offset, reason)
+                raise damage_at(self.info.path, frame.position.offset, reason)
             if batch.term < last_term:
                 reason = f"term {batch.term} follows term {last_term}"
-                raise _corrupt(self.info.path, frame.position.offset, reason)
+                raise damage_at(self.info.path, frame.position.offset, reason)
             next_index, last_term = batch.last_index + 1, batch.term
         self.next_index, self._last_term = next_index, last_term
 
@@ -170,14 +170,10 @@ class SegmentScanner:
             classify_end(file, info, reader, self.file_bytes, is_closed=self.is_closed)
             if not self.is_begun:
                 reason = "the frame with the hard state that every segment begins with is missing"
-                raise _corrupt(info.path, position.offset, reason)
+                raise damage_at(info.path, position.offset, reason)
         elif (position.offset, position.previous_tag) != (
             self._counted.counted_bytes,
             self._counted.tag,
         ):
             reason = reader.damage or "the segment does not end where its successor says"
-            raise _corrupt(info.path, position.offset, reason)
-
-
-def _corrupt(path: Path, offset: int, reason: str) -> CorruptionError:
-    return CorruptionError(reason, path=path, offset=offset, remedy=RESTORE_REMEDY)
+            raise damage_at(info.path, position.offset, reason)

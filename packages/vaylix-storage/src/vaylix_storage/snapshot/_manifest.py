@@ -27,11 +27,10 @@ from vaylix_storage._vfs import Vfs, read_file, replace_file_durably
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
-    RESTORE_REMEDY,
-    CorruptionError,
     FileSystemError,
     ForeignFormatError,
     KeyringError,
+    damage_at,
 )
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 
@@ -125,7 +124,7 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
         raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
     end = len(content) - _CRC.size - _MAC_BYTES
     if not hmac.compare_digest(_mac(content[:end], mac_key), content[end : end + _MAC_BYTES]):
-        raise _corrupt(path, end, "the manifest was altered, or its key is another one")
+        raise damage_at(path, end, "the manifest was altered, or its key is another one")
     if body.timeline != timeline:
         raise ForeignFormatError(
             f"the manifest belongs to another timeline ({body.timeline.hex()})",
@@ -134,7 +133,7 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
         )
     snapshots = tuple(_entry(row) for row in body.rows)
     if not _is_ordered(snapshots):
-        raise _corrupt(path, _START.size, "the snapshots in the manifest are out of order")
+        raise damage_at(path, _START.size, "the snapshots in the manifest are out of order")
     return Manifest(timeline, snapshots)
 
 
@@ -225,22 +224,18 @@ def _mac(content: bytes, storage_key: bytes) -> bytes:
     return hmac.digest(mac_key, content, hashlib.sha256)
 
 
-def _corrupt(path: Path, offset: int, reason: str) -> CorruptionError:
-    return CorruptionError(reason, path=path, offset=offset, remedy=RESTORE_REMEDY)
-
-
 def _decode(content: bytes, path: Path) -> _Body:
     """Return the body of a manifest, not authenticated yet."""
     if len(content) < _SMALLEST:
-        raise _corrupt(path, 0, "the manifest is too short")
+        raise damage_at(path, 0, "the manifest is too short")
     if zlib.crc32(content[: -_CRC.size]) != _CRC.unpack_from(content, len(content) - 4)[0]:
-        raise _corrupt(path, 0, "the manifest is damaged")
+        raise damage_at(path, 0, "the manifest is damaged")
     magic, body_bytes = _START.unpack_from(content)
     if magic != _MAGIC:
         raise ForeignFormatError("this is not a manifest of storage format 4", path=path)
     if body_bytes != len(content) - _SMALLEST:
-        raise _corrupt(path, 8, "the manifest is malformed")
+        raise damage_at(path, 8, "the manifest is malformed")
     try:
         return _DECODE_BODY(content[_START.size : _START.size + body_bytes])
     except msgspec.MsgspecError as error:
-        raise _corrupt(path, _START.size, f"the manifest is malformed: {error}") from error
+        raise damage_at(path, _START.size, f"the manifest is malformed: {error}") from error
