@@ -1,4 +1,4 @@
-"""The printed steps from a cluster or a server to a data engine keep keys, hashes and users."""
+"""The documented steps from a cluster or a server to a data engine keep keys, hashes and users."""
 
 import asyncio
 import re
@@ -24,7 +24,8 @@ from vaylix_server.testing import free_ports
 pytestmark = pytest.mark.long
 
 SHELL = Path(sys.executable).with_name("vaylix-client")
-PAGE = Path(__file__).resolve().parents[2] / "docs/guide/scaling.md"
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = ROOT / "docs/guide/scaling.md"
 ENGINE = {"data_engine": "in-memory", "data_engine_url": "-"}
 PASSWORD, ANN = "the-administrator-1", {"user": "ann", "password": "correct-horse-1"}
 FIELDS = hashes.encode_hash({b"field": b"value"})
@@ -44,6 +45,8 @@ class Operator:
             await self.node.stop()
             if rest.startswith("--data-engine"):
                 await self._start(ENGINE | {"share_users": "--share-users" in rest})
+            elif rest.startswith("--data-dir"):
+                await self._start({})
             else:
                 words = rest.replace("DIR", str(self.node.settings.data_dir)).split()
                 result = await asyncio.to_thread(CliRunner().invoke, root_command(), words)
@@ -59,6 +62,14 @@ class Operator:
         settings = Settings(port=port, data_dir=directory, password=PASSWORD)
         self.node = LocalNode(replace(settings, **engine), [self._engine])
         await self.node.start()
+
+
+def section_of(page, title):
+    return page.read_text(encoding="utf-8").partition(f"# {title}")[2].partition("\n#")[0]
+
+
+def numbered_steps(section):
+    return re.search(r"(?ms)^1\. .*?\n\n", section)[0]
 
 
 async def fill(node):
@@ -91,7 +102,7 @@ async def check_further_server(directory, engine, revision):
 
 
 @pytest.mark.parametrize("has_restore", [True, False])
-async def test_the_refusal_of_a_member_has_the_steps_to_an_engine(
+async def test_the_refusal_of_a_member_names_the_steps_to_an_engine(
     tmp_path, monkeypatch, has_restore
 ):
     monkeypatch.chdir(tmp_path)
@@ -102,15 +113,18 @@ async def test_the_refusal_of_a_member_has_the_steps_to_an_engine(
         revision = await fill(leader)
         with pytest.raises(SettingsError) as refusal:
             await LocalNode(replace(leader.settings, **ENGINE), [engine]).start()
-        steps = re.sub(
-            r"`[^`]* NODE`",
-            lambda found: " ".join(found[0].replace("NODE", node.name) for node in others),
-            str(refusal.value),
-        )
+        title, page = re.search(r'"(.+)" in (docs/\S+\.md)', str(refusal.value)).groups()
+        section = section_of(ROOT / page, title)
+        assert "(cluster.md#back-to-standalone)" in section
+        first = section_of(PAGE.with_name("cluster.md"), "Back to standalone")
+        remove = re.search(r"(?m)^(cluster remove) ", first)[1]
+        lines = [f"vaylix-client {remove} {node.name}" for node in others]
+        lines += re.findall(r"(?m)^vaylix .*", first.replace("/var/lib/vaylix", "DIR"))
+        steps = " ".join(f"`{line}`" for line in lines) + numbered_steps(section)
         if not has_restore:
             # An import gets its revisions from the engine, and this one does not use its clock.
             revision = 0
-            variant = re.search(r"CockroachDB, use `(.*?)` and `(.*?)`", steps)
+            variant = re.search(r"use `(.*?)` in step 2, and `(.*?)` in step 4", section)
             steps = steps.replace("backup > dump.json", variant[1])
             steps = steps.replace("restore < dump.json", variant[2])
         operator = Operator(leader, engine)
@@ -123,14 +137,14 @@ async def test_the_refusal_of_a_member_has_the_steps_to_an_engine(
 
 async def test_the_guide_has_the_steps_from_a_server_to_an_engine(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    section = PAGE.read_text(encoding="utf-8").partition("### From one server")[2]
+    section = section_of(PAGE, "From one server")
     engine, (port,) = WholeEngine(), free_ports(1)
     node = LocalNode(Settings(port=port, data_dir=tmp_path / "data", password=PASSWORD), ())
     operator = Operator(node, engine)
     try:
         await node.start()
         revision = await fill(node)
-        await operator.follow(re.search(r"(?ms)^1\. .*?\n\n", section)[0])
+        await operator.follow(numbered_steps(section))
     finally:
         await operator.node.stop()
     await check_further_server(tmp_path / "further", engine, revision)

@@ -36,11 +36,9 @@ def rotation_remedy(error: Exception, log: Path, file: Path | None = None) -> st
         return None
     seen = f" (found {', '.join(copies)})" if copies else ""
     return (
-        f"another program, such as logrotate, has moved or emptied {file.name}{seen}; if none is "
-        "set up, find out who did. Turn that rotation off: the server rotates this log itself. "
-        f"Then put the newest copy that has records back as {file.name}, uncompressed and owned "
-        "by the server's user; it will be verified. Without a complete copy, "
-        f"{new_log_remedy(log)}"
+        f"another program, such as logrotate, has moved or emptied {file.name}{seen}; put the "
+        f"newest copy that has records back as {file.name}, as docs/reference/audit.md describes; "
+        f"without a complete copy, {new_log_remedy(log)}"
     )
 
 
