@@ -25,7 +25,7 @@ import msgspec
 from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import file_size, files_are_equal, read_file
 from vaylix_storage.directory._staging import copy_file
-from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError
+from vaylix_storage.errors import CorruptionError, ForeignFormatError, file_errors
 from vaylix_storage.format._segment_format import HEADER_BYTES, padding_of, parse_header
 from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
 from vaylix_storage.format._snapshot_format import SNAPSHOT_HEADER_BYTES, SnapshotHeader
@@ -135,10 +135,8 @@ def list_periods(archive: Path, vfs: Vfs) -> list[ArchivePeriod]:
 
 def period_directories(archive: Path, vfs: Vfs) -> list[tuple[Path, bytes, int | None]]:
     """Return path, timeline and end of each period, as `list_periods` orders them."""
-    try:
+    with file_errors("cannot read the archive", archive):
         names = vfs.list_subdirectories(archive) if vfs.exists(archive) else []
-    except OSError as error:
-        raise FileSystemError(f"cannot read the archive: {error}", path=archive) from error
     found = [
         (archive / name, bytes.fromhex(match[1]), int(match[2]) if match[2] else None)
         for name in names
@@ -198,7 +196,7 @@ def _list_period(path: Path, timeline: bytes, until_ms: int | None, vfs: Vfs) ->
 
 def _archive(source: Path, directory: Path, vfs: Vfs) -> Path:
     target = directory / source.name
-    try:
+    with file_errors("cannot be archived", source):
         vfs.make_directory(directory)
         if vfs.exists(target):
             if not files_are_equal(vfs, source, target):
@@ -212,8 +210,6 @@ def _archive(source: Path, directory: Path, vfs: Vfs) -> Path:
             vfs.sync_directory(directory)
             return target
         _copy(source, target, vfs)
-    except OSError as error:
-        raise FileSystemError(f"cannot be archived: {error}", path=source) from error
     return target
 
 
@@ -241,12 +237,10 @@ def _copy(source: Path, target: Path, vfs: Vfs) -> None:
 
 def files_in(directory: Path, vfs: Vfs) -> list[Path]:
     """Return the files in a directory, none when it does not exist; FileSystemError."""
-    try:
+    with file_errors("cannot be listed", directory):
         if not vfs.exists(directory):
             return []
         return [directory / name for name in vfs.list_directory(directory)]
-    except OSError as error:
-        raise FileSystemError(f"cannot be listed: {error}", path=directory) from error
 
 
 def read_segment_header(path: Path, vfs: Vfs) -> SegmentHeader:
@@ -269,17 +263,13 @@ def read_snapshot_header(path: Path, vfs: Vfs) -> SnapshotHeader:
 
 
 def _beginning(path: Path, size: int, vfs: Vfs) -> bytes:
-    try:
+    with file_errors("cannot be read", path):
         return read_file(vfs, path, size)
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def _size(path: Path, vfs: Vfs) -> int:
-    try:
+    with file_errors("cannot be read", path):
         return file_size(vfs, path)
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def _check_timeline(path: Path, found: bytes, timeline: bytes) -> None:

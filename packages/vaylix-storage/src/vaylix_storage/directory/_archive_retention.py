@@ -18,7 +18,7 @@ from vaylix_storage.directory._archive import (
     read_snapshot_header,
     sealed_segments,
 )
-from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
+from vaylix_storage.errors import CorruptionError, StorageError, file_errors
 from vaylix_storage.snapshot._manifest import parse_snapshot_name
 from vaylix_storage.snapshot._snapshot import SnapshotReader
 
@@ -89,7 +89,5 @@ def _is_intact(path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes) -> bool:
 
 def _remove(paths: list[Path], vfs: Vfs) -> None:
     for path in paths:
-        try:
+        with file_errors("cannot be removed", path):
             vfs.unlink(path)
-        except OSError as error:
-            raise FileSystemError(f"cannot be removed: {error}", path=path) from error

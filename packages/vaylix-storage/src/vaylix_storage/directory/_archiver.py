@@ -28,7 +28,7 @@ from vaylix_storage.directory._archive import (
     sealed_segments,
     set_aside_name,
 )
-from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
+from vaylix_storage.errors import CorruptionError, StorageError, file_errors
 from vaylix_storage.keys._keyring import read_keyring
 from vaylix_storage.snapshot._manifest import parse_snapshot_name, snapshot_name
 
@@ -135,7 +135,7 @@ class Archiver:
 
     def _prepare(self, archive: Path, *, creates: bool) -> None:
         vfs, current = self._vfs, archive / self._timeline.hex()
-        try:
+        with file_errors("cannot be archived to", current):
             if not vfs.exists(current):
                 if not creates:
                     # The volume of the archive may yet be mounted.
@@ -145,8 +145,6 @@ class Archiver:
             self._start = None
             if self._keyring is not None and (creates or vfs.exists(current)):
                 _copy_keyring(self._keyring, current, vfs)
-        except OSError as error:
-            raise FileSystemError(f"cannot be archived to: {error}", path=current) from error
 
     def _separate(self, current: Path, start: _Start) -> None:
         vfs, earlier = self._vfs, self._earlier_periods(current.parent)
@@ -163,10 +161,8 @@ class Archiver:
 
 
 def _exists(path: Path, vfs: Vfs) -> bool:
-    try:
+    with file_errors("cannot be read", path):
         return vfs.exists(path)
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
 
 
 def _segments_lead_to(start: _Start, current: Path, earlier: dict[Path, int], vfs: Vfs) -> bool:

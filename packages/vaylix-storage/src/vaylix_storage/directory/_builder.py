@@ -18,7 +18,7 @@ import msgspec
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, MANIFEST_NAME
 from vaylix_storage.directory._directory import DataDirectory, NodeIdentity
 from vaylix_storage.directory._staging import begin_building, finish_building
-from vaylix_storage.errors import CorruptionError, FileSystemError
+from vaylix_storage.errors import CorruptionError, FileSystemError, file_errors
 from vaylix_storage.format._batch import Batch, HardState
 from vaylix_storage.keys._keyring import Keyring
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
@@ -102,7 +102,7 @@ def build_directory(
     Raises subclasses of StorageError and leaves the unfinished directory: remove it with
     `remove_built`.
     """
-    try:
+    with file_errors("cannot build the directory", path):
         if vfs.exists(path / IDENTITY_NAME):
             raise FileSystemError(
                 "there is a data directory already", path=path, remedy="choose an empty directory"
@@ -119,8 +119,6 @@ def build_directory(
             last_index = _write_log(directory, keyring, vfs, history, random_bytes)
         if finish:
             finish_building(path, vfs)
-    except OSError as error:
-        raise FileSystemError(f"cannot build the directory: {error}", path=path) from error
     return BuiltDirectory(path, directory.identity, snapshot, last_index, digests)
 
 
@@ -137,37 +135,37 @@ def read_back(
     `on_chunk` gets section and chunk, `on_batch` each batch after the snapshot, in order. Returns
     the metadata of the snapshot, and the last index of the log. Raises subclasses of StorageError.
     """
-    try:
-        with closing(DataDirectory.open(path, vfs=vfs, is_being_built=True)) as directory:
-            keyring = Keyring.load(path / KEYRING_NAME, vfs=vfs, provider=provider)
-            entry = load_manifest(
-                path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=directory.timeline
-            ).current
-            if entry is None:
-                raise CorruptionError("the snapshot is missing", path=path, offset=0)
-            reader = SnapshotReader.open(
-                _snapshot_path(path, entry.meta),
-                vfs=vfs,
-                keyring=keyring,
-                timeline=directory.timeline,
-                end_tag=entry.end_tag,
-            )
-            with closing(reader):
-                for name, plain in reader.chunks():
-                    on_chunk(name, plain)
-            # Not as installed: a log that does not reach its base is a mistake here.
-            base = LogBase(entry.meta.index, entry.meta.term, installed=False)
-            log = _open_log(directory, keyring, vfs, base, os.urandom, must_exist=True)
-            try:
-                if on_batch is not None:
-                    for batch in log.read(entry.meta.index + 1):
-                        on_batch(batch)
-                log.close()
-            finally:
-                log.abandon()
-            return reader.meta, log.last_index
-    except OSError as error:
-        raise FileSystemError(f"cannot read back: {error}", path=path) from error
+    with (
+        file_errors("cannot read back", path),
+        closing(DataDirectory.open(path, vfs=vfs, is_being_built=True)) as directory,
+    ):
+        keyring = Keyring.load(path / KEYRING_NAME, vfs=vfs, provider=provider)
+        entry = load_manifest(
+            path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=directory.timeline
+        ).current
+        if entry is None:
+            raise CorruptionError("the snapshot is missing", path=path, offset=0)
+        reader = SnapshotReader.open(
+            _snapshot_path(path, entry.meta),
+            vfs=vfs,
+            keyring=keyring,
+            timeline=directory.timeline,
+            end_tag=entry.end_tag,
+        )
+        with closing(reader):
+            for name, plain in reader.chunks():
+                on_chunk(name, plain)
+        # Not as installed: a log that does not reach its base is a mistake here.
+        base = LogBase(entry.meta.index, entry.meta.term, installed=False)
+        log = _open_log(directory, keyring, vfs, base, os.urandom, must_exist=True)
+        try:
+            if on_batch is not None:
+                for batch in log.read(entry.meta.index + 1):
+                    on_batch(batch)
+            log.close()
+        finally:
+            log.abandon()
+        return reader.meta, log.last_index
 
 
 def _snapshot_path(path: Path, meta: SnapshotMeta) -> Path:

@@ -36,6 +36,7 @@ from vaylix_storage.errors import (
     ForeignFormatError,
     KeyringError,
     MigrationRequiredError,
+    file_errors,
 )
 from vaylix_storage.keys._keyring import KEYRING_MAGIC, Keyring
 from vaylix_storage.keys._keyring_changes import settle_keyring
@@ -185,11 +186,9 @@ class DataDirectory:
         is never replaced: that would hide the loss behind a fresh, useless one.
         """
         path = self.path / KEYRING_NAME
-        try:
+        with file_errors("cannot read the data directory", path):
             is_new = not self._vfs.exists(path)
             has_data = is_new and (self.log_has_begun or _has_segments(self.wal_path, self._vfs))
-        except OSError as error:
-            raise FileSystemError(f"cannot read the data directory: {error}", path=path) from error
         if has_data:
             raise KeyringError(
                 "the keyring is missing, but the directory holds encrypted data",
@@ -222,11 +221,9 @@ class DataDirectory:
     def mark_log_begun(self) -> None:
         """Note that there is a log now; call it once `Log.open` has returned."""
         path = self.path / LOG_BEGUN_NAME
-        try:
+        with file_errors("cannot write", path):
             if not self._vfs.exists(path):
                 create_file_durably(self._vfs, path, b"the log in wal/ has begun\n")
-        except OSError as error:
-            raise FileSystemError(f"cannot write: {error}", path=path) from error
 
     def close(self) -> None:
         """Release the lock."""
@@ -348,7 +345,7 @@ def _load_or_create_identity(
     path: Path, vfs: Vfs, random_bytes: Callable[[int], bytes]
 ) -> NodeIdentity:
     file_path = path / IDENTITY_NAME
-    try:
+    with file_errors("cannot read or write", file_path):
         if vfs.exists(file_path):
             # A start that was killed may have left names here that are not on the disk yet.
             vfs.sync_directory(path)
@@ -364,8 +361,6 @@ def _load_or_create_identity(
         )
         content = msgspec.json.format(msgspec.json.encode(file)) + b"\n"
         create_file_durably(vfs, file_path, content)
-    except OSError as error:
-        raise FileSystemError(f"cannot read or write: {error}", path=file_path) from error
     return identity
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_storage._vfs import read_file
-from vaylix_storage.errors import FileSystemError
+from vaylix_storage.errors import file_errors
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,7 +15,5 @@ if TYPE_CHECKING:
 
 def read_whole(path: Path, vfs: Vfs) -> bytes:
     """Return the content of a file."""
-    try:
+    with file_errors("cannot read", path):
         return read_file(vfs, path)
-    except OSError as error:
-        raise FileSystemError(f"cannot read: {error}", path=path) from error

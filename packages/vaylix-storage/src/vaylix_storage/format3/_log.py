@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_storage.errors import (
     CorruptionError,
-    FileSystemError,
     LogDamageError,
     LostKeyringError,
+    file_errors,
 )
 from vaylix_storage.format3._entries import Entry, decode_entry
 from vaylix_storage.format3._envelope import ENVELOPE_HEADER_BYTES, ENVELOPE_MAGIC, envelope_size
@@ -81,10 +81,8 @@ def lost_keyring(path: Path, what: str) -> LostKeyringError:
 def list_segments(directory: Path, vfs: Vfs, warn: Callable[[str], None]) -> list[Segment]:
     """Return the segments in their order, the active one last; raises LogDamageError."""
     segments: list[Segment] = []
-    try:
+    with file_errors("cannot list", directory):
         names = vfs.list_directory(directory) if vfs.exists(directory) else []
-    except OSError as error:
-        raise FileSystemError(f"cannot list: {error}", path=directory) from error
     for name in names:
         path = directory / name
         if match := _ACTIVE_NAME.fullmatch(name):
@@ -161,17 +159,14 @@ class _SegmentReader:
         self.offset = 0
 
     def records(self, *, may_be_torn: bool) -> Iterator[Record]:
-        try:
-            with closing(self._vfs.open(self._path)) as file:
-                size = file.size()
-                while self.offset < size:
-                    body = self._body(file, size - self.offset, may_be_torn=may_be_torn)
-                    if body is None:
-                        return
-                    yield Record(self._decode(body), self._path, self.offset)
-                    self.offset += _PREFIX_BYTES + len(body)
-        except OSError as error:
-            raise FileSystemError(f"cannot read: {error}", path=self._path) from error
+        with file_errors("cannot read", self._path), closing(self._vfs.open(self._path)) as file:
+            size = file.size()
+            while self.offset < size:
+                body = self._body(file, size - self.offset, may_be_torn=may_be_torn)
+                if body is None:
+                    return
+                yield Record(self._decode(body), self._path, self.offset)
+                self.offset += _PREFIX_BYTES + len(body)
 
     def _body(self, file: File, left: int, *, may_be_torn: bool) -> bytes | None:
         """Return the body of the next record, or None if it was never wholly written."""

@@ -14,6 +14,7 @@ from vaylix_storage.errors import (
     ForeignFormatError,
     LogDamageError,
     StorageError,
+    file_errors,
 )
 from vaylix_storage.format3._auth import Format3Auth, load_auth
 from vaylix_storage.format3._envelope import Envelopes
@@ -87,7 +88,7 @@ def read_directory(
         warnings.append(text)
         warn(text)
 
-    try:
+    with file_errors("cannot read", path):
         _check_format(path, vfs)
         envelopes = None
         if vfs.exists(path / _KEYRING_NAME):
@@ -102,8 +103,6 @@ def read_directory(
             replay.apply(record)
         log.check_end(note)
         _check_manifest(manifest, log.last_sequence, path)
-    except OSError as error:
-        raise FileSystemError(f"cannot read: {error}", path=path) from error
     return Format3Contents(
         entries=replay.entries,
         last_sequence=log.last_sequence,

@@ -49,7 +49,13 @@ from vaylix_storage.directory._staging import (
     remove_built,
     sibling,
 )
-from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError, StorageError
+from vaylix_storage.errors import (
+    CorruptionError,
+    FileSystemError,
+    ForeignFormatError,
+    StorageError,
+    file_errors,
+)
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.format3._comparing import ReadBack, keyspace_of
 from vaylix_storage.format3._copied_files import (
@@ -147,7 +153,7 @@ def migrate(
     directory, and FileSystemError when space is short or a name is taken. After any error, and
     after an interruption, nothing is lost, and a second call does the rest.
     """
-    try:
+    with file_errors("cannot migrate", path, remedy="fix the cause, then start it again"):
         migration = _Migration(path, vfs, hooks or MigrationHooks())
         state = migration.find_state()
         if state is _State.CURRENT:
@@ -160,10 +166,6 @@ def migrate(
             return migration.run(provider_factory, sections, now_ms, random_bytes)
         finally:
             migration.unlock(lock)
-    except OSError as error:
-        raise FileSystemError(
-            f"cannot migrate: {error}", path=path, remedy="fix the cause, then start it again"
-        ) from error
 
 
 class _State(Enum):

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._text import as_utf8
 from vaylix_storage._vfs import NotRegularFileError, Vfs, create_file_durably, replace_file_durably
-from vaylix_storage.errors import FileSystemError, KeyringError
+from vaylix_storage.errors import FileSystemError, KeyringError, file_errors
 from vaylix_storage.format._segment_format import KEY_BYTES
 
 if TYPE_CHECKING:
@@ -72,7 +72,11 @@ class FileKeyProvider:
 
     def prepare(self) -> None:
         """Create the key file unless it exists; FileSystemError for an invalid location."""
-        try:
+        with file_errors(
+            "cannot create the key file",
+            self._path,
+            remedy="see that its directory exists and can be written to, or name another file",
+        ):
             self._check_location()
             if self._vfs.exists(self._path):
                 self._key()
@@ -81,12 +85,6 @@ class FileKeyProvider:
             else:
                 key = self._random_bytes(KEY_BYTES)
                 create_file_durably(self._vfs, self._path, key.hex().encode() + b"\n")
-        except OSError as error:
-            raise FileSystemError(
-                f"cannot create the key file: {error}",
-                path=self._path,
-                remedy="see that its directory exists and can be written to, or name another file",
-            ) from error
         self._key()
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
@@ -104,11 +102,9 @@ class FileKeyProvider:
     def settle(self) -> None:
         """Write the key file again, so that the key that can be read is also on the disk."""
         content = self._key().hex().encode() + b"\n"
-        try:
+        with file_errors("cannot write the key file", self._path):
             # A symbolic link stays one: the key must not move to another volume.
             replace_file_durably(self._vfs, self._vfs.resolve(self._path), content)
-        except OSError as error:
-            raise FileSystemError(f"cannot write the key file: {error}", path=self._path) from error
 
     def _check_location(self) -> None:
         """Refuse a path where the next start would mistake the file for a segment or a snapshot."""
@@ -156,10 +152,8 @@ class NextFileKeyProvider(FileKeyProvider):
         """Create the new key unless an interrupted rewrap has left one."""
         if not self.exists and self._vfs.exists(self._path):
             # Another name of the current key: an earlier rename that a power cut half undid.
-            try:
+            with file_errors("cannot be removed", self._path):
                 self._vfs.unlink(self._path)
-            except OSError as error:
-                raise FileSystemError(f"cannot be removed: {error}", path=self._path) from error
         super().prepare()
 
     def in_place(self) -> FileKeyProvider:
@@ -168,13 +162,9 @@ class NextFileKeyProvider(FileKeyProvider):
 
     def take_place(self) -> None:
         """Replace the key file, atomically and durably."""
-        try:
+        with file_errors("cannot replace the key file", self._current):
             self._vfs.rename(self._path, self._current)
             self._vfs.sync_directory(self._current.parent)
-        except OSError as error:
-            raise FileSystemError(
-                f"cannot replace the key file: {error}", path=self._current
-            ) from error
 
 
 def read_key_file(path: Path, vfs: Vfs) -> bytes:

@@ -30,6 +30,7 @@ from vaylix_storage.errors import (
     FileSystemError,
     ForeignFormatError,
     KeyringError,
+    file_errors,
 )
 from vaylix_storage.format._segment_format import KEY_BYTES
 from vaylix_storage.keys._key_providers import KeyProvider
@@ -142,10 +143,8 @@ class Keyring:
         key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
         entry = wrap_key(key_id, key, created_at_ms, provider)
         content = encode_keyring(KeyringBody(key_id, (entry,)), key)
-        try:
+        with file_errors("cannot write the keyring", path):
             create_file_durably(vfs, path, content)
-        except OSError as error:
-            raise FileSystemError(f"cannot write the keyring: {error}", path=path) from error
         return cls(key_id, {key_id: key}, (entry,))
 
     @classmethod

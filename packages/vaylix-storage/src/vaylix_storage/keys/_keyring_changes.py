@@ -25,7 +25,7 @@ import os
 from typing import TYPE_CHECKING
 
 from vaylix_storage._vfs import Vfs, replace_file_durably
-from vaylix_storage.errors import FileSystemError, KeyringError
+from vaylix_storage.errors import KeyringError, file_errors
 from vaylix_storage.format._segment_format import KEY_BYTES
 from vaylix_storage.keys._key_providers import FileKeyProvider, NextFileKeyProvider
 from vaylix_storage.keys._keyring import (
@@ -77,14 +77,12 @@ class _KeyringFile:
         self._replace(self.content)
 
     def _replace(self, content: bytes) -> None:
-        try:
+        with file_errors(
+            "cannot write the keyring",
+            self.path,
+            remedy="nothing is lost: both the old and the new keyring work; do it again",
+        ):
             replace_file_durably(self._vfs, self.path, content)
-        except OSError as error:
-            raise FileSystemError(
-                f"cannot write the keyring: {error}",
-                path=self.path,
-                remedy="nothing is lost: both the old and the new keyring work; do it again",
-            ) from error
 
 
 def settle_keyring(path: Path, *, vfs: Vfs) -> None:

@@ -10,7 +10,7 @@ a backup, not a second node. An empty volume cannot be renamed, so there it is b
 
 from __future__ import annotations
 
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -28,7 +28,7 @@ from vaylix_storage.directory._staging import (
     remove_built,
     sibling,
 )
-from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
+from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, file_errors
 from vaylix_storage.offline._consistent_view import SMALL_NAMES, ConsistentViewVfs, Part
 from vaylix_storage.offline._examination import missing_snapshot
 from vaylix_storage.offline._layout import load_identity, load_keyring
@@ -38,7 +38,8 @@ from vaylix_storage.offline.verify import State, Verification, check_is_director
 from vaylix_storage.snapshot._manifest import load_manifest, snapshot_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
@@ -82,7 +83,7 @@ def copy_directory(
     Raises CorruptionError for a source that is damaged, FileSystemError, and what
     `verify_directory` raises; then there is no target. After a crash it can be done again.
     """
-    try:
+    with file_errors("cannot be copied", source):
         check_is_directory(source, ReadOnlyVfs(vfs))
         with _writing(target):
             staging = _prepare_staging(source, target, vfs)
@@ -101,22 +102,13 @@ def copy_directory(
                 vfs.rename(staging, resolved)
                 vfs.sync_directory(resolved.parent)
             finish_building(resolved, vfs)
-    except OSError as error:
-        raise FileSystemError(f"cannot be copied: {error}", path=source) from error
     return result
 
 
-@contextmanager
-def _writing(target: Path) -> Iterator[None]:
+def _writing(target: Path) -> AbstractContextManager[None]:
     """Attribute errors to the target, not the source: a full disk, missing rights."""
-    try:
-        yield
-    except OSError as error:
-        raise FileSystemError(
-            f"the copy cannot be written: {error}",
-            path=target,
-            remedy="free some space there, or name another directory with --target-dir",
-        ) from error
+    remedy = "free some space there, or name another directory with --target-dir"
+    return file_errors("the copy cannot be written", target, remedy=remedy)
 
 
 def _prepare_staging(source: Path, target: Path, vfs: Vfs) -> Path:
@@ -254,10 +246,8 @@ def _write(
 
 
 def _read(part: Part, source: Path, offset: int) -> bytes:
-    try:
+    with file_errors("cannot be read", source / part.path):
         return part.file.read_at(offset, min(_COPY_BYTES, part.size - offset))
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=source / part.path) from error
 
 
 def _damaged(verification: Verification, target: Path, source: Path) -> CorruptionError:

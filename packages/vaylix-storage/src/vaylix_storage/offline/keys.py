@@ -15,7 +15,7 @@ from vaylix_storage._names import KEYRING_NAME
 from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._keys_in_use import key_ids_in_use, key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
-from vaylix_storage.errors import FileSystemError
+from vaylix_storage.errors import file_errors
 from vaylix_storage.keys._key_providers import NextFileKeyProvider
 from vaylix_storage.keys._keyring_changes import (
     drop_keys,
@@ -147,7 +147,7 @@ def _locked(
     archive: Path | None,
     change: Callable[[], tuple[str, ...]],
 ) -> KeyStatus:
-    try:
+    with file_errors("cannot change the keys", path, remedy="fix the cause, then start it again"):
         check_is_directory(path, vfs)
         lock = lock_directory(path / "LOCK", vfs)
         try:
@@ -157,12 +157,6 @@ def _locked(
             return msgspec.structs.replace(status, dropped=dropped)
         finally:
             lock.release()
-    except OSError as error:
-        raise FileSystemError(
-            f"cannot change the keys: {error}",
-            path=path,
-            remedy="fix the cause, then start it again",
-        ) from error
 
 
 def _status(path: Path, vfs: Vfs, provider: KeyProvider, archive: Path | None) -> KeyStatus:

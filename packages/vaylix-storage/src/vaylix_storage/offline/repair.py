@@ -35,7 +35,7 @@ from vaylix_storage._vfs import create_file_durably, replace_file_durably
 from vaylix_storage.directory._archive import sealed_segments
 from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._staging import copy_file, sibling
-from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError
+from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError, file_errors
 from vaylix_storage.format._segment_format import HEADER_BYTES
 from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, parse_segment_name
 from vaylix_storage.offline._examination import Examination, Problem
@@ -170,7 +170,11 @@ def repair_directory(
     Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
     raises; then nothing was changed. After a crash the same call does the rest.
     """
-    try:
+    with file_errors(
+        "cannot be repaired",
+        path,
+        remedy="fix the cause, then repair it again; copies of what was changed are beside",
+    ):
         check_is_directory(path, vfs)
         lock = lock_directory(path / "LOCK", vfs)
         try:
@@ -182,12 +186,6 @@ def repair_directory(
             return RepairResult(plan=plan, is_done=True, verification=repair.check())
         finally:
             lock.release()
-    except OSError as error:
-        raise FileSystemError(
-            f"cannot be repaired: {error}",
-            path=path,
-            remedy="fix the cause, then repair it again; copies of what was changed are beside",
-        ) from error
 
 
 class _Repair:

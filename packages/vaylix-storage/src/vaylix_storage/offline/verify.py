@@ -29,6 +29,7 @@ from vaylix_storage.errors import (
     FileSystemError,
     ForeignFormatError,
     MigrationRequiredError,
+    file_errors,
 )
 from vaylix_storage.log._catalog import parse_segment_name
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
@@ -149,14 +150,11 @@ def reading(path: Path, vfs: Vfs, remedy: str, *, live: bool = False) -> Iterato
     also of the block, becomes FileSystemError.
     """
     read_only = ReadOnlyVfs(vfs)
-    try:
+    with file_errors("cannot be read", path), ExitStack() as held:
         check_is_directory(path, read_only)
-        with ExitStack() as held:
-            if not live:
-                held.callback(_lock_shared(path, read_only, remedy).release)
-            yield read_only
-    except OSError as error:
-        raise FileSystemError(f"cannot be read: {error}", path=path) from error
+        if not live:
+            held.callback(_lock_shared(path, read_only, remedy).release)
+        yield read_only
 
 
 def _lock_shared(path: Path, vfs: Vfs, remedy: str) -> Lock:

@@ -27,10 +27,10 @@ from vaylix_storage._vfs import Vfs, read_file, replace_file_durably
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
-    FileSystemError,
     ForeignFormatError,
     KeyringError,
     damage_at,
+    file_errors,
 )
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 
@@ -164,12 +164,8 @@ def store_manifest(path: Path, manifest: Manifest, *, vfs: Vfs, keyring: Keyring
     Raises FileSystemError; then the old one or the new one is there, now and after a power cut.
     """
     content = encode_manifest(manifest, keyring)
-    try:
+    with file_errors("cannot write the manifest", path, remedy=REPAIR_REMEDY):
         replace_file_durably(vfs, path, content)
-    except OSError as error:
-        raise FileSystemError(
-            f"cannot write the manifest: {error}", path=path, remedy=REPAIR_REMEDY
-        ) from error
 
 
 def encode_manifest(manifest: Manifest, keyring: Keyring) -> bytes:
@@ -188,12 +184,10 @@ def encode_manifest(manifest: Manifest, keyring: Keyring) -> bytes:
 
 def _read(path: Path, vfs: Vfs) -> bytes | None:
     """Return the bytes of the manifest, None when there is none."""
-    try:
+    with file_errors("cannot read the manifest", path):
         if not vfs.exists(path):
             return None
         return read_file(vfs, path, _FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise FileSystemError(f"cannot read the manifest: {error}", path=path) from error
 
 
 def _is_ordered(snapshots: tuple[ManifestEntry, ...]) -> bool:
