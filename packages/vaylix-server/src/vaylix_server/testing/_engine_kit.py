@@ -85,8 +85,8 @@ async def check_answers_as_the_memory_does(tested: EngineUnderTest) -> None:
     """Compare random commands with the keyspace in memory, and what is left of them."""
     rng = random.Random(_SEED)  # noqa: S311 - seeded test data
     keys = [b"k%d" % number for number in range(10)]
-    memory, excerpt, store = Keyspace(), Excerpt(), tested.engine.open(tested.url)
-    try:
+    memory, excerpt = Keyspace(), Excerpt()
+    async with _one_store(tested) as store:
         for _ in range(_RANDOM_BATCHES):
             commands = [random_command(rng, keys) for _ in range(rng.randrange(1, 8))]
             named = list({key for command in commands for key in keys_of(command)})
@@ -111,33 +111,27 @@ async def check_answers_as_the_memory_does(tested: EngineUnderTest) -> None:
             if not 0 < entry.expires_at_ms <= view.now_ms
         }
         assert alive == {key: entry for key, entry in held.items() if entry is not None}
-    finally:
-        await store.close()
 
 
 async def check_keeps_odd_entries(tested: EngineUnderTest) -> None:
     """Keep the largest numbers, the longest key, and values of any bytes and size."""
-    store = tested.engine.open(tested.url)
     largest = 2**64 - 1
     entries = {
         b"numbers": Entry(b"", largest, largest),
         b"k" * tested.engine.key_bytes_max: Entry(bytes(range(256)) * 4096, 1, 0),
         "\N{SNOWMAN}'\"\\%s$1".encode(): Entry(b"\\x00'", 2**63, 2**63),
     }
-    try:
+    async with _one_store(tested) as store:
         await store.transact(list(entries), lambda _: entries)
         assert (await store.read([*entries, b"missing"])).entries == entries
         await store.transact(list(entries), lambda _: dict.fromkeys(entries))
         assert (await store.read(list(entries))).entries == {}
-    finally:
-        await store.close()
 
 
 async def check_bounds_the_values_of_a_read(tested: EngineUnderTest) -> None:
     """Raise `ValuesTooLargeError` beyond the limit, and count no value that is not needed."""
-    store = tested.engine.open(tested.url)
     entries = dict.fromkeys(_KEYS, Entry(bytes(1000), 1, 0))
-    try:
+    async with _one_store(tested) as store:
         if not declares(store, "accepts_engine_keys"):
             return
         await _write(store, entries)
@@ -150,15 +144,12 @@ async def check_bounds_the_values_of_a_read(tested: EngineUnderTest) -> None:
             with suppress(ValuesTooLargeError):
                 await call(beyond)
                 raise AssertionError("values beyond `value_bytes_max` were fetched")
-    finally:
-        await store.close()
 
 
 async def check_scans_in_order(tested: EngineUnderTest) -> None:
     """Return keys by their positions, and all of them but for those that were swept."""
-    store = tested.engine.open(tested.url)
     keys = sorted((b"k%d" % number for number in range(500)), key=position_of)
-    try:
+    async with _one_store(tested) as store:
         await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 0)))
         found = list((await store.scan(0, 100)).entries)
         assert found == keys[:100], "a scan has another order than `position_of`"
@@ -169,8 +160,6 @@ async def check_scans_in_order(tested: EngineUnderTest) -> None:
             pass
         left = (await store.scan(0, 1000)).entries
         assert list(left) == keys[:5], "expired entries remain, or live ones were removed"
-    finally:
-        await store.close()
 
 
 async def check_transactions_do_not_mix(tested: EngineUnderTest) -> None:
@@ -380,25 +369,19 @@ async def check_keeps_sealed_data_apart(tested: EngineUnderTest) -> None:
 
 
 async def _sweep(tested: EngineUnderTest) -> None:
-    store = tested.engine.open(tested.url)
-    try:
+    async with _one_store(tested) as store:
         while await store.tend():
             pass
-    finally:
-        await store.close()
 
 
 async def _check_revisions(
     tested: EngineUnderTest, rule: Callable[[Sequence[WireClient]], Awaitable[None]]
 ) -> None:
     """Run a rule with four clients, which alternate between two servers."""
-    store = tested.engine.open(tested.url)
-    try:
+    async with _one_store(tested) as store:
         if declares(store, "stores_revisions"):
             async with _two_servers(tested) as servers:
                 await rule([await connect() for _ in range(2) for connect in servers])
-    finally:
-        await store.close()
 
 
 async def _write(store: EngineStore, changes: Mapping[bytes, Entry | None]) -> None:
@@ -449,6 +432,15 @@ async def check_shares_one_row(tested: EngineUnderTest) -> None:
             )
             known = row.revision
         assert not (await stores[0].scan(0, 1)).entries, "the row shows among the keys"
+
+
+@asynccontextmanager
+async def _one_store(tested: EngineUnderTest) -> AsyncIterator[EngineStore]:
+    store = tested.engine.open(tested.url)
+    try:
+        yield store
+    finally:
+        await store.close()
 
 
 @asynccontextmanager
