@@ -99,14 +99,14 @@ class SnapshotWriter:
     )
 
     def __init__(
-        self, path: Path, vfs: Vfs, header: SnapshotHeader, cipher: SnapshotCipher
+        self, path: Path, vfs: Vfs, header: SnapshotHeader, cipher: SnapshotCipher, level: int = 3
     ) -> None:
         self._path = path
         self._staging = path.with_name(path.name + ".tmp")
         self._vfs = vfs
         self._header = header
         self._cipher = cipher
-        self._packer = DataPacker()
+        self._packer = DataPacker(level)
         self._digest = hashlib.sha256()
         self._plain_bytes = 0
         # Sections that have ended, and the one that has not.
@@ -138,13 +138,14 @@ class SnapshotWriter:
         keyring: Keyring,
         timeline: bytes,
         random_bytes: Callable[[int], bytes] = os.urandom,
+        zstd_level: int = 3,
     ) -> Self:
         """Start to write `path`, which must not exist before `finish`, in a directory that does."""
         key_id = keyring.active_key_id
         header = SnapshotHeader(meta, timeline, key_id, random_bytes(_SALT_BYTES))
         cipher = SnapshotCipher(keyring.key(key_id), header.salt)
         try:
-            return cls(path, vfs, header, cipher)
+            return cls(path, vfs, header, cipher, zstd_level)
         except OSError as error:
             raise _write_failed(path, error) from error
 

@@ -280,6 +280,7 @@ class BackupFiles:
             vfs=cast("Vfs", sink),
             keyring=self.key.keyring,
             timeline=self.key.mac(file),
+            zstd_level=1,  # Every write passes here, and level 3 takes two to three times as long.
         )
 
     def download(self, file: FileName) -> Generator[bytes]:
