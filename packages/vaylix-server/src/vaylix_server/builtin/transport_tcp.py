@@ -7,6 +7,7 @@ import socket
 from contextlib import suppress
 
 from vaylix_node.internal.system.listening import close_server
+from vaylix_server.connections.tls_stream import TlsStream
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 from vaylix_server.system.platform import is_listening
@@ -33,10 +34,12 @@ class _Acceptor:
         self.server: asyncio.Server | None = None
 
     def __call__(self) -> asyncio.Protocol:
-        if not self._is_scheduled:
+        protocol = self._session_factory()
+        # Clients wait better in the kernel, where no other client evicts them.
+        if not (self._is_scheduled or (isinstance(protocol, TlsStream) and protocol.has_backlog())):
             self._is_scheduled = True
             self._loop.call_soon(self._accept_waiting)
-        return self._session_factory()
+        return protocol
 
     def _accept_waiting(self) -> None:
         self._is_scheduled = False

@@ -49,6 +49,11 @@ class IdleTimer:
             self._handle.cancel()
             self._handle = None
 
+    def suspend(self) -> float:
+        """Stop a deadline before the first request; return the seconds that were left."""
+        self.stop()
+        return self.last_active + self._limit_seconds - self._loop.time()
+
     def close(self) -> None:
         """Stop for good. Drops the owner, since the garbage collector seldom finds the cycle."""
         self.stop()
