@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import struct
 import subprocess
 import time
 from contextlib import closing, contextmanager
 from io import BytesIO
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 from urllib.request import Request, urlopen
 
 from _load import Group
+from _production import PASSWORD, PATTERN, USER
 
 from vaylix_server.testing import free_ports
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
+
+    from _production import Setup
 
 TIMEOUT_SECONDS = 60
 # Of HTTP/2.
@@ -29,18 +33,22 @@ _GRPC_HEADER = struct.Struct(">BI")
 
 
 class EtcdProcesses:
-    """The nodes of an etcd with its defaults, by their numbers. `ports` are those for clients."""
+    """The nodes of an etcd with its defaults, by their numbers. `ports` are those for clients.
 
-    def __init__(self, directory: Path, count: int) -> None:
+    With a `setup`, clients and peers use TLS.
+    """
+
+    def __init__(self, directory: Path, count: int, setup: Setup | None = None) -> None:
         ports = free_ports(2 * count)
         self.ports = ports[:count]
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self._directory = directory
-        self._peers = [f"http://127.0.0.1:{port}" for port in ports[count:]]
+        self._setup = setup
+        self._peers = [_url(port, setup) for port in ports[count:]]
 
     def start(self, number: int) -> None:
         """Start a node, the first time or again."""
-        client, peer = f"http://127.0.0.1:{self.ports[number]}", self._peers[number]
+        client, peer = _url(self.ports[number], self._setup), self._peers[number]
         flags = {
             "name": f"e{number}",
             "data-dir": self._directory / f"e{number}",
@@ -50,6 +58,10 @@ class EtcdProcesses:
             "initial-advertise-peer-urls": peer,
             "initial-cluster": ",".join(f"e{each}={url}" for each, url in enumerate(self._peers)),
         }
+        if self._setup is not None:
+            files = ("cert-file", "key-file", "peer-cert-file", "peer-key-file")
+            flags |= dict.fromkeys(files, self._setup.identity)
+            flags |= {"peer-trusted-ca-file": self._setup.authority, "auth-token-ttl": 86_400}
         command = ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
         with (self._directory / f"e{number}.log").open("ab") as output:
             self.nodes[number] = subprocess.Popen(command, stdout=output, stderr=output)
@@ -61,25 +73,50 @@ class EtcdProcesses:
 
 
 @contextmanager
-def start_etcd(directory: Path, count: int) -> Iterator[Group]:
-    """Run an etcd of `count` nodes with its defaults."""
-    with closing(EtcdProcesses(directory, count)) as etcd:
+def start_etcd(directory: Path, count: int, setup: Setup | None = None) -> Iterator[Group]:
+    """Run an etcd of `count` nodes with its defaults, or with TLS and a user of a prefix."""
+    with closing(EtcdProcesses(directory, count, setup)) as etcd:
         for number in range(count):
             etcd.start(number)
         nodes = [(port, etcd.nodes[number].pid) for number, port in enumerate(etcd.ports)]
-        leader = find_leader(etcd.ports)
-        yield Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
+        leader = find_leader(etcd.ports, setup)
+        group = Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
+        if setup is not None:
+            group = group._replace(password=_add_user(leader, setup), has_tls=True)
+        yield group
 
 
-def find_leader(ports: list[int]) -> int:
+def _url(port: int, setup: Setup | None) -> str:
+    return f"{'http' if setup is None else 'https'}://127.0.0.1:{port}"
+
+
+def _post(port: int, setup: Setup | None, path: str, **fields: object) -> dict[str, Any]:
+    question = Request(f"{_url(port, setup)}/v3/{path}", data=json.dumps(fields).encode())
+    with urlopen(question, timeout=2, context=setup and setup.context) as answer:
+        return dict(json.load(answer))
+
+
+def _add_user(port: int, setup: Setup) -> str:
+    """Turn on logins; return the token of a user who may read and write the keys of kvload."""
+    for name in ("root", USER):
+        _post(port, setup, "auth/user/add", name=name, password=PASSWORD)
+        _post(port, setup, "auth/role/add", name=name)
+        _post(port, setup, "auth/user/grant", user=name, role=name)
+    prefix = PATTERN.removesuffix("*").encode()
+    first, end = (base64.b64encode(key).decode() for key in (prefix, prefix + b"\xff"))
+    rights = {"permType": "READWRITE", "key": first, "range_end": end}
+    _post(port, setup, "auth/role/grant", name=USER, perm=rights)
+    _post(port, setup, "auth/enable")
+    return str(_post(port, setup, "auth/authenticate", name=USER, password=PASSWORD)["token"])
+
+
+def find_leader(ports: list[int], setup: Setup | None = None) -> int:
     """Return the port of the leader; raises TimeoutError."""
     end = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < end:
         for port in ports:
-            question = Request(f"http://127.0.0.1:{port}/v3/maintenance/status", data=b"{}")
             try:
-                with urlopen(question, timeout=2) as answer:
-                    status = json.load(answer)
+                status = _post(port, setup, "maintenance/status")
             except OSError:
                 continue
             if status.get("leader") == status["header"]["member_id"]:

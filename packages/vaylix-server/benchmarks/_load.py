@@ -56,6 +56,7 @@ class Target(NamedTuple):
     pid: int = 0
     # The other nodes of its cluster, whose CPU time counts, too.
     peer_pids: tuple[int, ...] = ()
+    has_tls: bool = False
 
 
 class Group(NamedTuple):
@@ -63,12 +64,17 @@ class Group(NamedTuple):
 
     protocol: str
     nodes: list[tuple[int, int]]
+    user: str = ""
+    password: str = ""
+    has_tls: bool = False
 
     def target(self, *, at_all_nodes: bool = False) -> Target:
         """Return the leader as a target, or all nodes with the followers first."""
         nodes = self.nodes[::-1] if at_all_nodes else self.nodes[:1]
         ports = ",".join(str(port) for port, _ in nodes)
-        return Target(self.protocol, "127.0.0.1", ports, "", "")
+        return Target(
+            self.protocol, "127.0.0.1", ports, self.user, self.password, has_tls=self.has_tls
+        )
 
     def cpu_seconds(self) -> tuple[float, float]:
         """Return the CPU time of the leader, and of both followers together."""
@@ -134,7 +140,10 @@ def put_load(
     whom = [target.protocol, target.host, target.port, target.user, target.password]
     what = [connections, depth, seconds, workload, value_bytes, keys, rate, lifetime_seconds]
     command = [str(binary), *whom, *map(str, what)]
-    variables = os.environ | {"PROGRAMS": str(program_file or "")}
+    variables = os.environ | {
+        "PROGRAMS": str(program_file or ""),
+        "HAS_TLS": str(int(target.has_tls)),
+    }
     if target.pid:
         pids = [target.pid, *target.peer_pids, *_children_of(target.pid)]
         variables["SERVER_PIDS"] = " ".join(map(str, pids))
@@ -252,12 +261,18 @@ def find_redis() -> str:
     return found or sys.exit("neither valkey-server nor redis-server is installed")
 
 
-def start_redis(directory: Path, program: str) -> tuple[subprocess.Popen[bytes], Target]:
-    """Start a Valkey or Redis that syncs every write."""
+def start_redis(
+    directory: Path, program: str, *flags: str, identity: Path | None = None
+) -> tuple[subprocess.Popen[bytes], Target]:
+    """Start a Valkey or Redis that syncs every write; with a certificate and its key, for TLS."""
     directory.mkdir(parents=True, exist_ok=True)
     port = free_port()
+    listening = ["--port", str(port)]
+    if identity is not None:
+        listening = ["--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no"]
+        listening += ["--tls-cert-file", str(identity), "--tls-key-file", str(identity)]
     process = subprocess.Popen(
-        [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
+        [program, *listening, *flags, "--bind", "127.0.0.1", "--dir", str(directory),
          "--save", "", "--appendonly", "yes", "--appendfsync", "always", "--loglevel", "warning"],
         stdout=subprocess.DEVNULL,
     )  # fmt: skip

@@ -3,6 +3,9 @@
 Both sync each write on a majority before they answer it, both confirm each read with a majority,
 and neither asks for a login. All six nodes share machine and disk, and every client has a
 connection of its own. Spread clients use the nodes in turn, so a single one is at a follower.
+
+With `--production` both have TLS, also between nodes, and a user who is limited to a prefix.
+Vaylix also has a continuous backup and metrics.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from _etcd import start_etcd
 from _load import KEYS, Group, add_installations, put_load, workplace, wrapper_of
+from _production import PASSWORD, PATTERN, USER, Setup, add_user
 
 from vaylix_protocol import Get, Set, Value
 from vaylix_server.testing import ClusterProcesses
@@ -27,7 +31,7 @@ ROWS = (
     *("set-1", "set-64", "set-1000", "set-64-spread"),
     *("get-1", "get-64", "get-1-spread", "get-64-spread"),
 )
-FLAGS = ("--max-connections=1100", "--disable-auth", "--follower-mode=serve")
+FLAGS = ("--max-connections=1100", "--follower-mode=serve")
 
 
 class Run(NamedTuple):
@@ -77,7 +81,7 @@ def check_reads(cluster: ClusterProcesses, leader: str) -> None:
     for name in cluster.nodes:
         if name != leader:
             cluster.wait_until_current(name)
-        with cluster.nodes[leader].client() as writer, cluster.nodes[name].client() as reader:
+        with cluster.admin(leader) as writer, cluster.admin(name) as reader:
             for number in range(50):
                 value = f"{name}:{number}".encode()
                 writer.ask(Set(b"latest", value))
@@ -85,12 +89,22 @@ def check_reads(cluster: ClusterProcesses, leader: str) -> None:
                     sys.exit(f"reads of {name} are not linearizable: {reply} instead of {value!r}")
 
 
-def start_vaylix(stack: ExitStack, directory: Path, programs: Path) -> Group:
-    cluster = stack.enter_context(ClusterProcesses(directory, *FLAGS, wrapper=wrapper_of(programs)))
+def start_vaylix(stack: ExitStack, directory: Path, programs: Path, setup: Setup | None) -> Group:
+    tls = setup and setup.context
+    cluster = ClusterProcesses(directory, *FLAGS, tls=tls, wrapper=wrapper_of(programs))
+    stack.push(cluster)
+    for name in ("n1", "n2", "n3"):
+        cluster.start(name, *(setup.node_flags(directory.name) if setup else ["--disable-auth"]))
+    for node in cluster.nodes.values():
+        node.wait_until_listening()
     leader = cluster.wait_for_leader()
+    if setup is not None:
+        with cluster.admin(leader) as admin:
+            add_user(admin, USER, PATTERN)
     check_reads(cluster, leader)
     nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
-    return Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+    group = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+    return group if setup is None else group._replace(user=USER, password=PASSWORD, has_tls=True)
 
 
 def read_options() -> argparse.Namespace:
@@ -98,6 +112,7 @@ def read_options() -> argparse.Namespace:
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5, help="of each run")
+    parser.add_argument("--production", action="store_true", help="with TLS, grants and a backup")
     add_installations(parser)
     return parser.parse_args()
 
@@ -108,19 +123,22 @@ def main() -> None:
         print("skipped, since etcd is not installed: apt-get install -y etcd-server")
         return
     with workplace() as (directory, binary), ExitStack() as stack:
+        setup = Setup(directory) if options.production else None
         groups = [
-            start_vaylix(stack, directory / "vaylix", options.programs),
-            stack.enter_context(start_etcd(directory, 3)),
+            start_vaylix(stack, directory / "vaylix", options.programs, setup),
+            stack.enter_context(start_etcd(directory, 3, setup)),
         ]
         titles = ["load", "Vaylix/s", "etcd/s", "ratio", "range", "p99 ms", "etcd p99 ms"]
         titles += ["leader CPU µs", "followers CPU µs", "errors"]
         if options.baseline:
-            groups.append(start_vaylix(stack, directory / "baseline", options.baseline))
+            groups.append(start_vaylix(stack, directory / "baseline", options.baseline, setup))
             titles += ["of baseline", "its leader CPU µs", "its followers CPU µs"]
         for group in groups:
             put_load(binary, group.target(), (64, 1), "fill", keys=KEYS, seconds=0)
         print(f"| {' | '.join(titles)} |\n{'| --- ' * len(titles)}|")
         for row in options.rows:
+            if setup is not None:
+                setup.scrape()
             rounds = [
                 [measure(binary, group, row, options.seconds) for group in groups]
                 for _ in range(options.rounds)

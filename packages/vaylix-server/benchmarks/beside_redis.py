@@ -5,6 +5,8 @@ interleaved and their medians compared; on a shared machine only the ratio means
 50 connections with 16 steps in flight on each. kvload_requests.h and _redis_programs.py define
 the workloads. With `--resp`, the last rows compare a follower of three nodes with their leader.
 Their CPU times are those of all three nodes.
+
+`--production` measures the setup of the production guide instead; see _production_rows.py.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from _load import (
     workplace,
     wrapper_of,
 )
+from _production_rows import UNCACHED_KEYS, compare_in_production
 from _redis_programs import PROGRAMS, SCRIPTS, SESSIONS, run_program
 
 from vaylix_server.testing import ClusterProcesses
@@ -70,9 +73,11 @@ ROWS = (
     Row("GET 1 KiB", "get", value_bytes=1024),
     Row("SET 1 KiB", "set", value_bytes=1024),
     Row("GET 1 KiB, zstd", "get", value_bytes=1024, protocol="vtp2z"),
+    Row("GET 1 KiB, zstd, uncached", "get", value_bytes=1024, keys=UNCACHED_KEYS, protocol="vtp2z"),
     Row("SET 1 KiB, zstd", "set", value_bytes=1024, protocol="vtp2z"),
     Row("GET 64 KiB", "get", value_bytes=65536, keys=100),
     Row("GET 64 KiB, zstd", "get", value_bytes=65536, keys=100, protocol="vtp2z"),
+    Row("GET 64 KiB, zstd, uncached", "get", value_bytes=65536, keys=2000, protocol="vtp2z"),
     Row("SET 64 KiB", "set", value_bytes=65536, keys=100),
     Row("GET, million keys", "get", keys=MILLION),
     Row("SET, million keys", "set", keys=MILLION),
@@ -113,6 +118,7 @@ def read_options() -> argparse.Namespace:
     parser.add_argument("--redis", metavar="PATH", help="instead of valkey-server, redis-server")
     parser.add_argument("--resp", action="store_true", help="use the Redis protocol of Vaylix")
     parser.add_argument("--cpu", action="store_true", help="add the CPU time for a request")
+    parser.add_argument("--production", action="store_true", help="with TLS, grants and a backup")
     add_installations(parser)
     options = parser.parse_args()
     options.shape = options.shape or ["50x1", "50x16"]
@@ -279,6 +285,9 @@ def compare_nodes(rows: list[Row], options: argparse.Namespace) -> None:
 
 def main() -> None:
     options = read_options()
+    if options.production:
+        compare_in_production(options)
+        return
     words = [word.lower() for word in options.only or [""]]
     offered = RESP_ROWS + FOLLOWER_ROWS if options.resp else ROWS
     rows = [row for row in offered if any(word in row.name.lower() for word in words)]

@@ -7,7 +7,7 @@ size_t ZSTD_compress(void *to, size_t capacity, const void *from, size_t size, i
 unsigned ZSTD_isError(size_t code);
 
 enum { HEADER = 14, KEY_BYTES = 14, BATCH_KEYS = 10, VALUE_MAX = 1 << 16, REQUEST_MAX = (BATCH_KEYS + 1) * VALUE_MAX };
-enum { STEP_REQUESTS_MAX = 5, CACHED_KEYS = 1000 };
+enum { STEP_REQUESTS_MAX = 5, CACHED_KEYS = 1000, TEXT_BYTES = 1 << 23 };
 
 typedef enum { NONE, PING, GET, SET, SET_EX, SET_NX_PX, UNLOCK, DEL, EXISTS, INCR, EXPIRE, MGET, MSET, MULTI, EXEC, COMMANDS } command_t;
 
@@ -58,13 +58,14 @@ static const workload_t WORKLOADS[] = {
     {"fill", {{100, {SET}}}},                   // these two write each key once, and stop
     {"fillex", {{100, {SET_EX}}}},
     {"login", {{100, {NONE}}}},                 // connects, logs in and closes, one after the other
+    {"visit", {{100, {GET}}}},                  // the same with a GET before it closes
     {NULL},
 };
 
 static int resp, value_bytes;
 static size_t compress_from = SIZE_MAX;
 static uint64_t keys, lifetime_seconds = 3600, rng = 88172645463325252ULL;
-static uint8_t value[VALUE_MAX + 128];
+static uint8_t values[TEXT_BYTES + VALUE_MAX + 128];
 
 static void fail(const char *why) { fprintf(stderr, "kvload: %s\n", why); exit(1); }
 static uint64_t random64(void) { rng ^= rng << 13; rng ^= rng >> 7; return rng ^= rng << 17; }
@@ -74,13 +75,16 @@ static uint8_t *put64(uint8_t *b, uint64_t v) { return put32(put32(b, v >> 32), 
 static uint32_t get32(const uint8_t *b) { return (uint32_t)b[0] << 24 | b[1] << 16 | b[2] << 8 | b[3]; }
 
 // Records in JSON, which zstd shrinks to between a third and a fifth.
-static void make_value(void) {
+static void make_values(void) {
     static const char *states[] = {"new", "active", "suspended", "closed"};
-    for (char *at = (char *)value; at < (char *)value + VALUE_MAX;)
+    uint64_t needed = keys * (value_bytes + 1);
+    for (char *at = (char *)values; at < (char *)values + (needed < TEXT_BYTES ? needed : TEXT_BYTES + VALUE_MAX);)
         at += sprintf(at, "{\"account\":%u,\"status\":\"%s\",\"session\":\"%016llx\",\"balance\":%u},",
                       (unsigned)(random64() % 1000000), states[random64() % 4], (unsigned long long)random64(),
                       (unsigned)(random64() % 100000));
 }
+// Each key has its own value: with a common one, a server would compress a single reply.
+static const uint8_t *value_of(uint64_t key) { return values + key * (value_bytes + 1) % TEXT_BYTES; }
 
 // The key at `position` of a command; those of one command are spread over all keys.
 static const char *key_name(command_t command, uint64_t key, int position) {
@@ -110,7 +114,7 @@ static size_t vtp2_request(uint8_t *out, command_t command, uint64_t key) {
     if (COMMAND[command].counts_keys) b = put16(b, COMMAND[command].keys);
     for (int i = 0; i < COMMAND[command].keys; i++) {
         b = mempcpy(put16(b, KEY_BYTES), key_name(command, key, i), KEY_BYTES);
-        if (COMMAND[command].has_values) b = mempcpy(put32(b, value_bytes), value, value_bytes);
+        if (COMMAND[command].has_values) b = mempcpy(put32(b, value_bytes), value_of((key + i) % keys), value_bytes);
     }
     // The options of a SET: condition, unit of the lifetime and its amount, three that are off.
     switch (command) {
@@ -144,7 +148,7 @@ static size_t resp_request(uint8_t *out, command_t command, uint64_t key) {
     uint8_t *b = resp_word(resp_line(out, '*', words), COMMAND[command].name);
     for (int i = 0; i < COMMAND[command].keys; i++) {
         b = resp_bulk(b, key_name(command, key, i), KEY_BYTES);
-        if (COMMAND[command].has_values) b = resp_bulk(b, value, value_bytes);
+        if (COMMAND[command].has_values) b = resp_bulk(b, value_of((key + i) % keys), value_bytes);
     }
     for (int i = 0; i < options; i++) b = resp_word(b, COMMAND[command].options[i]);
     char digits[20];
