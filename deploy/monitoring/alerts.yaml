@@ -80,6 +80,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "the disk of {{ $labels.instance }} is {{ $value }} % full"
+      - alert: VaylixQuotaNearlyFull
+        expr: max by (job, keys) (vaylix_storage_quota_used_bytes / vaylix_storage_quota_limit_bytes) >= 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the keys {{ $labels.keys }} take {{ $value | humanizePercentage }} of their memory quota; remove some, or raise --memory-quotas"
       - alert: VaylixCertificateExpires
         expr: vaylix_server_tls_certificate_remaining_days < 14
         labels: { severity: warning }

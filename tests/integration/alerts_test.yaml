@@ -155,3 +155,21 @@ tests:
       - expr: count by (instance) (ALERTS{alertstate="firing", alertname="VaylixNextFailureStopsWrites"})
         eval_time: 2m
         exp_samples: [{ labels: '{instance="three"}', value: 1 }]
+
+  - name: a prefix alerts from 90 % of its quota, once for all nodes
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_storage_quota_used_bytes{job="vaylix", instance="x", keys="a/*"}', values: 89 89 90 90 }
+      - { series: 'vaylix_storage_quota_used_bytes{job="vaylix", instance="y", keys="a/*"}', values: 89 89 90 90 }
+      - { series: 'vaylix_storage_quota_used_bytes{job="vaylix", instance="x", keys="b/*"}', values: 500x3 }
+      - { series: 'vaylix_storage_quota_limit_bytes{job="vaylix", instance="x", keys="a/*"}', values: 100x3 }
+      - { series: 'vaylix_storage_quota_limit_bytes{job="vaylix", instance="y", keys="a/*"}', values: 100x3 }
+      - { series: 'vaylix_storage_quota_limit_bytes{job="vaylix", instance="x", keys="b/*"}', values: 1000x3 }
+    alert_rule_test:
+      - { alertname: VaylixQuotaNearlyFull, eval_time: 2m, exp_alerts: [] }
+      - alertname: VaylixQuotaNearlyFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: vaylix, keys: a/* }
+            exp_annotations:
+              summary: the keys a/* take 90% of their memory quota; remove some, or raise --memory-quotas

@@ -63,6 +63,7 @@ def scraped(tmp_path_factory):
         f"--backup-key-file={directory}/backup.key",
         "--ssl",
         "--max-memory-bytes=4000000000",
+        "--memory-quotas=k*=1MB",
         f"--tls-cert={own}",
         f"--tls-key={own}",
         f"--tls-client-ca={directory}/ca.pem",
@@ -83,6 +84,7 @@ def scraped(tmp_path_factory):
             return "vaylix_backup_oldest" in text and text
 
         text = eventually(after_first_upload)
+    assert 'vaylix_storage_quota_used_bytes{keys="k*"} 130.0' in text
     labels: dict[str, set[str]] = {"up": set()}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:

@@ -15,6 +15,7 @@ from simulation.world.journal import journal
 from simulation.world.loop import Process, loop
 from simulation.world.network import network
 from vaylix_client.errors import ClientError
+from vaylix_protocol.refusals import is_memory_limit
 
 HOSTS = {"client": "198.51.100.1", "pool": "198.51.100.2", "balanced": "198.51.100.3"}
 # Longer than all timeouts and retries of a call together.
@@ -143,6 +144,9 @@ class Workload:
                     await application.step(host)
                 except (ClientError, NotYetError) as error:
                     journal.note(host.name, f"{call[0]}: {type(error).__name__}: {error}")
+                    # The cache handles the refusals of its own quota.
+                    rule = "a full prefix refuses no other application"
+                    require(not is_memory_limit(str(error)), rule, *call, error)
                 del self._calls[call]
 
 

@@ -326,6 +326,23 @@ def test_what_the_wire_protocol_cannot_count_is_not_admitted():
             assert (take(pack(command), **limits) is not None) == is_taken
 
 
+def test_only_writes_to_a_full_prefix_are_left_to_the_caller():
+    keyspace = Keyspace()
+    keyspace.table.set_quotas(((b"a/b/", 1), (b"a/", 1)))
+    keyspace.apply([c.Set(b"a/1", b"")], NOW, want_results=False)
+    for command, is_taken in (
+        (c.Set(b"a/2", b""), False),
+        (c.Rename(b"b", b"a/2"), False),
+        (c.Exec((c.Set(b"b", b""), c.Incr(b"a/2"))), False),
+        (c.Get(b"a/1"), True),
+        (c.Set(b"a/b/1", b""), True),
+        (c.Set(b"a", b""), True),
+    ):
+        assert (take(pack(command), table=keyspace.table) is not None) == is_taken, command
+    with pytest.raises(ValueError, match="too many quotas"):
+        keyspace.table.set_quotas(tuple((b"%d" % number, 1) for number in range(65)))
+
+
 def test_an_error_in_the_test_of_a_cover_reaches_the_caller():
     with pytest.raises(ZeroDivisionError):
         take(pack(c.Get(b"k")), readable=((), lambda _: 1 / 0))

@@ -136,6 +136,15 @@ SITUATIONS = {
         "▲ node-2 has a problem: snapshot_failed",
         "disk full",
     ),
+    "a full prefix": (
+        cluster(
+            HEALTHY[0],
+            node("node-2", info={"usage.memory_quotas": "a=b/*=65536/65536,@db1/*=9/10"}),
+            HEALTHY[2],
+        ),
+        "▲ Memory quota reached: a=b/* (64.0 KiB)",
+        "These keys cannot grow. Remove some, or raise --memory-quotas.",
+    ),
     "reader": (
         cluster(*(node(name, **READER) for name in NAMES)),
         "● The 3 nodes polled are ready",
