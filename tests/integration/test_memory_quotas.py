@@ -68,15 +68,18 @@ async def test_a_follower_refuses_on_all_ports_if_it_or_the_leader_has_the_quota
 
 
 async def test_a_node_counts_the_keys_of_a_received_snapshot(tmp_path):
-    settings = {"memory_quotas": "app/*=4000", "wal_retain_segments": 0, "snapshot_retain": 1}
-    async with LocalCluster(tmp_path, 1, **settings) as cluster:
+    async def is_only_in_a_snapshot():
+        assert await leader.client.ask_all([vtp.Set(b"free", FILL), vtp.Save()]) == [vtp.Ok()] * 2
+        return (
+            int((await leader.fields(vtp.Info()))["persistence.oldest_retained_sequence"]) > index
+        )
+
+    short_log = {"wal_segment_size_bytes": 4096, "wal_retain_segments": 0, "snapshot_retain": 1}
+    async with LocalCluster(tmp_path, 1, memory_quotas="app/*=4000", **short_log) as cluster:
         (leader,) = await cluster.roles()
         assert await leader.ask(vtp.Set(b"app/a", FILL)) == vtp.Ok()
         index = int((await leader.health())["last_applied_index"])
-        for command in (vtp.Save(), vtp.Set(b"free", b"v"), vtp.Save()):
-            assert await leader.ask(command) == vtp.Ok()
-        oldest = (await leader.fields(vtp.Info()))["persistence.oldest_retained_sequence"]
-        assert not oldest.isdigit() or int(oldest) > index, "the log still has the key"
+        await until(is_only_in_a_snapshot)
         new = await cluster.add("n2")
         address = new.settings.replication_advertise_addr
         assert await leader.ask(vtp.parse_command(f"cluster join n2 {address}")) == vtp.Ok()
