@@ -27,6 +27,8 @@ class Cache(Application):
 
     async def verify(self, host):
         if self._has_quota and self.site.accepts_writes:
+            # So that each check counts removals, too.
+            await host.client.delete(*self._keys[:2])
             stored = [await self._store(host.client, key) for key in self._keys]
             require(not all(stored), "a full prefix refuses growth", host.name)
 
