@@ -221,6 +221,16 @@ def test_stdout_waits_for_a_full_pipe_that_is_non_blocking():
     assert received.result() == lines
 
 
+@pytest.mark.medium
+async def test_a_receiver_that_splits_at_line_ends_keeps_the_whole_chain(tmp_path, syslog):
+    url, messages = syslog
+    async with LocalCluster(tmp_path, audit_sink=url) as cluster:
+        await cluster.roles()
+    stream = b"".join(b"%d %b" % (len(each), each) for each in messages)
+    assert len(stream.splitlines()) == len(messages) > 3
+    assert verify_copy(stream.splitlines()) == verify_copy(messages)
+
+
 def test_syslog_does_not_confirm_records_that_only_the_kernel_has(monkeypatch):
     monkeypatch.setattr(audit_sinks, "TIMEOUT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as frozen:

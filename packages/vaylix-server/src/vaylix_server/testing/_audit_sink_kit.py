@@ -34,7 +34,7 @@ def check_confirmed_records_have_arrived(
         sink.send(lines[start : start + 1], _LOG_ID)
         sink.send(lines[start + 1 : end], _LOG_ID)
         sink.confirm()
-        assert set(received()) == set(lines[:end]), "confirmed records are missing or changed"
+        assert {*map(bytes.rstrip, received())} == {*lines[:end]}, "records are missing or changed"
     sink.close()
 
 
@@ -45,7 +45,7 @@ def check_sends_again_after_close(sink: AuditSink, received: Callable[[], list[b
         sink.close()
         sink.send(lines[:count], _LOG_ID)
     sink.confirm()
-    assert set(received()) == set(lines), "records that were sent after close are missing"
+    assert {*map(bytes.rstrip, received())} == {*lines}, "records sent after close are missing"
     sink.close()
 
 
