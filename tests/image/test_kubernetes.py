@@ -127,6 +127,7 @@ def turn_on_tls(pods):
         "tls.key": certificate.private_key_pem.bytes(),
     }
     pods.config_maps["vaylix-tls"] = OBJECTS["ConfigMap vaylix-tls"]["data"]
+    return authority
 
 
 def shell(pods, name, *commands):
@@ -203,13 +204,29 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
     assert back_up().returncode != 0
     assert set(dumps.iterdir()) == kept
 
-    turn_on_tls(pods)
+    authority = turn_on_tls(pods)
     start(pods, NODE)
     assert "certificate_remaining_days" in fetch(pods, "vaylix-2", "/metrics")
     assert back_up().stderr == ""
     (newest,) = set(dumps.iterdir()) - kept
     assert "greeting" in newest.read_text()
     assert not (pods.home / "job/tls/tls.key").exists()
+
+    settings = pods.config_maps["vaylix-tls"]
+    pods.config_maps["vaylix-tls"] = settings | {
+        "VAYLIX_TLS_CLIENT_CA": settings["VAYLIX_TLS_PEER_CA"]
+    }
+    start(pods, NODE)
+    assert "client certificate" in back_up().stderr
+    (secret,) = [words[3] for words in kubectl_lines("Nightly dumps") if words[2] == "tls"]
+    own = authority.issue_cert("backup")
+    pods.secrets[secret] = {
+        "tls.crt": own.cert_chain_pems[0].bytes(),
+        "tls.key": own.private_key_pem.bytes(),
+    }
+    assert back_up().stderr == ""
+    (latest,) = set(dumps.iterdir()) - kept - {newest}
+    assert "greeting" in latest.read_text()
 
 
 @pytest.mark.long

@@ -53,7 +53,12 @@ spec:
                   find . -maxdepth 1 -name '*.partial' -mmin +120 -delete
                   partial=$(mktemp XXXXXX.partial)
                   trap 'rm -f "$partial"' EXIT
-                  vaylix-client ${VAYLIX_SSL:+--ssl --tls-ca-cert "$VAYLIX_TLS_PEER_CA"} backup >"$partial"
+                  set -- ${VAYLIX_SSL:+--ssl --tls-ca-cert "$VAYLIX_TLS_PEER_CA"}
+                  own=/run/secrets/vaylix-backup-tls
+                  if [ -n "$VAYLIX_SSL" ] && [ -e $own/tls.crt ]; then
+                    set -- "$@" --tls-client-cert $own/tls.crt --tls-client-key $own/tls.key
+                  fi
+                  vaylix-client "$@" backup >"$partial"
                   sync "$partial"
                   mv "$partial" "nightly-$(date -u +%Y%m%dT%H%M%S.%3NZ).json"
                   sync .
@@ -75,6 +80,7 @@ spec:
                 - {name: backups, mountPath: /var/backups/vaylix}
                 - {name: password, mountPath: /run/secrets/vaylix-backup, readOnly: true}
                 - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
+                - {name: client-tls, mountPath: /run/secrets/vaylix-backup-tls, readOnly: true}
           volumes:
             - name: backups
               persistentVolumeClaim: {claimName: vaylix-backups}
@@ -86,3 +92,6 @@ spec:
                 optional: true
                 # The job does not get the nodes' private key.
                 items: [{key: ca.crt, path: ca.crt}]
+            # For servers that demand client certificates.
+            - name: client-tls
+              secret: {secretName: vaylix-backup-tls, optional: true, defaultMode: 0440}
