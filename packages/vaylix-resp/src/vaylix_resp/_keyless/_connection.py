@@ -39,12 +39,12 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
     if credentials is not None:
         yield from _log_in(connection, *credentials)
     elif not connection.client.is_authenticated:
-        raise Error(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
+        refusal = vtp.ErrorCode.AUTH_REQUIRED.reply(
+            "HELLO must be called with the client already authenticated, otherwise the "
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
-            "select the RESP protocol version at the same time [SRV-007]",
-            vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED),
+            "select the RESP protocol version at the same time"
         )
+        raise Error(f"NOAUTH {connection.client.explain_login(refusal).message} [SRV-007]", refusal)
     connection.version = version
     connection.rename(name)
     return {
