@@ -1,4 +1,4 @@
-"""Renews the login of a connection when its token changes. Pure.
+"""Renews the login of a connection when its token or its certificate changes. Pure.
 
 A server closes a connection when its token expires, unless another AUTH has come.
 
@@ -7,49 +7,52 @@ A server closes a connection when its token expires, unless another AUTH has com
 * Requests wait for the reply. If the AUTH comes too late, they were not sent and can be repeated.
 * If the old token expires during the AUTH, the server answers SRV-007 and closes.
 * After a refusal the old login holds until it expires. The AUTH is repeated with backoff.
+
+A certificate needs a new connection. The client opens it between two calls, with the same backoff,
+and keeps the old one until that succeeds. No date is compared, so its clock may be wrong.
 """
 
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Final
-
-from vaylix_protocol import Auth
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-# The least time between two reads of the token. Not Final: tests lower it.
+T = TypeVar("T")
+
+# The least time between two reads of the proof. Not Final: tests lower it.
 CHECK_SECONDS = 0.1
+# The longest dial with a new certificate. Calls wait for it, although the old connection works.
+MOVE_SECONDS: Final = 2.0
 _RETRY_SECONDS_MIN: Final = 1.0
 _RETRY_SECONDS_MAX: Final = 30.0
 
 
-class Renewal:
-    """Follows the token of one connection, which has logged in with `accepted`."""
+class Renewal(Generic[T]):
+    """Follows the proof of one connection, which has logged in with `accepted`."""
 
-    def __init__(
-        self, accepted: Auth, read_token: Callable[[], str], now: Callable[[], float]
-    ) -> None:
+    def __init__(self, accepted: T, read: Callable[[], T], now: Callable[[], float]) -> None:
         self._latest = accepted
-        self._read_token = read_token
+        self._read = read
         self._now = now
         self._check_at = -inf
         self._retry_at = inf
         self._retry_seconds = _RETRY_SECONDS_MIN
 
-    def question(self) -> Auth | None:
-        """Return the request that has to be answered before the next one is sent, if any."""
+    def question(self) -> T | None:
+        """Return the proof that has to be tried before the next request is sent, if any."""
         if (now := self._now()) < self._check_at:
             return None
         self._check_at = now + CHECK_SECONDS
-        auth = Auth(self._latest.username, self._read_token())
-        return auth if auth != self._latest or now >= self._retry_at else None
+        proof = self._read()
+        return proof if proof != self._latest or now >= self._retry_at else None
 
-    def on_login(self, auth: Auth, *, is_accepted: bool) -> None:
+    def on_login(self, proof: T, *, is_accepted: bool) -> None:
         """Record the outcome of a renewal."""
-        if auth != self._latest:
-            self._latest, self._retry_seconds = auth, _RETRY_SECONDS_MIN
+        if proof != self._latest:
+            self._latest, self._retry_seconds = proof, _RETRY_SECONDS_MIN
         self._retry_at = inf if is_accepted else self._now() + self._retry_seconds
         self._retry_seconds = min(2 * self._retry_seconds, _RETRY_SECONDS_MAX)

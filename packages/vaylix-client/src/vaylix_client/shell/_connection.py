@@ -19,7 +19,7 @@ from vaylix_client._connection.search import Search
 from vaylix_client._connection.session import Cause
 from vaylix_client._connection.wire import is_dial_timeout, token_hint
 from vaylix_client.blocking import Client
-from vaylix_client.blocking._dial import dial, dial_leader, health_of, watch_node
+from vaylix_client.blocking._dial import dial, dial_leader, health_of, renewed, watch_node
 from vaylix_client.blocking._failover import fail_over
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
@@ -173,7 +173,7 @@ class ShellConnection:
             self._ask_for_password(self._ask)
         auth = auth_of(self._login)
         reply = self._exchange(auth)
-        if isinstance(reply, ErrorReply) and refusals.is_login_in_doubt(reply.message):
+        if isinstance(reply, ErrorReply) and concerns_one_node(server_error(reply)):
             reply = self._log_in_elsewhere(reply)
         if isinstance(reply, Ok):
             self._note_login(self._login, auth)
@@ -183,7 +183,8 @@ class ShellConnection:
         """Move to a node that accepts the login, or return the refusal that stands."""
         assert self._link is not None, "not connected"
         left = self._link
-        self._route.logins.in_doubt.add(self.address)
+        if refusals.is_login_in_doubt(doubt.message):
+            self._route.logins.in_doubt.add(self.address)
         try:
             self._reconnect()
         except ClientError as error:
@@ -292,10 +293,13 @@ class ShellConnection:
         return fail_over(failover, link, self._reconnect, send)[0]
 
     def _reconnect(self, deadline: float = inf) -> SocketLink:
-        link = self._link = dial_leader(self._route, self._login, self.address, deadline=deadline)
-        known = (each for each in self._route.nodes if each.address == link.address)
-        self._node, self.address = next(known, self._node), link.address
-        self._screen.log("client.session", f"connected again, to {link.address}")
+        return self._adopt(dial_leader(self._route, self._login, self.address, deadline=deadline))
+
+    def _adopt(self, link: SocketLink) -> SocketLink:
+        if link is not self._link:
+            known = (each for each in self._route.nodes if each.address == link.address)
+            self._link, self._node, self.address = link, next(known, self._node), link.address
+            self._screen.log("client.session", f"connected again, to {link.address}")
         return link
 
     def follow_leader(self, command: Command) -> None:
@@ -308,6 +312,8 @@ class ShellConnection:
         if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
             self._next_check, self._is_pinned = inf, True
         assert self._link is not None, "not connected"
+        if not self._is_pinned:
+            self._adopt(renewed(self._link, self._route, self._login))
         if time.monotonic() < self._next_check or isinstance(command, Auth):
             return
         if self._route.is_single and (self._link.is_watched or not self._link.recovers):
