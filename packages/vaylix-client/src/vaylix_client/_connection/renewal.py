@@ -10,6 +10,7 @@ A server closes a connection when its token expires, unless another AUTH has com
 
 A certificate needs a new connection. The client opens it between two calls, with the same backoff,
 and keeps the old one until that succeeds. No date is compared, so its clock may be wrong.
+The new one sends no AUTH: the default password could change the user, or stop background logins.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ T = TypeVar("T")
 
 # The least time between two reads of the proof. Not Final: tests lower it.
 CHECK_SECONDS = 0.1
-# The longest dial with a new certificate. Calls wait for it, although the old connection works.
+# The longest move to a new certificate. Calls wait for it, although the old connection works.
 MOVE_SECONDS: Final = 2.0
 _RETRY_SECONDS_MIN: Final = 1.0
 _RETRY_SECONDS_MAX: Final = 30.0

@@ -167,7 +167,7 @@ class ShellConnection:
     def _send_login(self) -> Reply:
         assert self._login is not None
         asks = self._link is not None and self._link.tries_certificate(self._login)
-        if asks and is_logged_in(self._login[0], self.exchange(WhoAmI())):
+        if asks and is_logged_in(self._login, self.exchange(WhoAmI())):
             return Ok()
         if self._ask is not None and self._settings.names_user:
             self._ask_for_password(self._ask)
