@@ -92,7 +92,8 @@ def _url(port: int, setup: Setup | None) -> str:
 
 def _post(port: int, setup: Setup | None, path: str, **fields: object) -> dict[str, Any]:
     question = Request(f"{_url(port, setup)}/v3/{path}", data=json.dumps(fields).encode())
-    with urlopen(question, timeout=2, context=setup and setup.context) as answer:
+    context = None if setup is None else setup.context
+    with urlopen(question, timeout=2, context=context) as answer:
         return dict(json.load(answer))
 
 

@@ -90,7 +90,7 @@ def check_reads(cluster: ClusterProcesses, leader: str) -> None:
 
 
 def start_vaylix(stack: ExitStack, directory: Path, programs: Path, setup: Setup | None) -> Group:
-    tls = setup and setup.context
+    tls = None if setup is None else setup.context
     cluster = ClusterProcesses(directory, *FLAGS, tls=tls, wrapper=wrapper_of(programs))
     stack.push(cluster)
     for name in ("n1", "n2", "n3"):
