@@ -60,3 +60,9 @@ def test_lines_come_in_bounded_batches_and_skip_lost_records(tmp_path):
     assert sum(map(len, batch[:-1])) < 256 * 1024 <= sum(map(len, batch))
     assert read_lines(log, after=900, last=902) == (901, lines[900:902])
     assert read_lines(log, after=998, last=1000) == (999, lines[998:999]), "the last is not ended"
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b"#012\n", b"\\n\n"])
+def test_a_collector_may_keep_or_escape_the_newline_of_a_message(end):
+    (chain,) = verify_copy([line + end for line in log_of("abc", HEADERS[1])])
+    assert (chain.first, chain.last, chain.problem) == (1, 3, None)

@@ -62,7 +62,9 @@ def _links(lines: Iterable[bytes]) -> Iterator[_Link]:
         start = line.rfind(b'{"audit_version":')
         if (found := _RECORD.match(line, start)) is None:
             continue
-        text, sequence, previous = line[start:].rstrip(), int(found[1]), found[2].decode()
+        # A collector may escape the newline that ends a message, as in `#012`.
+        text = line[start : line.rfind(b"}") + 1]
+        sequence, previous = int(found[1]), found[2].decode()
         if (event_hash := usual_hash(text, sequence, previous)) is None:
             try:
                 record = decode_record(text)
