@@ -10,6 +10,7 @@ from vaylix_protocol.clients import NAME_LENGTH_MAX
 from vaylix_resp._commands import parse_database, parse_integer, wrong_arity
 from vaylix_resp._keyless._model import REDIS_VERSION, quoted, unknown_subcommand
 from vaylix_resp._wire.values import OK, Error, Status, error_of
+from vaylix_server.wire_protocols import explain_login
 
 if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange
@@ -44,7 +45,8 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
             "select the RESP protocol version at the same time"
         )
-        raise Error(f"NOAUTH {connection.client.explain_login(refusal).message} [SRV-007]", refusal)
+        why = explain_login(connection.client, refusal).message
+        raise Error(f"NOAUTH {why} [SRV-007]", refusal)
     connection.version = version
     connection.rename(name)
     return {
