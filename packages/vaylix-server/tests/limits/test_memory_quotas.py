@@ -200,6 +200,7 @@ def test_flag_variable_and_file_take_spaces_and_units(tmp_path):
         ("a/*=0", "from 1 to"),
         ("a/*=1M", "as in 64MB"),
         ("a/*=1, a/* =2", "repeats a prefix"),
+        *((text, "database 0 has no prefix") for text in ("@db0/*=1", "@db0/a*=1", "@db16/*=1")),
         (",".join(f"{number}*=1" for number in range(65)), "over 64 prefixes"),
     ],
 )
