@@ -143,6 +143,15 @@ async def test_a_user_without_the_right_learns_nothing_of_a_quota(tmp_path):
         await (await server.login()).ask(["SET", "app/a", FILL])
         client = await login_with(server, read="own/*", write="own/*")
         assert (await client.ask("SET app/x v")).word == "NOPERM"
+        assert b"app/" not in await client.ask("INFO")
+
+
+async def test_info_of_the_redis_port_shows_the_quotas(tmp_path):
+    async with serve_resp(tmp_path, memory_quotas=QUOTAS) as server:
+        client = await server.login()
+        await client.ask(["SET", "app/a", FILL])
+        lines = (await client.ask("INFO memory")).splitlines()
+        assert b"vaylix_memory_quotas:app/locks/*=0/1000,app/*=4133/4000" in lines
 
 
 async def test_the_http_port_answers_413_and_renews_and_releases_locks(tmp_path):
