@@ -8,6 +8,7 @@ import vaylix_protocol as vtp
 from support.http_port import serve_http
 from support.local_cluster import until
 from support.resp import Failure, login_with, serve_resp
+from vaylix_protocol.refusals import is_memory_quota
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
 from vaylix_server.settings.limits import parse_quotas
@@ -24,7 +25,8 @@ async def use_of(client):
 
 
 def is_oom(reply):
-    return isinstance(reply, Failure) and reply.word == "OOM" and "app/*" in reply.text
+    is_quota = isinstance(reply, Failure) and is_memory_quota(reply.text)
+    return is_quota and reply.word == "OOM" and "app/*" in reply.text
 
 
 async def test_a_full_prefix_refuses_growth_with_its_name_use_and_limit(tmp_path):
