@@ -214,6 +214,28 @@ def test_a_fetch_of_the_timer_does_not_hold_back_a_new_key(issuer, clock):
     assert verifier.verify(issuer.token()).name == POD
 
 
+@pytest.mark.parametrize("header", [{"kid": "first"}, {}])
+@pytest.mark.parametrize("algorithm", ["ES256", "EdDSA"])
+def test_a_new_key_with_the_same_id_or_none_works_before_the_timer_fetches(
+    issuer, clock, header, algorithm
+):
+    verifier = opened(issuer.url)
+    verifier.vaylix_refresh()
+    key = ed25519.Ed25519PrivateKey.generate() if algorithm == "EdDSA" else None
+    issuer.use_key("first", algorithm, key)
+    token = jwt.encode(issuer.claims(), issuer.key, algorithm, header)
+    assert verifier.verify(token).name == POD
+
+
+def test_wrong_signatures_fetch_every_five_seconds_and_are_refused_in_an_outage(issuer, api, clock):
+    verifier, wrong = opened(api.url), issuer.token()
+    issuer.use_key("first")
+    verifier.vaylix_refresh()
+    assert ("expired" in refusal(verifier, issuer.token(seconds=-1)), api.count) == (True, 1)
+    for clock.now, api.status, count in [(0, 200, 2), (4, 200, 2), (5, 503, 3)]:
+        assert ("wrong signature" in refusal(verifier, wrong), api.count) == (True, count)
+
+
 def test_the_timer_reports_and_repeats_a_failed_fetch_of_a_login(issuer, api, clock):
     verifier, token = opened(api.url), issuer.token()
     verifier.vaylix_refresh()
