@@ -18,6 +18,7 @@ import uvloop
 from support.local_cluster import LocalCluster
 from vaylix_protocol import Auth, Connection, ConnectionSettings, Get, Ok, Role, Set, Value
 from vaylix_server.app.server import compose
+from vaylix_server.connections import tls_stream
 from vaylix_server.connections.tls_stream import (
     ARRIVING_STEPS_MAX,
     QUEUED_STEPS_MAX,
@@ -294,6 +295,40 @@ async def test_a_queued_connection_reads_no_more_and_leaves_the_queue_when_it_en
                 session.abort()
             await asyncio.sleep(0)
             assert not queue
+            assert server._tls_inbox.queued_bytes == 0
+
+
+async def test_the_queue_holds_a_bounded_number_of_bytes_and_loses_no_step(tls, monkeypatch):
+    async with serve(tls) as server:
+        with ExitStack() as stack:
+            crowd = await connect_crowd(stack, server, client_context())
+            queue = server._tls_inbox.queued_steps
+            monkeypatch.setattr(tls_stream, "QUEUED_BYTES_MAX", 10_000)
+            # The second flight shows that the first has given its room back.
+            for _ in range(2):
+                for client in crowd:
+                    client.send_flight()
+                while not queue:
+                    await asyncio.sleep(0)
+                sizes = [len(data) for data, _ in queue.values()]
+                assert 10_000 - 2 * max(sizes) < sum(sizes) <= 10_000
+                await answers_by_turn(crowd)
+
+
+@on_both_loops
+def test_a_plaintext_client_in_a_burst_is_told_that_the_port_expects_tls(tls, new_loop):
+    async def talk():
+        async with serve(tls) as server:
+            with ExitStack() as stack:
+                crowd = await connect_crowd(stack, server, client_context())
+                for client in crowd:
+                    client.socket.sendall(b"GET / HTTP/1.1\r\n\r\n")
+                    client.socket.shutdown(socket.SHUT_WR)
+                while server.registry.members:
+                    await asyncio.sleep(0)
+                assert all(b"expects TLS" in client.socket.recv(1024) for client in crowd)
+
+    run(new_loop, talk())
 
 
 async def test_each_connection_gets_a_ticket_that_resumes_the_next(tls):
