@@ -160,7 +160,13 @@ def test_each_of_several_keys_with_the_same_id_or_none_works(issuer, header):
 
 @pytest.mark.parametrize(
     "members",
-    [{"use": "jwt-svid"}, {"key_ops": ["sign", "verify"]}, {"use": None, "key_ops": []}],
+    [
+        {"use": "jwt-svid"},
+        {"use": "SIG"},
+        {"key_ops": ["verify"]},
+        {"key_ops": ["sign"]},
+        {"use": None, "key_ops": []},
+    ],
 )
 def test_a_key_for_verifying_tokens_is_taken(issuer, members):
     issuer.publish(issuer.jwk | members)
