@@ -16,6 +16,8 @@ EXPECTED = [
     "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
     "this machine has no IPv6",
     "this shallow clone lacks the release",
+    # Only in the session `newest`; elsewhere the tests of vaylix-resp fail without it.
+    "lupa is not installed",
 ]
 # The session `no_compiler` sets CC.
 if os.environ.get("VAYLIX_PURE") == "1" or os.environ.get("CC") == "false":
