@@ -10,6 +10,8 @@ local type, find = type, string.find
 -- By the number of a key. A value is a string, an integer, false if the key is absent, or true if
 -- the host holds the entry. An expiry of 0 means never.
 local names, values, expiries, changes, declared_by
+-- Value and expiry of the changed keys that a short form has deleted; see `LastEntries`.
+local last_entries
 -- By the client's name of a key, which can differ from one run to the next.
 local numbers
 local now_ms, now_seconds, now_microseconds
@@ -59,8 +61,7 @@ end)
 define("DEL", true, function(key, count)
   if count ~= 2 then return end
   if not values[key] then return 0 end
-  -- The host keeps the last entry of a key that has changed.
-  if changes[key] then return end
+  if changes[key] then last_entries[key] = { values[key], expiries[key] } end
   values[key], expiries[key], changes[key], has_written = false, 0, NEW_VALUE, true
   return 1
 end)
@@ -120,7 +121,7 @@ end
 
 -- Without arguments, it forgets the batch.
 function commands.load(...)
-  names, values, expiries, changes, now_ms, now_seconds, now_microseconds = ...
+  names, values, expiries, changes, last_entries, now_ms, now_seconds, now_microseconds = ...
   numbers, declared_by, run = {}, {}, 0
 end
 

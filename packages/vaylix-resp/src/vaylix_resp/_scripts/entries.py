@@ -42,12 +42,13 @@ class LuaEntries:
             content = None if value is None else content_of(value, kind)
             values.append(self._for_lua(len(values) + 1, content, expiry))
         self._values, self._expiries = table(values), table(batch.expiries)
-        self._changes = table([])
+        self._changes, self._last_in_lua = table([]), table([])
         seconds, ms = divmod(batch.now_ms, 1000)
         self.time = [b"%d" % seconds, b"%d" % (ms * 1000)]
         names = table([name_of(key) for key in batch.keys])
         # For `commands.load`.
-        self.state = (names, self._values, self._expiries, self._changes, batch.now_ms, *self.time)
+        tables = (names, self._values, self._expiries, self._changes, self._last_in_lua)
+        self.state = (*tables, batch.now_ms, *self.time)
 
     def copy(self, keys: Iterable[bytes], numbers: dict[bytes, int]) -> Entries:
         """Return the entries of some keys, for a command of the table."""
@@ -67,10 +68,11 @@ class LuaEntries:
             value, expiry = (None, 0) if entry is None else (entry.content, entry.expires_at_ms)
             if entry is None and self._changes[number]:
                 previous = self._entry(number, self._values[number], self._expiries[number])
-                if entries.moves:
+                if previous is not None:
+                    self._last_in_lua[number] = None
                     self._last.forget(key)
-                elif previous is not None:
-                    self._last.keep(key, previous, is_written=True)
+                    if not entries.moves:
+                        self._last.keep(key, previous, is_written=True)
             self._held.pop(number, None)
             self._values[number] = self._for_lua(number, value, expiry)
             self._expiries[number] = expiry
@@ -85,7 +87,9 @@ class LuaEntries:
                 number: int = taken[at]
                 key, entry = keys[number - 1], self._entry(number, taken[at + 1], taken[at + 2])
                 is_deleted = entry is None
-                if is_deleted and key in self._last.by_key:
+                if is_deleted and (last := self._last_in_lua[number]) is not None:
+                    entry = self._entry(number, last[1], last[2])
+                elif is_deleted and key in self._last.by_key:
                     entry = self._last.by_key[key][0]
                 if entry is None:
                     writes.append(Write(key, is_deleted=True))
