@@ -163,6 +163,7 @@ def test_each_of_several_keys_with_the_same_id_or_none_works(issuer, header):
     [
         {"use": "jwt-svid"},
         {"use": "SIG"},
+        {"use": "signature"},
         {"key_ops": ["verify"]},
         {"key_ops": ["sign"]},
         {"use": None, "key_ops": []},
