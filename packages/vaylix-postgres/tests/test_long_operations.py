@@ -1,6 +1,7 @@
 """A restore, a conversion or a waiting commit leaves the reads and the fencing intact, and ends."""
 
 import asyncio
+import re
 import secrets
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
@@ -273,6 +274,37 @@ async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(
         store.expect_timeout(0.2)
         await store.replace_all(pages(page_of([b"new"])), 0)
         assert await store.count() == 1
+
+
+@pytest.mark.long
+async def test_a_slow_restore_ends_well_behind_a_pooler_with_one_connection(postgres, monkeypatch):
+    url, relays, free = await fill(postgres.new_database()), [], asyncio.Lock()
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                # A pooler reports a backend number of its own.
+                writer.write(re.sub(rb"(?s)(?<=K\0\0\0\x0c).{4}", b"\xff\0\0\1", data))
+
+    async def relay(reader, writer):
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        replies = asyncio.create_task(copy(other[0], writer))
+        # Only the login passes at once.
+        other[1].write(await reader.read(65536))
+        async with free:
+            await asyncio.gather(copy(reader, other[1]), replies)
+
+    slow_down_deletes(postgres, url, 4)
+    monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 3.0)
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            async with store_on(url.replace(str(postgres.home), home)) as store:
+                await store.count()
+                store.expect_timeout(0.2)
+                await store.replace_all(pages(page_of([b"new"])), 0)
+                assert (await store.count(), len(relays) > 1) == (1, True)
+            await asyncio.gather(*relays)
 
 
 async def test_a_restore_passes_on_a_timeout_of_its_pages(postgres):

@@ -59,4 +59,6 @@ async def _watch(calls: Calls, watched: Connection) -> None:
                     watched.alive_at = time.monotonic()
         except (EngineUnavailableError, TimeoutError):
             # So does a refusal: the role may be limited to the watched connection.
-            watched.alive_at = max(watched.alive_at, calls.pool.full_at)
+            # A pooler at its limit does not answer, so there only a missing lock counts.
+            refused_at = time.monotonic() if watched.is_pooled else calls.pool.full_at
+            watched.alive_at = max(watched.alive_at, refused_at)
