@@ -186,7 +186,7 @@ def test_a_file_of_another_directory_is_named_and_moved_away(tmp_path, run):
     foreign = Path(shutil.copy(other.newest("wal/*"), site.data / "wal"))
     refusal = site.refusal()
     assert f"{foreign}: " in refusal
-    assert "copied from another directory, move it away" in refusal
+    assert "ENG-008 in docs/reference/errors.md has other causes" in refusal
     foreign.unlink()
     assert site.key_count() == 20
 

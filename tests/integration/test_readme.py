@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
@@ -122,3 +123,17 @@ def test_the_commands_are_sessions_of_the_noxfile(name: str) -> None:
     assert f"python3 noxfile.py -s {name}" in README
     noxfile = (ROOT / "noxfile.py").read_text(encoding="utf-8")
     assert f"def {name}(session: nox.Session)" in noxfile
+
+
+def test_the_pages_and_sections_that_the_source_names_exist() -> None:
+    named = {
+        found
+        for path in ROOT.glob("packages/*/src/**/*.py")
+        if "docs/" in (source := path.read_text(encoding="utf-8"))
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str)
+        for found in re.findall(r'(?:"([^"]+)" in )?(docs/[\w/-]+\.md)', node.value)
+    }
+    assert any(section for section, _ in named)
+    for section, page in named:
+        assert f"# {section}" in (ROOT / page).read_text(encoding="utf-8"), (section, page)

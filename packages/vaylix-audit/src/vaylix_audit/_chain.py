@@ -224,10 +224,7 @@ def has_unwritten_sector(line: Line) -> bool:
 
 def problem_error(problem: ChainProblem, path: Path | None = None) -> AuditError:
     """Return the exception for a problem."""
-    remedy = (
-        f"restore the file from a copy, or look at byte {problem.offset} and repair it by hand; "
-        f"if its checkpoints are missing, restore them; or {NEW_LOG_REMEDY}"
-    )
+    remedy = f"restore the log and its checkpoints from a copy; without one, {NEW_LOG_REMEDY}"
     if problem.reason == NOT_TEXT:
         return InvalidTextError(problem.reason, path=path, remedy=remedy)
     return BrokenChainError(f"line {problem.line}: {problem.reason}", path=path, remedy=remedy)

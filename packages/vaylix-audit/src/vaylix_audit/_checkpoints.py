@@ -229,6 +229,5 @@ def _error(number: int, what: str, path: Path) -> CheckpointError:
     return CheckpointError(
         f"checkpoint {number} {what}",
         path=path,
-        remedy="if the signing key was lost or changed, restore it; otherwise the file was "
-        f"tampered with: restore it from a copy; or {NEW_LOG_REMEDY}",
+        remedy=f"restore the signing key and this file from a copy; without one, {NEW_LOG_REMEDY}",
     )

@@ -153,19 +153,16 @@ async def test_a_dump_takes_the_keys_out_of_a_log_that_is_ahead(tmp_path, monkey
             commands = [vtp.Set(b"k", b"ahead", expiration=minute), vtp.CreateRole("readers")]
             assert await (await old.login()).ask_all(commands) == [Ok()] * 2
     async with serve_in_memory(tmp_path / "old") as old:
-        remedy = old.output.getvalue()
+        assert 'begin a new log, as "When the clock was wrong"' in old.output.getvalue()
         assert await (await old.login()).ask(vtp.BackupTo("a")) == Ok()
-    folder = re.search(r"copy the dump and its sidecar from (\S+) into the new backup dir", remedy)[
-        1
-    ]
+    folder = tmp_path / "old/data/backups"
     async with serve_in_memory(tmp_path / "new") as new:
         shutil.copytree(folder, tmp_path / "new/data/backups", dirs_exist_ok=True)
         client = await new.login()
         assert await restored_value(client) == b"ahead"
         assert (b"reason", b"none") in (await client.ask(vtp.Health())).pairs
-        assert "The dump has no users, passwords and roles" in remedy
+        # As that page says, the dump has no roles, and its expiries follow the old log.
         assert await client.ask(vtp.CreateRole("readers")) == Ok()
-        assert "its expiries are too late" in remedy
         assert (await client.ask(vtp.Ttl(b"k"))).value > year_seconds - 3600
 
 

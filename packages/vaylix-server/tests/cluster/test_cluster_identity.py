@@ -334,7 +334,7 @@ async def test_a_recovery_that_ends_in_a_snapshot_names_how_to_start_it(tmp_path
         flags = [f"--source-dir={tmp_path / 'a'}", f"--target-dir={target}"]
         done = CliRunner().invoke(pitr, ["restore", *flags, f"--to-sequence={snapshot.stem}"])
         assert done.exit_code == 0, done.output
-        with pytest.raises(StartupError, match="role leader and without --cluster-peers"):
+        with pytest.raises(StartupError, match='see "Grow a server into a cluster"'):
             await start("b", data_dir=target)
         await wait_for_value(await start("c", data_dir=target, replication_role="leader"), b"1")
 

@@ -461,8 +461,8 @@ async def test_the_copy_of_a_lost_cluster_begins_a_new_one(tmp_path):
     last = re.search(r"latest_sequence=(\d+)", inspected)[1]
     directory.parent.mkdir()
     flags = (f"--source-dir={tmp_path}/a", f"--target-dir={directory}", f"--to-sequence={last}")
-    tool(quoted_tool(text), *flags)
-    assert "start that without --cluster-peers" in text
+    assert 'see "A cluster from a copy" in docs/guide/cluster.md' in text
+    tool("vaylix pitr restore", *flags)
     first.settings = replace(first.settings, data_dir=directory, cluster_peers="")
     async with cluster:
         assert await first.ask(vtp.Get(b"k")) == vtp.Value(b"good")

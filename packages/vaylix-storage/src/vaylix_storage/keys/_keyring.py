@@ -111,10 +111,9 @@ class Keyring:
         except KeyError:
             raise KeyringError(
                 f"the keyring does not hold the storage key {key_id.hex()}",
-                remedy="if this file was copied from another directory, move it away; otherwise "
-                "keep the present keyring, and restore keyring.bin from a copy that was made after "
-                "the last `vaylix keys rotate` or `rewrap`, or from the archive; without it the "
-                "data cannot be read",
+                remedy="keep the present keyring, and restore keyring.bin from a copy that was "
+                "made after the last `vaylix keys rotate` or `rewrap`, or from the archive. "
+                "ENG-008 in docs/reference/errors.md has other causes",
             ) from None
 
     def joined(self, others: Iterable[Keyring]) -> Keyring:

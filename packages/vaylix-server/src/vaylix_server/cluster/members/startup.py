@@ -18,11 +18,7 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
 
-_START_ALONE = (
-    "start this one with --replication-role leader and without --cluster-peers, and let new nodes "
-    "join it"
-)
-_ADD_EMPTY = "to add a node to a cluster, give it an empty directory: the leader sends it the data"
+_ADD_EMPTY = "to add a node to a cluster, give it an empty directory"
 
 
 def startup_error(what: str, remedy: str) -> StartupError:
@@ -104,22 +100,15 @@ def _check_name(stored: ClusterState, settings: Settings) -> None:
 
 def _refuse_data(settings: Settings, storage: Storage) -> StartupError:
     """Return the error for a new node that has data, but is to join others."""
-    rule = "but a node must be empty to bootstrap a cluster with others or to join one"
+    found, section = "holds the data of a standalone server", "Grow a server into a cluster"
     if (settings.data_dir / "restore.json").exists():
-        return startup_error(
-            f"{settings.data_dir} was made by a point-in-time recovery or a restore, {rule}",
-            f"{_ADD_EMPTY}; to begin a new cluster with these data, {_START_ALONE}",
-        )
-    if _last_term(storage):
-        return startup_error(
-            f"{settings.data_dir} holds data from a member of a cluster, as a copy of its "
-            f"directory does, {rule}",
-            f"{_ADD_EMPTY}; if all its nodes are lost, make a new directory from this one with "
-            "`vaylix pitr restore`, and start that without --cluster-peers",
-        )
+        found = "was made by a point-in-time recovery or a restore"
+    elif _last_term(storage):
+        found, section = "holds data from a member of a cluster", "A cluster from a copy"
     return startup_error(
-        f"{settings.data_dir} holds the data of a standalone server, {rule}",
-        f"{_ADD_EMPTY}; if there is no cluster yet, {_START_ALONE}",
+        f"{settings.data_dir} {found}, but a new node must be empty",
+        f'{_ADD_EMPTY}. To begin a cluster with these data, see "{section}" in '
+        "docs/guide/cluster.md",
     )
 
 
