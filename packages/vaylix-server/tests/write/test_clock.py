@@ -201,7 +201,7 @@ async def test_a_log_that_is_ahead_of_the_wall_clock_is_reported_everywhere(tmp_
         prom = await client.ask(vtp.MetricsProm())
     (warning,) = warnings
     assert warning.startswith("[WARN] [server.startup] clock_offset_ms: -3153")
-    assert "BACKUP TO" in warning, "the remedy"
+    assert "begin a new log" in warning, "the remedy"
     assert (health["status"], health["ready"]) == ("ready", "true"), "it serves correctly"
     assert health["reason"].startswith("clock_offset_ms: -3153")
     assert info["replication.reason"].startswith("clock_offset_ms: -3153")
@@ -217,7 +217,7 @@ async def test_an_offset_below_a_minute_is_reported_and_needs_no_new_log(tmp_pat
     ahead = written_at(wall_ms() + 59_000)
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[ahead]) as server:
         assert "approaches it" in server.output.getvalue()
-        assert "BACKUP TO" not in server.output.getvalue()
+        assert "begin a new log" not in server.output.getvalue()
         client = await server.login()
         assert (await entries(client, vtp.Health()))["reason"].startswith("clock_offset_ms: -")
         assert 2_000 < int((await entries(client, vtp.Metrics()))[METRIC]) < 60_000
