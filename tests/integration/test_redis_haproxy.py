@@ -20,11 +20,6 @@ from vaylix_server.testing import ClusterProcesses, free_ports
 pytestmark = pytest.mark.long
 
 MANUAL = (Path(__file__).resolve().parents[2] / "docs/guide/redis.md").read_text(encoding="utf-8")
-TIMES = (
-    "--replication-heartbeat-interval-ms=100",
-    "--replication-election-timeout-min-ms=600",
-    "--replication-election-timeout-max-ms=1200",
-)
 NODES = ("n1", "n2", "n3")
 CHECK_PASSWORD = "a-long-password-123"
 
@@ -52,7 +47,8 @@ def test_haproxy_keeps_the_nodes_during_an_election_and_removes_one_without_a_ma
     path, numbers = program("haproxy", "/usr/sbin/haproxy"), free_ports(7)
     ports, resp_ports = (dict(zip(NODES, each, strict=False)) for each in (numbers, numbers[3:]))
     (tmp_path / "haproxy.cfg").write_text(configuration(numbers[6], resp_ports))
-    cluster = ClusterProcesses(tmp_path, *TIMES, ports=ports)
+    # The default timeouts, as in the manual. With shorter ones a busy machine causes elections.
+    cluster = ClusterProcesses(tmp_path, ports=ports)
 
     def start(name):
         return cluster.start(name, f"--listen=resp=127.0.0.1:{resp_ports[name]}")
