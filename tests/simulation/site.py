@@ -105,7 +105,7 @@ class Site:
 
     def can_spare(self, node):
         """Whether a majority remains while the node is down."""
-        return not (node.is_voter and node.process) or self.spare_voters > 0
+        return self.spare_voters >= (1 if node.is_voter and node.process else 0)
 
     def new_host(self):
         return f"192.0.2.{next(self._hosts)}"
