@@ -150,6 +150,9 @@ async def test_each_way_ends_the_report_of_lost_history(site, way) -> None:
             shutil.copytree(copy, chain, dirs_exist_ok=True)
             await wait_for_reason(client, "none")
             assert await site.restored_value("--to-time", time) == b"1"
+        elif chain.exists():
+            # An upload was under way, and `verify` reports a piece without its base.
+            shutil.rmtree(chain)
     async with site.server() as client:
         await site.write(client, b"", b"other")
         assert (await health(client))["reason"] == "none"
