@@ -158,7 +158,8 @@ async def _balance(turns: Iterator[int]) -> AsyncIterator[int]:
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
-            while data := await reader.read(65_536):
+            # uvloop raises RuntimeError for a write after the peer has reset the connection.
+            while (data := await reader.read(65_536)) and not writer.is_closing():
                 writer.write(data)
                 await writer.drain()
 
