@@ -32,7 +32,7 @@ from vaylix_storage import Store, StoreDict
 
 # The tests of these parts start clusters or processes, and are long for the older records.
 SLOW_PARTS = ("cluster", "ports", "nodes", "export", "backups")
-NEWEST_RECORDS = ("66e3540", "c286f3a")
+NEWEST_RECORDS = ("c286f3a", "c1dfe6d")
 
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:

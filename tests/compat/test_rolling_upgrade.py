@@ -49,6 +49,7 @@ RELEASES = (
     WITHOUT_KINDS,
     PREVIOUS_VERSION,
     "c286f3a109b7967a99c3fe962335bcb5c5d9eb3e",
+    "c1dfe6dfc97a77548e0da734ab6d64a930280bf4",
 )
 WITH_KINDS = RELEASES[RELEASES.index(WITHOUT_KINDS) + 1 :]
 NAMES = ("n1", "n2", "n3")
@@ -285,7 +286,7 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "commit", [*exhaustive(RELEASES[-2]), RELEASES[-1]], ids=lambda commit: commit[:7]
+    "commit", [*exhaustive(PREVIOUS_VERSION), RELEASES[-1]], ids=lambda commit: commit[:7]
 )
 def test_a_rollback_before_the_activation_loses_nothing(
     commit: str, release: Path, tmp_path: Path
@@ -329,7 +330,7 @@ def test_a_rollback_before_the_activation_loses_nothing(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[-2:], ids=lambda commit: commit[:7])
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION, RELEASES[-1]], ids=lambda commit: commit[:7])
 def test_a_copy_and_a_dump_roll_back_after_the_activation(release: Path, tmp_path: Path) -> None:
     data, copy, wrapper = tmp_path / "data", tmp_path / "copy", wrapper_of(release)
     with ServerProcess(data, wrapper=wrapper) as server, server.admin() as client:
