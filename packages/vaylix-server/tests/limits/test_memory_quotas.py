@@ -178,6 +178,22 @@ async def test_the_http_port_answers_413_and_renews_and_releases_locks(tmp_path)
         assert "Session" not in await client.entry("c")
 
 
+@pytest.mark.parametrize("value", [b"idle", b"stopped"])
+async def test_an_http_release_may_store_a_value_that_is_no_longer(tmp_path, value):
+    async with serve_http(tmp_path, memory_quotas=QUOTAS) as server:
+        client, session = server.client, await server.client.session(TTL="1h", Behavior="delete")
+        assert await client.put(f"kv/app/job?acquire={session}&flags=7", b"running")
+        assert await client.put("kv/app/fill", FILL)
+        held, release = await client.entry("app/job"), f"kv/app/job?release={session}&flags=7"
+        assert (await client.ask(f"PUT {release}", b"finished")).status == 413
+        assert await client.put(release, value)
+        assert await client.put(f"session/destroy/{session}")
+        free = await client.entry("app/job")
+        assert (free.get("Session"), free["Flags"], free["LockIndex"]) == (None, 7, 1)
+        assert free["ModifyIndex"] > held["ModifyIndex"]
+        assert (await client.ask("GET kv/app/job?raw")).body == value
+
+
 @pytest.mark.parametrize(
     ("quotas", "listen", "warnings"),
     [

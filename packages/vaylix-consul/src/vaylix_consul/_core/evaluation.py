@@ -113,15 +113,21 @@ class Evaluation:
         return vtp.Atomic(self._guards(), tuple(commands))
 
     def bare_release(self) -> vtp.Atomic | None:
-        """Return a single release in a form that stores nothing, unless it brings new content."""
+        """Return a single release in a form that needs no room; None for new flags or more data."""
         first = self._operations[0]
         if len(self._operations) > 1 or first.verb is not Verb.UNLOCK:
             return None
         key, old = first.key, entry_of(first.key, self._items, self._now_ms)
-        if first.value not in {b"", old.value} or first.flags not in {0, old.flags}:
+        if len(first.value) > len(old.value or b"") or first.flags not in {0, old.flags}:
             return None
-        commands = vtp.Del((key + LOCK,)), vtp.Persist(key), vtp.Persist(key + META)
-        return vtp.Atomic(self._guards(), commands)
+        unlock, meta = vtp.Del((key + LOCK,)), self._items[key + META]
+        if first.value in {b"", old.value}:
+            return vtp.Atomic(self._guards(), (unlock, vtp.Persist(key), vtp.Persist(meta.key)))
+        # A full server takes a guarded write that is no longer than the stored value.
+        # `Meta` is stored again, since a key that is newer counts as written by another port.
+        guards = *self._guards(), vtp.RevisionGuard(meta.key, meta.revision)
+        writes = vtp.Set(key, first.value), vtp.Set(meta.key, meta.value or b"")
+        return vtp.Atomic(guards, (unlock, *writes))
 
     def _entry(self, key: bytes) -> Entry:
         if key not in self._entries:
