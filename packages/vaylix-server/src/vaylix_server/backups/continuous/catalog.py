@@ -36,7 +36,7 @@ class Span(NamedTuple):
 
 
 class Route(NamedTuple):
-    """A base, and the last of the pieces that follow it without a gap."""
+    """A base, and the last of the pieces that follow it without a gap, or a later backfill."""
 
     base: FileName
     last: FileName
@@ -53,12 +53,17 @@ class Chain:
     def __init__(self, database: str, name: str) -> None:
         self._folder = database, name
         self.bases: dict[FileName, int] = {}
+        self.backfills: dict[FileName, int] = {}
+        # The backfills of later chains that follow the last piece of this one.
+        self.continuation: dict[FileName, int] = {}
         self._records: list[bytes] = []
 
     def add(self, file: FileName, size_bytes: int) -> None:
         """Take a listed file; `sort` must follow the last."""
         if file.is_base:
             self.bases[file] = size_bytes
+        elif file.is_backfill:
+            self.backfills[file] = size_bytes
         else:
             self._records.append(_RECORD.pack(*file[2:6], size_bytes))
 
@@ -71,14 +76,18 @@ class Chain:
     def without(self, file: FileName) -> Chain:
         """Return the same without a file."""
         other = copy(self)
-        other.bases = {base: size for base, size in self.bases.items() if base != file}
-        if not file.is_base:
+        other.bases, other.backfills, other.continuation = (
+            {each: size for each, size in files.items() if each != file}
+            for files in (self.bases, self.backfills, self.continuation)
+        )
+        if (file.database, file.chain) == self._folder and not (file.is_base or file.is_backfill):
             first, end = self._position(file.serial), self._position(file.serial + 1)
             other._records = self._records[:first] + self._records[end:]  # noqa: SLF001
         return other
 
     def __contains__(self, file: FileName) -> bool:
-        return file in self.bases or file in dict(self.pieces(file.serial, file.serial))
+        pieces = dict(self.pieces(file.serial, file.serial))
+        return file in self.bases or file in self.backfills or file in pieces
 
     @property
     def piece_count(self) -> int:
@@ -94,9 +103,18 @@ class Chain:
         return map(self._piece, reversed(range(self.piece_count)))
 
     def files(self) -> Iterator[tuple[FileName, int]]:
-        """Yield name and size of bases and pieces."""
+        """Yield name and size of bases, backfills and pieces."""
         yield from self.bases.items()
+        yield from self.backfills.items()
         yield from self.pieces()
+
+    def files_after_base(self, route: Route) -> Iterator[tuple[FileName, int]]:
+        """Yield name and size of the pieces and backfills of one of its routes."""
+        last = self._last_before_gap(route.base.serial) if route.last.is_backfill else route.last
+        assert last is not None
+        yield from self.pieces(route.base.serial, last.serial)
+        if route.last.is_backfill:
+            yield from ((file, self.continuation[file]) for file in self._backfills_after(last))
 
     @property
     def last_piece(self) -> FileName:
@@ -108,11 +126,12 @@ class Chain:
         """The time of its first base; that of its first piece if it has lost all bases."""
         return min(file.time_ms for file in self.bases or [self._piece(0)[0]])
 
-    def routes(self) -> Iterator[Route]:
+    def routes(self, *, with_backfills: bool = True) -> Iterator[Route]:
         """Yield a route for each base that the pieces have caught up with."""
         for base in self.bases:
             if (last := self._last_before_gap(base.serial)) and last.last_index >= base.last_index:
-                yield Route(base, last)
+                backfills = self._backfills_after(last) if with_backfills else []
+                yield Route(base, backfills[-1] if backfills else last)
 
     def orphans(self) -> set[int]:
         """Return the pieces before the first base: it is lost, or retention is removing them."""
@@ -124,6 +143,15 @@ class Chain:
         first = min((base.serial for base in self.bases), default=self.last_piece.serial)
         serials = [first - 1, *map(_serial, self._records[self._position(first) :])]
         return {serial for low, high in pairwise(serials) for serial in range(low + 1, high)}
+
+    def _backfills_after(self, last: FileName) -> list[FileName]:
+        """Return those that follow a piece without a gap. Those of several nodes may overlap."""
+        found = []
+        for file in sorted(self.continuation, key=_reach):
+            if file.serial <= last.last_index + 1 and _reach(file) > _reach(last):
+                found.append(file)
+                last = file
+        return found
 
     def _position(self, serial: int) -> int:
         return bisect_left(self._records, serial, key=_serial)
@@ -139,6 +167,10 @@ class Chain:
             range(len(records)), 1, start, key=lambda at: _serial(records[at]) - serial - at + start
         )
         return self._piece(end - 1)[0] if end > start else None
+
+
+def _reach(file: FileName) -> tuple[int, int]:
+    return file.last_index, file.time_ms
 
 
 def _serial(record: bytes) -> int:
@@ -165,7 +197,7 @@ class Database:
 
     def without(self, file: FileName) -> Database:
         """Return the same without a file."""
-        left = {**self.chains, file.chain: self.chains[file.chain].without(file)}
+        left = {name: chain.without(file) for name, chain in self.chains.items()}
         return replace(self, chains={name: each for name, each in left.items() if each.piece_count})
 
     def only(self, chain: str | None) -> Database:
@@ -183,6 +215,7 @@ class Database:
         """Return the same with heads, and with each chain before those that continue it.
 
         Numbers begin again in an empty store, so files that arrive late can have higher ones.
+        In the right order, the chains also get their `continuation`.
         """
         known = replace(self, heads=heads)
         order: list[str] = []
@@ -194,7 +227,9 @@ class Database:
                 if known.continues(order[at], name):
                     position = at
             order.insert(position, name)
-        return replace(known, chains={name: self.chains[name] for name in order})
+        chains = {name: copy(self.chains[name]) for name in order}
+        _attach_backfills([*chains.values()], is_one_history=is_cluster(self.name))
+        return replace(known, chains=chains)
 
     def continues(self, later: str, earlier: str) -> bool:
         """Return whether a chain began after the end of another, by both entries and time."""
@@ -240,7 +275,7 @@ class Database:
         routes = [
             route
             for chain in self.chains.values()
-            for route in chain.routes()
+            for route in chain.routes(with_backfills=time_ms is not None)
             if (
                 route.last.last_index >= newest_index
                 if time_ms is None
@@ -263,12 +298,12 @@ class Database:
         else:
             order = {name: position for position, name in enumerate(self.chains)}
             routes.sort(key=lambda route: (order[route.base.chain], route.base))
-        longer = legs
-        for route in reversed(routes[: routes.index(legs[0])]):
+        longer, bases = legs, [route.base for route in routes]
+        for route in reversed(routes[: bases.index(legs[0].base)]):
             if legs[0].base.time_ms < since_ms:
                 break
             base, last = longer[0].base, route.last
-            if is_cluster(self.name) or last.chain == base.chain:
+            if is_cluster(self.name) or base.chain in {route.base.chain, last.chain}:
                 leads_there = last.last_index >= base.last_index
             else:
                 # A single server can go back at a start, so the next chain must begin at this end.
@@ -279,6 +314,19 @@ class Database:
                 longer = [route, *longer]
                 legs = legs if route.base in suspects else longer
         return legs
+
+
+def _attach_backfills(chains: list[Chain], *, is_one_history: bool) -> None:
+    """Give each chain the backfills that begin at its end, unless it went on beside them."""
+    ends = [(chain, chain.last_piece) for chain in chains]
+    for position, later in enumerate(chains):
+        if not later.backfills:
+            continue
+        first, last = min(later.backfills), max(later.backfills)
+        for chain, end in ends if is_one_history else ends[:position][-1:]:
+            is_within = first.serial - 1 <= end.last_index <= last.last_index
+            if is_within and end.time_ms <= last.time_ms and chain is not later:
+                chain.continuation = chain.continuation | later.backfills
 
 
 def _merit(route: Route) -> tuple[int, int, int]:

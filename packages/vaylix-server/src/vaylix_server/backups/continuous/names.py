@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _KEY_FILE_BYTES_MAX: Final = 1024
 _NAME: Final = re.compile(
     r"(?P<database>(?:cluster|server)-[0-9a-f]{16}-[0-9a-f]{16})/(?P<chain>[0-9]+-[0-9a-f]{16})/"
-    r"([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)-(?P<mac>[0-9a-f]{16})\.(?P<kind>base|log)"
+    r"([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)-(?P<mac>[0-9a-f]{16})\.(?P<kind>base|log|backfill)"
 )
 
 
@@ -35,6 +35,8 @@ class FileName(NamedTuple):
     `serial` counts the pieces of a chain; a base has that of the first piece that it needs. `index`
     is the last entry. `time_ms` is a time of the log: a base holds no later entry, and the chain up
     to a piece lacks no entry up to it. `uptime_ms` is described in `retention`.
+
+    A backfill has entries from before the first base of its chain. Its `serial` is its first entry.
     """
 
     database: str
@@ -44,6 +46,7 @@ class FileName(NamedTuple):
     time_ms: int
     uptime_ms: int
     is_base: bool
+    is_backfill: bool = False
 
 
 class BackupKey:
@@ -88,9 +91,8 @@ class BackupKey:
         database, chain, serial, index, time_ms, uptime_ms, mac, kind = found.groups()
         if self.sign(f"{path[: found.start('mac') - 1]}.{kind}")[:8].hex() != mac:
             return None
-        return FileName(
-            database, chain, int(serial), int(index), int(time_ms), int(uptime_ms), kind == "base"
-        )
+        numbers = int(serial), int(index), int(time_ms), int(uptime_ms)
+        return FileName(database, chain, *numbers, kind == "base", kind == "backfill")
 
 
 def read_key(path: Path) -> BackupKey:
@@ -131,4 +133,6 @@ def _stem(file: FileName) -> str:
 
 
 def _kind(file: FileName) -> str:
+    if file.is_backfill:
+        return "backfill"
     return "base" if file.is_base else "log"

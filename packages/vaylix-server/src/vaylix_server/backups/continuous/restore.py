@@ -205,8 +205,8 @@ def needed_files(database: Database, *routes: Route) -> dict[FileName, int]:
     """Return the first base of these routes and their pieces that add entries, with sizes."""
     first = routes[0].base
     needed, index = {first: database.chains[first.chain].bases[first]}, first.last_index
-    for base, last in routes:
-        for piece, size in database.chains[base.chain].pieces(base.serial, last.serial):
+    for route in routes:
+        for piece, size in database.chains[route.base.chain].files_after_base(route):
             if piece.last_index > index:
                 needed[piece], index = size, piece.last_index
     return needed

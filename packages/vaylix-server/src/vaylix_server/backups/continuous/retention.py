@@ -18,6 +18,7 @@ all nodes are down, which only keeps files for longer.
    the chain with the newest state.
 6. Files that were copied into the store can have any uptime. So a chain has no recent file once a
    node has seen it unchanged for a window.
+7. A backfill is removed after the first base of its chain, to which it leads.
 
 Listings are streamed, since a week can have millions of pieces.
 """
@@ -89,6 +90,7 @@ class Survey:
 
     chains: dict[str, ChainSummary] = field(default_factory=dict)
     has_other_key: bool = False
+    backfills: dict[FileName, StoredFile] = field(default_factory=dict)
 
     def oldest_ms(self) -> int | None:
         """Return the time of the oldest usable base."""
@@ -99,6 +101,11 @@ class Survey:
         """Return whether a time lies between a usable base and the end of its chain."""
         chains = self.chains.values()
         return any(each.last_base_until(time_ms) and time_ms <= each.time_ms_max for each in chains)
+
+    def last_piece(self) -> FileName | None:
+        """Return the piece with the newest state."""
+        pieces = (chain.last_piece for chain in self.chains.values() if chain.last_piece)
+        return max(pieces, key=_by_state, default=None)
 
     def newest(self) -> tuple[FileName, FileName] | None:
         """Return the last usable base and the last piece of the chain with the newest state."""
@@ -118,6 +125,9 @@ def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
         if folder is not None and not files.key.opens(folder):
             found.has_other_key = True
         elif folder == database and (file := files.key.parse(stored.name)) is not None:
+            if file.is_backfill:
+                found.backfills[file] = stored
+                continue
             if file.chain not in found.chains:
                 found.chains[file.chain] = ChainSummary(file, file)
             found.chains[file.chain].add(file, stored, old_until_ms)
@@ -162,6 +172,15 @@ def prune(
         chain = found.chains[name]
         # Not what was uploaded since the survey.
         _remove_before(files, chain, chain.last.serial + 1 if kept is None else kept.serial)
+    _remove_backfills(files, found, stored_until_ms)
+
+
+def _remove_backfills(files: BackupFiles, found: Survey, stored_until_ms: int) -> None:
+    bases = (base for chain in found.chains.values() for base in chain.bases)
+    uncut = {base.chain for base in bases if base.serial == 1}
+    for file, stored in found.backfills.items():
+        if file.chain not in uncut and stored.modified_ms <= stored_until_ms:
+            files.delete(file)
 
 
 def _horizon_ms(recent: Iterable[ChainSummary]) -> int:
@@ -197,7 +216,7 @@ def _remove_before(files: BackupFiles, chain: ChainSummary, serial: int) -> None
 def _pieces(files: BackupFiles, member: FileName) -> Iterable[FileName]:
     listed = files.list(f"{member.database}/{member.chain}/")
     parsed = (files.key.parse(stored.name) for stored in listed)
-    return (file for file in parsed if file is not None and not file.is_base)
+    return (file for file in parsed if file and not (file.is_base or file.is_backfill))
 
 
 def _by_state(piece: FileName) -> tuple[int, int]:
