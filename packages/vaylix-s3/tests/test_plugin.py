@@ -31,7 +31,12 @@ def test_an_invalid_url_is_refused_without_being_repeated(url):
 
 @pytest.mark.parametrize(
     ("endpoint", "remedy"),
-    [("127.0.0.1:1", "form https://HOST"), ("", "form"), ("http://127.0.0.1:1", "AWS_ALLOW_HTTP")],
+    [
+        ("127.0.0.1:1", "form https://HOST"),
+        ("", "form"),
+        ("http://127.0.0.1:1", "AWS_ALLOW_HTTP"),
+        ("https://127.0.0.1:1\n", "line break or control character from AWS_ENDPOINT_URL"),
+    ],
 )
 def test_an_unusable_endpoint_is_refused_with_its_remedy(monkeypatch, endpoint, remedy):
     for name in ("AWS_ALLOW_HTTP", "AWS_ENDPOINT_URL_S3"):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from obstore.exceptions import BaseError
 
+from vaylix_s3._variables import with_variable_hint
 from vaylix_server.interfaces import PermanentStoreError
 
 if TYPE_CHECKING:
@@ -37,7 +38,13 @@ def as_os_errors() -> Iterator[None]:
         kind = next((kind for pattern, kind in _KINDS if re.search(pattern, text)), other)
         if ": InvalidCertificate" in text:
             text += "; for a private CA, AWS_CA_BUNDLE must name a readable PEM file"
-        raise kind(f"S3: {text}") from None
+        raise kind(with_variable_hint(f"S3: {text}")) from None
+    except BaseException as error:
+        # The library panics at an invalid header or URL. These classes cannot be imported.
+        if type(error).__name__ not in ("PanicException", "RustPanic"):
+            raise
+        text = f"S3: the library failed with the given AWS_* variables: {describe(error)}"
+        raise PermanentStoreError(with_variable_hint(text)) from None
 
 
 def may_concern_checksum(error: OSError) -> bool:
@@ -46,7 +53,7 @@ def may_concern_checksum(error: OSError) -> bool:
     return isinstance(error, PermanentStoreError) or ": SignatureDoesNotMatch" in str(error)
 
 
-def describe(error: Exception) -> str:
+def describe(error: BaseException) -> str:
     """Return one line without the body of the response, which may repeat credentials."""
     text, _, details = str(error).partition("\n\nDebug source:")
     summary = " ".join(text.partition("<")[0].split()).rstrip(": ")

@@ -15,6 +15,7 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from vaylix_s3._errors import as_os_errors, describe, may_concern_checksum
+from vaylix_s3._variables import with_variable_hint
 from vaylix_server.interfaces import StoredFile
 
 if TYPE_CHECKING:
@@ -50,7 +51,8 @@ class BucketStore:
             algorithm = os.environ.get("AWS_CHECKSUM_ALGORITHM", "SHA256")
             with_checksum = _client(bucket, prefix, {"checksum_algorithm": algorithm})
         except BaseError as error:
-            raise ValueError(f"check the AWS_* variables: {describe(error)}") from None
+            text = f"check the AWS_* variables: {describe(error)}"
+            raise ValueError(with_variable_hint(text)) from None
         # Object Lock demands a checksum. Some stores refuse one, and some only in a multipart
         # upload. So each kind of upload has a preferred client, and changes it after a refusal.
         self._single = self._multipart = (with_checksum, self._store)

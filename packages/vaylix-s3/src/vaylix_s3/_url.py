@@ -6,6 +6,8 @@ import os
 import re
 from typing import TYPE_CHECKING
 
+from vaylix_s3._variables import with_variable_hint
+
 if TYPE_CHECKING:
     from vaylix_server.interfaces import BackupStore
 
@@ -23,9 +25,10 @@ def _check_endpoint() -> None:
             continue
         found = _ENDPOINT.fullmatch(os.environ[name])
         if found is None:
-            raise ValueError(f"{name} must have the form https://HOST[:PORT]")
+            raise ValueError(with_variable_hint(f"{name} must have the form https://HOST[:PORT]"))
         if found["scheme"] == "http" and os.environ.get("AWS_ALLOW_HTTP", "").lower() not in _TRUE:
-            raise ValueError(f"{name} has no TLS; use https://, or set AWS_ALLOW_HTTP=true")
+            text = f"{name} has no TLS; use https://, or set AWS_ALLOW_HTTP=true"
+            raise ValueError(with_variable_hint(text))
         return
 
 
