@@ -69,3 +69,13 @@ async def test_each_error_reply_is_counted_once(tmp_path):
             await client.ask(command)
             counts.append(metrics.error_replies)
     assert counts == list(range(len(failing) + 1))
+
+
+async def test_a_probe_for_an_optional_feature_is_refused_but_counts_as_no_error(tmp_path):
+    probes = ("client maint_notifications on", "CLIENT CAPA redirect", "CLUSTER SLOTS")
+    async with serve_resp(tmp_path) as server:
+        client, metrics = await server.login(), server.memory.server.services.metrics
+        before = metrics.requests
+        for reply in await client.ask_all(*probes, "CLIENT TRACKING on"):
+            assert "ERR unknown" in str(reply)
+    assert (metrics.requests - before, metrics.error_replies) == (4, 1)
