@@ -4,8 +4,6 @@ import pytest
 
 from vaylix_s3 import vaylix_backup_stores
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize("name", ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION"])
 def test_each_call_names_a_variable_with_a_line_break(monkeypatch, name):

@@ -10,6 +10,7 @@ import pytest
 
 from support.nodes import SECRET, Cluster, Journal
 from vaylix_node import DirectoryError, Node, NodeError, NodeStoppedError, Tls
+from vaylix_server.testing import free_ports
 from vaylix_storage import Engine
 
 
@@ -159,3 +160,13 @@ async def test_a_call_before_the_start_names_the_block_that_it_needs(tmp_path) -
     for call in (node.propose(b""), node.read_barrier(), node.wait_stopped()):
         with pytest.raises(NodeStoppedError, match="inside `async with`"):
             await call
+
+
+async def test_the_ipv6_wildcard_accepts_ipv4(tmp_path) -> None:
+    if not socket.has_dualstack_ipv6():
+        pytest.skip("this machine has no IPv6")
+    (port,) = free_ports(1)
+    listen = f"[::]:{port}"
+    async with Node(Journal(), directory=tmp_path, node_id="a", listen=listen, secret=SECRET):
+        with socket.socket() as probe:
+            assert probe.connect_ex(("127.0.0.1", port)) == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from math import inf
 from threading import get_ident
 from typing import TYPE_CHECKING, Final
@@ -25,6 +26,7 @@ from vaylix_node.internal.network.dialer import Dialer
 from vaylix_node.internal.network.resolver import Resolver
 from vaylix_node.internal.raft.driver import Start
 from vaylix_node.internal.system.addresses import split_address
+from vaylix_node.internal.system.listening import open_server
 from vaylix_node.internal.system.read_barrier import ReadBarrier
 from vaylix_storage import RealVfs
 
@@ -105,10 +107,10 @@ class Runtime(Application):
 
     async def listen(self, address: str, context: ssl.SSLContext | None) -> asyncio.Server:
         """Accept the connections of other nodes; raises `NodeError`."""
+        loop = asyncio.get_running_loop()
+        create = partial(loop.create_server, self.member.peers.accept, ssl=context)
         try:
-            return await asyncio.get_running_loop().create_server(
-                self.member.peers.accept, *split_address(address), ssl=context
-            )
+            return await open_server(create, *split_address(address))
         except OSError as error:
             raise NodeError(
                 f"cannot listen at {address}: {error}; stop what uses the port, or give `listen` "

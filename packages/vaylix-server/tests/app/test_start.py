@@ -31,6 +31,7 @@ from vaylix_server.interfaces import (
 )
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.testing import free_ports
 from vaylix_storage.backend import Storage, memory_storage
 
 HOST = "127.0.0.1"
@@ -264,6 +265,26 @@ def has_ipv6() -> bool:
 
 
 needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
+
+
+@needs_ipv6
+@LOOPS
+@pytest.mark.parametrize("has_proxy", [False, True])
+def test_the_metrics_port_includes_ipv4_if_that_is_free(has_proxy: bool, new_loop: NewLoop) -> None:
+    async def probe(port: int) -> None:
+        async with quiet(Settings(port=0, http_bind=f"[::]:{port}", storage_backend="memory")):
+            for host in ["::1"] if has_proxy else ["::1", "127.0.0.1"]:
+                reader, writer = await asyncio.open_connection(host, port)
+                writer.write(b"GET /livez HTTP/1.1\r\n\r\n")
+                assert (await reader.read()).startswith(b"HTTP/1.1 200")
+                writer.close()
+
+    (port,) = free_ports(1)
+    with (
+        socket.create_server(("127.0.0.1", port if has_proxy else 0)),
+        asyncio.Runner(loop_factory=new_loop) as runner,
+    ):
+        runner.run(probe(port))
 
 
 @needs_ipv6

@@ -6,7 +6,7 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from vaylix_node.internal.system.listening import close_server
+from vaylix_node.internal.system.listening import bind_dual_stack, close_server
 from vaylix_server.connections.tls_stream import TlsStream
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
@@ -114,7 +114,7 @@ async def _listen(host: str, port: int, session_factory: SessionFactory) -> List
     acceptor = _Acceptor(session_factory)
     if bare_host == "::":
         server = await loop.create_server(
-            acceptor, sock=_bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
+            acceptor, sock=bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
         )
     else:
         server = await loop.create_server(
@@ -129,20 +129,6 @@ async def _listen(host: str, port: int, session_factory: SessionFactory) -> List
         await listener.wait_closed()
         raise
     return listener
-
-
-def _bind_dual_stack(port: int) -> socket.socket:
-    """Return a socket for IPv6 and IPv4; event loops make one for IPv6 only."""
-    bound = socket.socket(socket.AF_INET6)
-    try:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        bound.settimeout(0)
-        bound.bind(("::", port))
-    except OSError:
-        bound.close()
-        raise
-    return bound
 
 
 @hookimpl
