@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 
 import pytest
 from click.testing import CliRunner
 
-from support.backup_origins import assert_taken, chains, cluster_of_one, replace_first_node, write
+import vaylix_protocol as vtp
+from support.backup_origins import (
+    assert_taken,
+    chains,
+    cluster_of_one,
+    pruned,
+    replace_first_node,
+    write,
+)
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous import choice
 from vaylix_server.cli import tools
@@ -72,6 +81,37 @@ async def test_a_look_at_an_earlier_state_does_not_replace_its_source(site) -> N
     await serve(site, "b", b"look")
     await serve(site, "a", b"production")
     await assert_taken(site, b"production")
+
+
+@pytest.mark.parametrize("way", ["pitr", "backup", "writes in a base", "first upload pruned"])
+async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site, way) -> None:
+    await serve(site, "a", b"old")
+    (first_chain,) = chains(site)
+    if way == "pitr":
+        pitr(site, "a", "drill", lost=0)
+    else:
+        assert site.restore(name="drill").exit_code == 0
+    await serve(site, "drill")
+    drill_chains = chains(site) - {first_chain}
+    if way == "writes in a base":
+        async with site.server("a", backup_url=None, backup_key_file=None) as client:
+            assert await client.ask(vtp.Set(b"k", b"order")) == vtp.Ok()
+        await serve(site, "a")
+    else:
+        await serve(site, "a", b"order")
+    if way == "first upload pruned":
+        # The downtime exceeds the drill's uptime, so the uptime no longer dates its beginning.
+        await asyncio.sleep(0.5)
+        async with site.server("drill", backup_window_seconds=1):
+            await pruned(site, drill_chains)
+    await serve(site, "drill", b"health check")
+    refused, verified = site.restore(), site.tool("verify")
+    assert refused.exit_code == 1
+    for label in ("restorable from", "nodes:", "last write:", "size:"):
+        assert refused.stderr.count(f"\n  {label}") >= 2
+    assert verified.exit_code == 0
+    assert re.search(f"warning: .*{first_chain.parent.name}.*--database", verified.stderr)
+    assert await site.restored_value("--database", first_chain.parent.name) == b"order"
 
 
 @pytest.mark.parametrize("first", ["pitr", "backup"])

@@ -40,6 +40,8 @@ CASES = {
     "a copy runs with a clock ahead": (160, 200, COPY | {"wrote": 200, "skew": 60}, "px", "p"),
     "a copy runs with a clock behind": (160, 200, COPY | {"skew": -60}, "px", "p"),
     "a copy was forgotten": (120, 300, COPY | {"wrote": 125}, "px", "px"),
+    "a forgotten copy takes writes": (140, 300, COPY | {"wrote": 300}, "px", "x"),
+    "a successor has a clock behind": (210, 400, SUCCESSOR | {"wrote": 400, "skew": -90}, "x", "x"),
     "the applications moved to a copy": (160, 300, COPY | {"wrote": 250}, "x", "x"),
     "all entries were restored": (210, 220, SUCCESSOR | {"index": 150}, "x", "x"),
     "an earlier time was restored": (210, 220, SUCCESSOR, "px", "x"),
@@ -89,6 +91,19 @@ def test_the_last_of_several_restores_supersedes_all_that_it_descends_from() -> 
     databases = {each.name: each for each in (P, first, second)}
     assert candidates(databases) == [second.name]
     assert candidates(databases | {again.name: again, look.name: look}) == [again.name]
+
+
+def test_a_drill_does_not_supersede_production_by_becoming_another_database() -> None:
+    drill = database("x", 140, 220, wrote=220, **COPY)
+    grown = database("y", 230, 400, wrote=400, directory="x")
+    assert candidates({each.name: each for each in (P, drill, grown)}) == [P.name, grown.name]
+
+
+def test_a_drill_from_the_predecessor_of_production_does_not_supersede_production() -> None:
+    production = database("r", 210, 240, wrote=240, **SUCCESSOR)
+    drill = database("x", 220, 260, wrote=260, **SUCCESSOR)
+    databases = {each.name: each for each in (P, production, drill)}
+    assert candidates(databases) == [production.name, drill.name]
 
 
 def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() -> None:

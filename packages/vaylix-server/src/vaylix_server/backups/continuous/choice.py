@@ -11,6 +11,9 @@ If the other was in use beside it for over an hour, it must also outlive the oth
 Unless the other is empty, the two must be related: the winner is an ancestor of the other, or is
 younger and shares an ancestor with it, or both were restored from the same last upload.
 
+A copy *conflicts* with a related database that took writes after the copy's first upload. Nothing
+in the store shows which of the two the applications used, so both stay candidates.
+
 So the loss of production does not make an empty replacement, a forgotten copy or a staging server
 the default.
 """
@@ -61,14 +64,24 @@ class Lifetime:
             min(chains[name].begun_ms, head.created_at_ms - chains[name].last_piece.uptime_ms)
             for name, head in heads.items()
         )
+        # `begun_ms` is too late by the downtime between pruned files.
+        first_upload_ms = min(self.begun_ms, self.origin.begun_ms or self.begun_ms)
         if self.origin.ancestry is not None:
             # `cluster recover --standalone` may return to a folder from before the cluster.
             self.begun_ms = max(self.begun_ms, self.origin.ancestry.made_ms)
+            first_upload_ms = max(first_upload_ms, self.origin.ancestry.made_ms)
+        self.first_upload_ms = first_upload_ms
         self.last_index = max(chain.last_piece.last_index for chain in chains.values())
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
             max(head.origin.written_ms, _written_ms(chains[name], head.origin.first_index))
             for name, head in heads.items()
+        )
+        # Unlike `written_ms`, this also dates entries that only the base of a new chain has.
+        self.last_entry_ms = min(
+            _last_entry_ms(chain)
+            for chain in chains.values()
+            if chain.last_piece.last_index == self.last_index
         )
         has_data = self.last_index > _FIRST_ENTRIES or any(origin.has_keys for origin in origins)
         self.is_empty = not (has_data or self.source or self.written_ms)
@@ -132,6 +145,23 @@ class Lifetime:
             or (is_copy and self.origin.restored_index >= other.last_index)
         )
 
+    def conflicts_with(self, other: Lifetime, lives: Mapping[str, Lifetime]) -> bool:
+        """Return whether it, or a copy that it descends from, lacks later writes of the other."""
+        is_descendant = other.database.name in self.ancestry
+        if not self.is_related(other) or (self.begun_ms < other.begun_ms and not is_descendant):
+            return False
+        copies = lives.keys() & self.ancestry - other.ancestry
+        return any(lives[name].lacks_later_writes(other) for name in copies)
+
+    def lacks_later_writes(self, other: Lifetime) -> bool:
+        """Return whether the other may have taken writes after the first upload of this one."""
+        # A copy of the last upload or the last entry lacks none, even if its clock is behind.
+        if self.origin.restored_from == other.database.version or (
+            self.source == other.database.name and self.origin.restored_index == other.last_index
+        ):
+            return False
+        return max(other.written_ms, other.last_entry_ms) >= self.first_upload_ms
+
     def resumes(self, other: Lifetime) -> bool:
         """Return whether it was restored from the other, which has uploaded nothing since."""
         return self.origin.restored_from == other.database.version and not other.supersedes(self)
@@ -143,9 +173,13 @@ class Lifetime:
 
 
 def _written_ms(chain: Chain, first_index: int) -> int:
+    return _last_entry_ms(chain) if chain.last_piece.last_index > first_index else 0
+
+
+def _last_entry_ms(chain: Chain) -> int:
     index = chain.last_piece.last_index
     same = takewhile(lambda piece: piece[0].last_index == index, chain.pieces_from_last())
-    return min(file.time_ms for file, _ in same) if index > first_index else 0
+    return min(file.time_ms for file, _ in same)
 
 
 def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
@@ -160,9 +194,17 @@ def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
 
 
 def candidates(databases: Mapping[str, Database]) -> list[str]:
-    """Return the databases that no other supersedes. An unreadable one may be the right one."""
+    """Return the databases that no other supersedes without a conflict.
+
+    An unreadable one may be the right one.
+    """
     lives = lifetimes(databases)
-    ended = {name for name in lives if any(each.supersedes(lives[name]) for each in lives.values())}
+    ended = {
+        name
+        for name, life in lives.items()
+        for each in lives.values()
+        if each.supersedes(life) and not each.conflicts_with(life, lives)
+    }
     return [name for name in databases if name not in ended]
 
 
@@ -171,8 +213,11 @@ def likeliest(databases: Mapping[str, Database]) -> list[str]:
 
     A database yields to one that follows it, and a copy to its original while both upload. One that
     was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
+    Neither does a conflict.
     """
-    lives, names = lifetimes(databases), candidates(databases)
+    lives = lifetimes(databases)
+    ended = {name for name in lives if any(each.supersedes(lives[name]) for each in lives.values())}
+    names = [name for name in databases if name not in ended]
     ended = {
         name
         for name, life in lives.items()

@@ -86,6 +86,8 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     # The time of the last piece that is known to have added an entry to the database.
     written_ms: int = 0
     ancestry: Ancestry | None = None
+    # The time of the first file that the database is known to have had.
+    begun_ms: int = 0
 
     def inheriting(self, other: Origin, written_ms: int = 0) -> Origin:
         """Return the same with what another chain of the database knows, and a time of a write."""
@@ -100,6 +102,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
             directories=tuple(directories)[:_DIRECTORIES_MAX],
             written_ms=max(self.written_ms, other.written_ms, written_ms),
             ancestry=max(ancestries, key=lambda each: each.made_ms, default=None),
+            begun_ms=min(filter(None, (self.begun_ms, other.begun_ms)), default=0),
         )
 
     def after(self, restore: RestoreReport | None) -> Origin:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from vaylix_server.backups.continuous.files import DamagedFileError, Origin, StoreError
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ class Inheritance:
                 continue
             with suppress(DamagedFileError, StoreError):
                 origin = self._files.head(piece, chain.last_piece_bytes).origin
+                origin = replace(origin, begun_ms=origin.begun_ms or chain.first.time_ms)
                 # Older releases record no time of a write, but the chain had begun by then.
                 is_undated = not origin.written_ms and piece.last_index > origin.first_index
                 written_ms = chain.first.time_ms if is_undated else 0

@@ -16,12 +16,13 @@ from vaylix_protocol.exports import encode_line, value_field
 from vaylix_protocol.grammar import escape_controls
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import candidates, choose, lifetimes
+from vaylix_server.backups.continuous.choice import candidates, choose
 from vaylix_server.backups.continuous.deletions import Deletions
 from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
 from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.overview import describe
 from vaylix_server.backups.continuous.removed_keys import RemovedKeys
 from vaylix_server.backups.continuous.restore import install, read_databases, rebuild
 from vaylix_server.backups.continuous.verify import find_damage
@@ -47,7 +48,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
-    from vaylix_server.backups.continuous.choice import Lifetime
     from vaylix_server.backups.continuous.deletions import Deletion
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.key_history import Change
@@ -104,29 +104,7 @@ def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
     with errors_reported():
         files = _open(backup_url, backup_key_file)
         databases = _databases(files)
-    lives, current = lifetimes(databases), candidates(databases)
-    for name, database in databases.items():
-        _emit(f"database {name}")
-        for successor, life in lives.items():
-            if name in lives and life.resumes(lives[name]):
-                _emit(f"  ended, and was restored as {successor}")
-        if not files.key.opens(name):
-            _emit("  written with another key")
-        for span in database.spans():
-            _emit(f"  restorable from {time_text(span.first_ms)} to {time_text(span.last_ms)}")
-        if name in lives:
-            _show_lifetime(lives[name])
-        if len(databases) > 1 and current == [name]:
-            _emit("  the default, since it has outlived the others")
-        for chain_name, chain in database.chains.items():
-            last = chain.last_piece
-            size = sum(size for _, size in chain.files())
-            gaps = ", files are missing" if chain.missing_serials() or chain.orphans() else ""
-            _emit(
-                f"  chain {chain_name}: {time_text(chain.begun_ms)} to "
-                f"{time_text(max(last.time_ms, chain.begun_ms))}, up to entry {last.last_index}, "
-                f"{size} bytes{gaps}"
-            )
+    _emit(*describe(databases, files.key, with_chains=True))
 
 
 @backup.command("verify")
@@ -444,13 +422,22 @@ def _choose(
     *,
     may_guess: bool = False,
 ) -> Database:
-    chosen = choose(databases, name, may_guess=may_guess)
+    try:
+        chosen = choose(databases, name, may_guess=may_guess)
+    except RestorePointError:
+        for line in describe(databases, files.key, with_chains=False):
+            _say(line)
+        raise
     _check_key(files, chosen.name)
     if name is None and (others := ", ".join(sorted(databases.keys() - {chosen.name}))):
         if len(candidates(databases)) == 1:
             _note(f"took {chosen.name}, which has outlived {others}; --database takes another")
         else:
-            _note(f"took {chosen.name}, and not {others}; a restore would need --database now")
+            _say(
+                f"warning: took {chosen.name}, and not {others}; a restore would need --database "
+                "now. `vaylix backup list` shows their nodes. Give a drill its own --backup-url, "
+                "and move away the folder of a database that you no longer need"
+            )
     return chosen
 
 
@@ -475,22 +462,6 @@ def _rebuild(
         apply=None if time_ms is None and since_ms is None else apply,
         since_ms=since_ms,
     )
-
-
-def _show_lifetime(life: Lifetime) -> None:
-    point = f" as of {life.origin.restored_time}" if life.origin.restored_time else ""
-    _emit(
-        f"  origin: restored from {life.source}{point}"
-        if life.source
-        else "  origin: not a restore"
-    )
-    _emit(f"  nodes: {', '.join(life.nodes)}")
-    _emit(
-        f"  last write: by {time_text(life.written_ms)}"
-        if life.written_ms
-        else "  last write: none in this backup"
-    )
-    _emit(f"  last upload: {time_text(life.uploaded_ms)}{', at a stop' if life.is_stopped else ''}")
 
 
 def _check_age(restored: Restored, listed_ms: int) -> None:
