@@ -12,6 +12,7 @@ from vaylix_audit._chain import (
     problem_error,
     verify_chain,
 )
+from vaylix_audit._checkpoint_names import checkpoints_path
 from vaylix_audit._checkpoints import (
     KEY_BYTES,
     SIGNATURE_BYTES_MAX,
@@ -32,7 +33,7 @@ from vaylix_audit._event import (
     hash_record,
 )
 from vaylix_audit._files import File, FileSystem, RealFileSystem
-from vaylix_audit._inspection import LogCheck, check_log, checkpoints_path, verify_file
+from vaylix_audit._inspection import LogCheck, check_log, verify_file
 from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
 from vaylix_audit._reading import read_lines, read_records
 from vaylix_audit._rotation import finished_logs

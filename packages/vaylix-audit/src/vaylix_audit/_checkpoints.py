@@ -28,10 +28,12 @@ CHECKPOINT_BYTES_MAX: Final = 4096
 _PREFIX: Final = b"vaylix audit checkpoint\n"
 _VERSION: Final = 1
 # A line without escapes. A server writes one each second, and a verification reads them all.
+# Earlier releases wrote the fraction of a clock that returns a float.
 _USUAL_LINE: Final = re.compile(
     (
         rb'\{"checkpoint_version":1,"sequence":NUMBER,"event_hash":"(\w+)","log_bytes":NUMBER,'
-        rb'"timestamp_ms":NUMBER,"signature_algorithm":"([\w-]+)","signature":"([0-9a-f]*)"\}'
+        rb'"timestamp_ms":NUMBER(?:\.[0-9]+)?,'
+        rb'"signature_algorithm":"([\w-]+)","signature":"([0-9a-f]*)"\}'
     ).replace(b"NUMBER", b"(0|[1-9][0-9]{0,18})")
 )
 

@@ -58,8 +58,9 @@ def verify_copy(lines: Iterable[bytes]) -> list[CopiedChain]:
 
 def _links(lines: Iterable[bytes]) -> Iterator[_Link]:
     for line in lines:
-        # A collector that was killed continues behind its torn line.
-        start = line.rfind(b'{"audit_version":')
+        # A collector that was killed continues behind its torn line. The number tells a record
+        # from details with that name.
+        start = line.rfind(b'{"audit_version":1')
         if (found := _RECORD.match(line, start)) is None:
             continue
         # A collector may escape the newline that ends a message, as in `#012`.

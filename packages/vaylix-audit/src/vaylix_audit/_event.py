@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import hashlib
 import re
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 from uuid import UUID
 
 from vaylix_audit._json import U64_MAX, JsonError, JsonObject, JsonValue, parse_json, quote
@@ -43,6 +44,7 @@ _FIXED_PARTS: Final = (
 # Three numbers, two hashes, the name of the second one, and a request id.
 _BETWEEN_PARTS_BYTES_MAX: Final = 3 * 20 + 2 * 64 + len('","event_hash":"') + 36
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_UUID_IN_ANY_NOTATION: Final = re.compile("(-?[0-9a-fA-F]){32}")
 _FIELDS: Final = (
     "audit_version",
     "sequence",
@@ -88,6 +90,22 @@ class AuditStatus(Enum):
     NOT_FOUND = "not_found"
 
 
+_STATUSES: Final = tuple(AuditStatus)
+
+
+@dataclass(frozen=True, slots=True)
+class _OtherStatus:
+    """A decoded status that was written from a member of another enum, such as `HTTPStatus`."""
+
+    value: str
+
+
+class _Unescaped(str):
+    """A request id or status that an earlier release has written and hashed without escapes."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditEvent:
     """An event to record. The defaults are those of an event that no request has caused.
@@ -95,6 +113,8 @@ class AuditEvent:
     `timestamp_ms` is Unix time. `peer` is an address with port, `username` the user of the session,
     `error_code` that of the reply. Numbers are unsigned and have 64 bits. Values are checked when
     the event is encoded. An event must not contain secrets or stored values.
+
+    `request_id` is stored as text. It is decoded as a `UUID` if it has the notation of `str(UUID)`.
     """
 
     event_type: str
@@ -107,7 +127,7 @@ class AuditEvent:
     connection_id: int = 0
     peer: str | None = None
     username: str | None = None
-    request_id: UUID = NIL_REQUEST
+    request_id: UUID | str = NIL_REQUEST
 
     def __post_init__(self) -> None:
         """Copy the details into a read-only mapping, in the order of their keys."""
@@ -167,9 +187,23 @@ def decode_record(line: bytes) -> AuditRecord:
     if not text or text.isspace():
         raise InvalidLineError("empty audit log line")
     try:
-        return _decode(text)
+        record = _decode(text)
     except JsonError as error:
+        if unescaped := _decode_unescaped(text):
+            return unescaped
         raise InvalidLineError(error.reason, is_cut=error.is_cut) from error
+    request_id, status = record.event.request_id, record.event.status
+    is_usual = isinstance(request_id, UUID) and status in _STATUSES
+    if is_usual or hash_record(record) == record.event_hash:
+        return record
+    if unescaped := _decode_unescaped(text):
+        return unescaped
+    # The line was changed. These two causes say more than a wrong hash.
+    if isinstance(request_id, str) and _UUID_IN_ANY_NOTATION.fullmatch(request_id):
+        raise InvalidLineError("field `request_id` is not a UUID in lower case")
+    if status not in _STATUSES:
+        raise InvalidLineError(f"unknown status `{status.value}`")
+    return record
 
 
 def usual_hash(line: bytes, sequence: int, previous_hash: str) -> str | None:
@@ -225,7 +259,7 @@ def _parts(event: AuditEvent) -> tuple[str, ...]:
         f'"username":{_quote_or_null(event.username)},"request_id":"'
     )
     outcome = (
-        f'","opcode":{quote(event.opcode)},"status":"{event.status.value}",'
+        f'","opcode":{quote(event.opcode)},"status":"{_escaped(event.status.value)}",'
         f'"error_code":{_quote_or_null(event.error_code)},"latency_ms":'
     )
     end = f',"event_type":{quote(event.event_type)},"details":{{{details}}}}}'
@@ -236,8 +270,12 @@ def _hashed_text(event: AuditEvent, sequence: int, previous_hash: str) -> str:
     start, to_hash, to_time, to_id, to_latency, end = _parts(event)
     return (
         f"{start}{sequence}{to_hash}{previous_hash}{to_time}{event.timestamp_ms}"
-        f"{to_id}{event.request_id}{to_latency}{event.latency_ms}{end}"
+        f"{to_id}{_escaped(event.request_id)}{to_latency}{event.latency_ms}{end}"
     )
+
+
+def _escaped(value: object) -> str:
+    return value if isinstance(value, _Unescaped) else quote(format(value))[1:-1]
 
 
 def _quote_or_null(text: str | None) -> str:
@@ -262,6 +300,42 @@ def _check_values(event: AuditEvent, sequence: int) -> None:
     for text in texts:
         if not isinstance(text, str):
             raise InvalidEventError(f"{text!r} is not a string")
+    if not hasattr(event.status, "value"):
+        raise InvalidEventError(f"{event.status!r} is not an AuditStatus")
+
+
+def _decode_unescaped(text: str) -> AuditRecord | None:
+    """Decode a line with `_Unescaped` fields; None unless its hash confirms that reading."""
+    start, _, rest = text.partition(',"request_id":"')
+    request_id, _, rest = rest.partition('","opcode":')
+    opcode, _, rest = rest.partition(',"status":"')
+    status, _, end = rest.partition('","error_code":')
+    with suppress(JsonError, InvalidLineError):
+        record = _decode(
+            f'{start},"request_id":"","opcode":{opcode},"status":"","error_code":{end}'
+        )
+        event = replace(
+            record.event,
+            request_id=_request_id(_Unescaped(request_id)),
+            status=_status(_Unescaped(status)),
+        )
+        record = replace(record, event=event)
+        if hash_record(record) == record.event_hash:
+            return record
+    return None
+
+
+def _request_id(text: str) -> UUID | str:
+    # `UUID` accepts more notations than the one that it writes, and the hash covers the notation.
+    return UUID(text) if _UUID.fullmatch(text) else text
+
+
+def _status(text: str) -> AuditStatus:
+    try:
+        return AuditStatus(text)
+    except ValueError:
+        # Only a program that has ignored this type in its events reads such a status.
+        return cast("AuditStatus", _OtherStatus(text))
 
 
 def _decode(text: str) -> AuditRecord:
@@ -276,9 +350,9 @@ def _decode(text: str) -> AuditRecord:
         connection_id=fields.number("connection_id"),
         peer=fields.text_or_none("peer"),
         username=fields.text_or_none("username"),
-        request_id=fields.request_id(),
+        request_id=_request_id(fields.text("request_id")),
         opcode=fields.text("opcode"),
-        status=fields.status(),
+        status=_status(fields.text("status")),
         error_code=fields.text_or_none("error_code"),
         latency_ms=fields.number("latency_ms"),
         event_type=fields.text("event_type"),
@@ -323,20 +397,6 @@ class _Fields:
 
     def text_or_none(self, name: str) -> str | None:
         return None if self._values.get(name) is None else self.text(name)
-
-    def request_id(self) -> UUID:
-        text = self.text("request_id")
-        # `UUID` accepts more notations than the one that is hashed.
-        if _UUID.fullmatch(text) is None:
-            raise JsonError("field `request_id` is not a UUID in lower case")
-        return UUID(text)
-
-    def status(self) -> AuditStatus:
-        text = self.text("status")
-        try:
-            return AuditStatus(text)
-        except ValueError:
-            raise JsonError(f"unknown status `{text}`") from None
 
     def details(self) -> dict[str, str]:
         value = self._values["details"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit._chain import (
@@ -18,6 +19,7 @@ from vaylix_audit._chain import (
     verify_chain,
     verify_lines,
 )
+from vaylix_audit._checkpoint_names import checkpoints_path
 from vaylix_audit._checkpoints import CheckpointScan, scan_checkpoints
 from vaylix_audit._digest import Digest
 from vaylix_audit._event import LINE_BYTES_MAX
@@ -32,7 +34,7 @@ from vaylix_audit.errors import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
+    from os import PathLike
 
     from vaylix_audit._checkpoints import Checkpoint, Signer
     from vaylix_audit._event import AuditRecord
@@ -76,16 +78,8 @@ class Inspection:
     digest: Digest
 
 
-def checkpoints_path(path: Path) -> Path:
-    """Return the path of the checkpoints of a log: `audit.checkpoints` for `audit.log`."""
-    checkpoints = path.with_suffix(".checkpoints")
-    if checkpoints == path:
-        raise ValueError(f"{path.name} is the name of a file of checkpoints")
-    return checkpoints
-
-
 def verify_file(
-    path: Path,
+    path: str | PathLike[str],
     *,
     on_record: Callable[[AuditRecord, ChainHead], None] | None = None,
     file_system: FileSystem | None = None,
@@ -96,6 +90,7 @@ def verify_file(
     Raises FileSystemError, also when there is no such file.
     """
     file_system = RealFileSystem() if file_system is None else file_system
+    path = Path(path)
     with ExitStack() as stack:
         try:
             file = file_system.open_to_read(path)
@@ -106,7 +101,7 @@ def verify_file(
 
 
 def check_log(
-    path: Path,
+    path: str | PathLike[str],
     *,
     signer: Signer,
     expected: ChainHead | None = None,
@@ -118,24 +113,26 @@ def check_log(
     look torn.
     """
     file_system = RealFileSystem() if file_system is None else file_system
-    checkpoints = checkpoints_path(path)
+    path = Path(path)
     with ExitStack() as stack:
         files: list[File | None] = []
         try:
+            checkpoints = checkpoints_path(path, file_system=file_system)
             # The checkpoints first: then none is newer than the log that is read after them.
             for name in (checkpoints, path):
                 file = file_system.open_to_read(name) if file_system.exists(name) else None
                 if file is not None:
                     stack.callback(file.close)
                 files.append(file)
-            return inspect(files[1], files[0], path=path, signer=signer, expected=expected).check
+            named = None if files[0] is None else (files[0], checkpoints)
+            return inspect(files[1], named, path=path, signer=signer, expected=expected).check
         except OSError as error:
             raise FileSystemError(str(error), path=path) from error
 
 
 def inspect(
     log: File | None,
-    checkpoints: File | None,
+    checkpoints: tuple[File, Path] | None,
     *,
     path: Path,
     signer: Signer,
@@ -149,9 +146,10 @@ def inspect(
     digest = digest or Digest()
     scan = covered = digest.covered
     if checkpoints is not None:
-        chunks, names = read_chunks(checkpoints, covered.end), checkpoints_path(path)
+        file, name = checkpoints
+        chunks = read_chunks(file, covered.end)
         scan = scan_checkpoints(
-            chunks, signer, names, after=covered, on_valid=digest.checkpoints.update
+            chunks, signer, name, after=covered, on_valid=digest.checkpoints.update
         )
     known = [(scan.newest.head, "has a signed checkpoint")] if scan.newest is not None else []
     base = scan.base

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from contextlib import closing
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit._chain import split_lines
@@ -19,7 +20,7 @@ from vaylix_audit.errors import FileSystemError, InvalidLineError
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
-    from pathlib import Path
+    from os import PathLike
 
     from vaylix_audit._event import AuditRecord
     from vaylix_audit._files import File
@@ -31,12 +32,15 @@ _BATCH_BYTES: Final = 256 * 1024
 _SEQUENCE: Final = re.compile(rb'\{"audit_version":1,"sequence":(\d{1,20}),')
 
 
-def read_records(path: Path, *, after: int | None = None, count: int) -> list[AuditRecord]:
+def read_records(
+    path: str | PathLike[str], *, after: int | None = None, count: int
+) -> list[AuditRecord]:
     """Return `count` records of a log and of its rotated files, in order.
 
     They are those after record number `after`, else the newest. Raises FileSystemError,
     InvalidLineError.
     """
+    path = Path(path)
     finished = [(last_sequence(path, file), file) for file in finished_logs(path)]
     records: list[AuditRecord] = []
     try:
@@ -54,7 +58,7 @@ def read_records(path: Path, *, after: int | None = None, count: int) -> list[Au
     return records
 
 
-def read_lines(path: Path, *, after: int, last: int) -> tuple[int, list[bytes]]:
+def read_lines(path: str | PathLike[str], *, after: int, last: int) -> tuple[int, list[bytes]]:
     """Return the number of the next record after `after`, and consecutive lines from it on.
 
     They are as written, without newlines, and end with record `last` or after about 256 KiB.
@@ -63,7 +67,7 @@ def read_lines(path: Path, *, after: int, last: int) -> tuple[int, list[bytes]]:
     first, size_bytes = after + 1, 0
     lines: list[bytes] = []
     if after < last:
-        with closing(_lines_after(path, after)) as numbered:
+        with closing(_lines_after(Path(path), after)) as numbered:
             for sequence, line in numbered:
                 first = first if lines else sequence
                 if sequence > last or sequence != first + len(lines) or size_bytes >= _BATCH_BYTES:

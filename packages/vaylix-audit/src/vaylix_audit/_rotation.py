@@ -14,15 +14,15 @@ undoes step 2, or continues with step 3.
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from vaylix_audit._chain import ChainHead
 from vaylix_audit._checkpoints import encode_checkpoint, sign_checkpoint
 from vaylix_audit._files import replace_file
-from vaylix_audit._inspection import checkpoints_path
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from os import PathLike
 
     from vaylix_audit._checkpoints import Signer
     from vaylix_audit._files import FileSystem
@@ -33,8 +33,9 @@ def finished_path(path: Path, sequence: int) -> Path:
     return path.with_name(f"{path.stem}-{sequence:012}{path.suffix}")
 
 
-def finished_logs(path: Path) -> list[Path]:
+def finished_logs(path: str | PathLike[str]) -> list[Path]:
     """Return the rotated files of the log at `path`, oldest first."""
+    path = Path(path)
     numbered = ((last_sequence(path, other), other) for other in path.parent.iterdir())
     return [other for sequence, other in sorted(numbered) if sequence]
 
@@ -49,7 +50,7 @@ def last_sequence(path: Path, finished: Path) -> int:
 def replace_checkpoints(
     path: Path, head: ChainHead, *, signer: Signer, now_ms: int, file_system: FileSystem
 ) -> None:
-    """Let the log at `path` begin after the record `head`."""
+    """Replace the checkpoints at `path`, so that their log begins after the record `head`."""
     base = ChainHead(head.sequence, head.event_hash, 0)
     line = encode_checkpoint(sign_checkpoint(base, now_ms, signer))
-    replace_file(checkpoints_path(path), line, file_system)
+    replace_file(path, line, file_system)

@@ -285,4 +285,5 @@ def _runtime_event(event_type: str, details: Mapping[str, str]) -> Occurrence:
     # The name of a file need not be Unicode.
     texts = {name: text.encode(errors="replace").decode() for name, text in details.items()}
     event = AuditEvent(event_type=event_type, timestamp_ms=0, details=texts)
+    assert not isinstance(event.request_id, str)
     return EventTemplate(event), wall_ms(), event.request_id.bytes, 0
