@@ -95,11 +95,18 @@ class Lease:
 
         A `leftover_revision` is that of a key which a lock of the HTTP port has left behind.
         """
-        guard, write = RevisionGuard(self.key, leftover_revision), self._write(self.stored.value)
+        guards, write = self._free_guards(leftover_revision), self._write(self.stored.value)
         if not leftover_revision:
-            return atomic_call([guard], [write])
-        guards = [guard, RevisionGuard(self.key + LOCK, 0)]
+            return atomic_call(guards, [write])
         return atomic_call(guards, [write, Del((self.key + META,))])
+
+    def availability(self, leftover_revision: int) -> Call[AtomicResult]:
+        """Return a call with the guards of `acquisition` that writes nothing."""
+        return atomic_call(self._free_guards(leftover_revision), [])
+
+    def _free_guards(self, leftover_revision: int) -> list[RevisionGuard]:
+        guard = RevisionGuard(self.key, leftover_revision)
+        return [guard, RevisionGuard(self.key + LOCK, 0)] if leftover_revision else [guard]
 
     def renewal(self) -> Call[AtomicResult]:
         """Return the call that starts the time to live again."""

@@ -30,9 +30,11 @@ from vaylix_client.errors import (
     NotALockError,
     OutcomeUnknownError,
     PermissionDeniedError,
+    QuotaExceededError,
 )
 from vaylix_protocol import WAIT_MS_MAX, ErrorCode, Read, Selector, Tag
 from vaylix_protocol.consul_keys import LOCK, META, meta_of
+from vaylix_protocol.refusals import is_memory_limit
 
 if TYPE_CHECKING:
     from vaylix_client._call import Outcome
@@ -230,14 +232,32 @@ class Acquisition:
         while True:
             self._check_wanted()
             lease.may_be_stored, sent_at = True, self._runtime.boot_time()
-            call = lease.renewal() if lease.token else lease.acquisition(self._leftover_revision)
             try:
-                return (yield from send(call, self._last_reply_at)), sent_at
+                if lease.token:
+                    return (yield from send(lease.renewal(), self._last_reply_at)), sent_at
+                return (yield from self._take()), sent_at
             except ClientError as error:
                 if isinstance(error, OutcomeUnknownError) and self._unknown_since is None:
                     self._unknown_since = self._runtime.now()
                 lease.may_be_stored = lease.token != 0 or self._unknown_since is not None
                 yield self._pause_after(error)
+
+    def _take(self) -> Steps[AtomicResult]:
+        """Send the acquisition. A lack of memory is an error only if the lock is free."""
+        lease, revision, was_free = self._lease, self._leftover_revision, False
+        while True:
+            try:
+                return (yield from send(lease.acquisition(revision), self._last_reply_at))
+            except QuotaExceededError as error:
+                if not is_memory_limit(error.message):
+                    raise
+                result = yield from send(lease.availability(revision), self._last_reply_at)
+                if not result.succeeded:
+                    return result
+                if was_free:
+                    raise
+                # A release between the two requests may have made room.
+                was_free = True
 
     def _on_failed_guard(self, item: Item) -> Steps[None]:
         lease, self._leftover_revision = self._lease, 0
