@@ -12,11 +12,11 @@ import pytest
 
 import vaylix_client
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, lose_messages, stop_all, until
+from support.lag import Lag
+from support.local_cluster import LocalCluster, stop_all, until
 from vaylix_node.internal.member import Member
 from vaylix_node.internal.members.handshake import PeerHandshake
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
-from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import codec, forwarder
 from vaylix_server.cluster.messages import Forward, ForwardReply
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
@@ -60,33 +60,6 @@ def code(reply) -> str | None:
 
 def metrics(node):
     return node.server.services.metrics
-
-
-class Lag:
-    """Keeps entries from a node while it is on."""
-
-    def __init__(self, monkeypatch, node) -> None:
-        self.is_on = False
-        self._index_replies = 0
-
-        def is_lost(message) -> bool:
-            self._index_replies += isinstance(message, ReadIndexReply)
-            return self.is_on and isinstance(message, Append)
-
-        lose_messages(monkeypatch, node, is_lost)
-
-    async def ask(self, client: WireClient, command):
-        """Send a request while the node lags, and let it catch up only then."""
-        assert self.is_on
-        client.send(command)
-        seen = self._index_replies
-
-        async def has_made_a_round_trip() -> bool:
-            return self._index_replies > seen
-
-        await until(has_made_a_round_trip)
-        self.is_on = False
-        return await client.receive()
 
 
 @pytest.mark.medium

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
+from vaylix_protocol.refusals import is_memory_limit, is_memory_quota
 from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS, record_of
@@ -80,6 +81,7 @@ _ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
 # Refusals that an entry which is not applied here yet may have made obsolete.
 _DENIED: Final = ErrorCode.PERMISSION_DENIED.code
 _MAINTENANCE: Final = ErrorCode.MAINTENANCE_MODE.code
+_OVER_LIMIT: Final = ErrorCode.QUOTA_EXCEEDED.code
 _INACTIVE: Final = ErrorCode.UNSUPPORTED_COMMAND.code
 # SRV-037 would say that the transaction is still open.
 _EXEC_OUT_OF_ORDER: Final = ErrorCode.ACK_TIMEOUT.reply(OUT_OF_ORDER.message)
@@ -184,6 +186,8 @@ class Freshness:
             return self._caller.services.maintenance.node_reason is None
         if refusal.code == _INACTIVE or refusal is VERSION_PENDING:
             return _is_data(request)
+        if refusal.code == _OVER_LIMIT:
+            return self._caller.path.has_stale_refusals and _depends_on_keys(request, refusal)
         # EXEC has ended its transaction by now.
         return refusal.code == _DENIED and not isinstance(request.command, vtp.Exec)
 
@@ -221,6 +225,16 @@ class Freshness:
             login.begin(finish)
 
         return Start(begin)
+
+
+def _depends_on_keys(request: Request, refusal: ErrorReply) -> bool:
+    """Return whether the stored keys have decided an SRV-013.
+
+    At the memory limit, they decide whether an ATOMIC is a repeat, or replaces longer values.
+    """
+    if isinstance(request.command, vtp.Atomic):
+        return is_memory_limit(refusal.message)
+    return is_memory_quota(refusal.message)
 
 
 def _is_data(request: Request) -> bool:
