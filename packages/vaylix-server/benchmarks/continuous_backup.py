@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import secrets
 import shutil
@@ -10,12 +11,25 @@ import statistics
 import subprocess
 import sys
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from _load import KEYS, Target, put_load, workplace
 
-from vaylix_protocol import BackupTo, CountReply, DbSize, Incr, Integer, Ok, RestoreFrom
+from vaylix_protocol import (
+    BackupTo,
+    Clear,
+    CountReply,
+    DbSize,
+    Del,
+    Incr,
+    Integer,
+    Ok,
+    RestoreFrom,
+    Scan,
+    ScanPage,
+)
 from vaylix_server.settings import Settings
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 
@@ -139,8 +153,7 @@ def memory(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[st
                 setup.load(server, keys, 1)
                 seconds += 1
             setup.load(server, keys, options.seconds + (0 if flags else seconds))
-            status = Path(f"/proc/{server.pid}/status").read_text()
-            peaks.append(int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10)
+            peaks.append(peak_mib(server))
             server.kill()
     ours, plain = peaks
     yield f"peak memory with {keys} keys | {ours} MiB, without {plain}: {ours - plain} more"
@@ -175,6 +188,43 @@ def restore(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[s
         yield f"restore of {keys} keys from {source} | {figures}"
 
 
+def undo(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[str]:
+    for way in ("DEL", "CLEAR"):
+        setup, keys = Setup(home, binary), options.restore_keys
+        with ServerProcess(setup.data, *setup.flags) as server, patient_client(server) as client:
+            setup.wait_for_base()
+            setup.load(server, keys)
+            since, server_mib = datetime.now(UTC).isoformat(), peak_mib(server)
+            if way == "DEL":
+                delete_in_pages(client)
+            else:
+                assert client.ask(Clear()) == Ok()
+        command = [sys.executable, "-m", "vaylix_server", "backup", "export", *setup.flags]
+        command.append(f"--deleted-since={since}")
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as export:
+            assert sum(1 for _ in export.stdout or ()) == keys
+            usage = os.wait4(export.pid, 0)[2]
+        mib, seconds = usage.ru_maxrss >> 10, usage.ru_utime + usage.ru_stime
+        figures = f"{mib} MiB, the server {server_mib}: {mib / server_mib:.2f}"
+        yield f"export of {keys} keys after {way} | {figures}; {seconds:.1f} s of CPU time"
+
+
+def delete_in_pages(client: SocketClient) -> None:
+    cursor = 0
+    while True:
+        page = client.ask(Scan(cursor, "*", 200))
+        assert isinstance(page, ScanPage)
+        if page.keys:
+            client.ask(Del(page.keys))
+        if not (cursor := page.cursor):
+            return
+
+
+def peak_mib(server: ServerProcess) -> int:
+    status = Path(f"/proc/{server.pid}/status").read_text()
+    return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) >> 10
+
+
 def patient_client(server: ServerProcess) -> SocketClient:
     client = SocketClient(server.address, timeout_seconds=TIMEOUT_SECONDS)
     client.login()
@@ -182,7 +232,7 @@ def patient_client(server: ServerProcess) -> SocketClient:
 
 
 def main() -> None:
-    figures = {each.__name__: each for each in (loss, idle, rate, memory, restore)}
+    figures = {each.__name__: each for each in (loss, idle, rate, memory, restore, undo)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=figures, action="append")
     parser.add_argument("--interval", type=int, default=Settings().backup_interval_seconds)
