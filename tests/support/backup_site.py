@@ -14,7 +14,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
-from vaylix_server.backups.continuous import writer
+from vaylix_server.backups.continuous import waiting, writer
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.restore import read_databases
@@ -105,6 +105,7 @@ class Site:
 def site(tmp_path, monkeypatch) -> Site:
     monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.03)
     monkeypatch.setattr(writer, "SILENCE_SECONDS", 0.5)
+    monkeypatch.setattr(waiting, "GRACE_MS", 0)
     monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
     return Site(tmp_path)
 

@@ -20,6 +20,7 @@ from vaylix_server.backups.continuous.choice import reaching
 from vaylix_server.backups.continuous.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.periods import missing_changes
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport
@@ -116,9 +117,11 @@ def rebuild(  # noqa: PLR0913 - the point, and the way to it
     while (route := usable.route_to(time_ms, newest)) is not None:
         legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=chain is not None)
         if since_ms is not None:
-            legs = offered.routes_since(since_ms, legs, () if chain else suspects)
+            avoided = () if chain else suspects
+            legs = offered.routes_since(since_ms, legs, avoided)
             if legs[0].base.time_ms >= since_ms:
-                raise _lacks_period(since_ms, legs[0].base.time_ms + 1, damage)
+                first_ms = legs[0].base.time_ms + 1
+                raise _blaming(damage, missing_changes(offered, since_ms, first_ms, avoided))
         for leg in legs if chain is None else ():
             refuse_fork(database, leg.base.chain, time_ms)
         used = needed_files(offered, *legs)
@@ -345,16 +348,10 @@ def _out_of_reach(
     return RestorePointError(f"the backup does not reach {what}", remedy=remedy)
 
 
-def _lacks_period(
-    since_ms: int, first_ms: int, damage: list[DamagedFileError]
+def _blaming(
+    damage: list[DamagedFileError], error: RestorePointError
 ) -> CorruptionError | RestorePointError:
-    reason = f"the backup lacks a part of the changes since {time_text(since_ms)}"
-    remedy = (
-        f"use --deleted-since {time_text(first_ms)} or later, or end an earlier period with "
-        "--to-time; `vaylix backup list` shows the periods"
-    )
-    if damage:
-        return CorruptionError(
-            f"{damage[0].reason}, so {reason}", path=damage[0].path, remedy=remedy
-        )
-    return RestorePointError(reason, remedy=remedy)
+    if not damage:
+        return error
+    reason = f"{damage[0].reason}, so {error.reason}"
+    return CorruptionError(reason, path=damage[0].path, remedy=error.remedy)

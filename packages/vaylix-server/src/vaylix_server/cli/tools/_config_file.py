@@ -85,14 +85,14 @@ def taken_from_file() -> Taken:
 def server_configuration() -> Configuration:
     """Return all that a server would start with. Raises `SettingsError`."""
     ctx = click.get_current_context()
-    configuration: Configuration = ctx.find_root().obj(_flag(ctx))
+    configuration: Configuration = ctx.find_root().obj(config_path(ctx))
     return configuration
 
 
 def disabled_plugins() -> list[str]:
     """Return the plugins that a server would not load. Raises `SettingsError`."""
     text = os.environ.get("VAYLIX_DISABLE_PLUGINS")
-    path = _flag(click.get_current_context()) or os.environ.get(CONFIG_VARIABLE)
+    path = config_path(click.get_current_context()) or os.environ.get(CONFIG_VARIABLE)
     if text is None and path:
         text = str(read_file_settings(path, ["disable_plugins"]).get("disable_plugins", ""))
     return list(settings_from_text({"disable_plugins": text or ""}, {}).disabled_plugins)
@@ -107,14 +107,14 @@ def opens_keyring(provider: KeyProvider, data_dir: Path) -> bool:
     return True
 
 
-def _flag(ctx: click.Context) -> str | None:
+def config_path(ctx: click.Context) -> str | None:
     """Return `--config` behind the name of the tool, or else in front of it."""
     behind: str | None = ctx.meta.get("config")
     return ctx.find_root().params.get("config") if behind is None else behind
 
 
 def _from_file(ctx: click.Context) -> dict[str, object]:
-    flag = _flag(ctx)
+    flag = config_path(ctx)
     path = (os.environ.get(CONFIG_VARIABLE) or None) if flag is None else flag
     if path is None:
         return {}

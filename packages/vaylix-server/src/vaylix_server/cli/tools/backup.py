@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import tempfile
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
@@ -23,9 +26,11 @@ from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.overview import describe
+from vaylix_server.backups.continuous.periods import LateBeginningError
 from vaylix_server.backups.continuous.removed_keys import RemovedKeys
 from vaylix_server.backups.continuous.restore import install, read_databases, rebuild
 from vaylix_server.backups.continuous.verify import find_damage
+from vaylix_server.backups.continuous.waiting import await_upload, end_ms
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     TIME_FORMS,
@@ -38,14 +43,14 @@ from vaylix_server.cli.tools._common import (
     progress,
     provider_for,
 )
-from vaylix_server.cli.tools._config_file import configured, disabled_plugins
+from vaylix_server.cli.tools._config_file import config_path, configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import KeyringError, RestorePointError
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.deletions import Deletion
@@ -60,6 +65,7 @@ _FRESH_SECONDS: Final = 600
 # A write for each line would take longer than the replay.
 _WRITE_BYTES: Final = 64 * 1024
 _IMPORTED_EXPIRY_MAX: Final = 2**63 - 1
+_NAMED_KEYS: Final = 5
 
 
 def _store_options(command: Callable[..., None]) -> Callable[..., None]:
@@ -200,7 +206,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     "--deleted-since",
     metavar="TIME",
     help="Print the keys that commands have removed since this time, and that are still absent at "
-    "--to-time, each as it was just before.",
+    "--to-time, each as it was just before. Without --to-time, it waits for the next upload.",
 )
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
 @click.option(
@@ -238,11 +244,11 @@ def export_command(
         restored = _rebuild(files, database, chain, time_ms, deletions.apply)
     _note_damage(restored)
     _warn_if_suspect(restored)
-    keyspace, end_ms = restored.machine.keyspace, restored.time_ms
+    keyspace, at_ms = restored.machine.keyspace, restored.time_ms
     is_filtered = time_ms is not None and not with_holders
     count = _export(
-        (key, entry, is_filtered and belongs_to_holder(keyspace, key, entry, end_ms))
-        for key, entry in entries(keyspace, os.fsencode(prefix), end_ms)
+        (key, entry, is_filtered and belongs_to_holder(keyspace, key, entry, at_ms))
+        for key, entry in entries(keyspace, os.fsencode(prefix), at_ms)
     )
     _warn_if_within(deletions.interrupted(files, restored))
     _say(f"exported {_keys(count)} of {restored.database.name} as of {time_text(restored.time_ms)}")
@@ -259,14 +265,50 @@ def _export_removed(
         )
     _note_damage(restored)
     _warn_if_suspect(restored)
-    found = removed.of(restored.machine)
-    _export((key, entry, is_held and not with_holders) for key, (_, entry, is_held) in found)
-    times = [time_ms for _, (time_ms, _, is_held) in found if with_holders or not is_held]
-    first, last = (min(times), max(times)) if times else (since_ms, restored.time_ms)
+    first_ms, last_ms = restored.time_ms, since_ms
+
+    def found() -> Iterator[tuple[bytes, Entry, bool]]:
+        nonlocal first_ms, last_ms
+        for key, (time_ms, entry, is_held) in removed.of(restored.machine):
+            if with_holders or not is_held:
+                first_ms, last_ms = min(first_ms, time_ms), max(last_ms, time_ms)
+            yield key, entry, is_held and not with_holders
+
+    if not (count := _export(found())):
+        first_ms, last_ms = since_ms, restored.time_ms
+    _note_existing(removed.existing_again(restored.machine, restored.time_ms))
     _say(
-        f"exported {_keys(len(times))} of {restored.database.name}, removed between "
-        f"{time_text(first)} and {time_text(last)}, and still absent at {end}"
+        f"exported {_keys(count)} of {restored.database.name}, removed between "
+        f"{time_text(first_ms)} and {time_text(last_ms)}, and still absent at {end}; "
+        "later changes were not examined"
     )
+
+
+def _note_existing(found: Iterator[tuple[bytes, int]]) -> None:
+    """Report the keys that were written again, given with the times of their removals."""
+    if not (named := dict(islice(found, _NAMED_KEYS))):
+        return
+    count, first_ms = len(named), min(named.values())
+    for _, time_ms in found:
+        count, first_ms = count + 1, min(first_ms, time_ms)
+    names = ", ".join(map(os.fsdecode, named)) + (", ..." if count > len(named) else "")
+    _note(
+        f"left out {_keys(count)} that {'exists' if count == 1 else 'exist'} again: {names}. "
+        "`vaylix backup history KEY --values` shows the old values; an export with "
+        f"--to-time {time_text(first_ms - 1)} instead of --deleted-since has the state before"
+    )
+
+
+def _export_line(since_ms: int) -> str:
+    """Return the running export as it was typed, but with another --deleted-since."""
+    context, words = click.get_current_context(), ["vaylix", "backup", "export"]
+    if (config := config_path(context)) is not None:
+        words += "--config", config
+    for name, value in (context.params | {"deleted_since": time_text(since_ms)}).items():
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            flag = f"--{name.replace('_', '-')}"
+            words += (flag,) if value is True else (flag, str(value))
+    return shlex.join(words)
 
 
 def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
@@ -310,6 +352,7 @@ def history_command(
     with errors_reported():
         files = _open(backup_url, backup_key_file)
         chosen = _choose(files, _databases(files), database)
+        _note(f"the backup ends at {time_text(end_ms(chosen.only(chain)))}")
         history = KeyHistory(files, os.fsencode(key), progress())
         has_hinted = False
         for change in history.changes(chosen.only(chain)):
@@ -449,19 +492,32 @@ def _rebuild(
     apply: Callable[[StateMachine, Batch], None],
     since_ms: int | None = None,
 ) -> Restored:
-    databases = _databases(files)
-    chosen = _choose(files, databases, name)
-    return rebuild(
-        files,
-        chosen,
-        time_ms=time_ms,
-        chain=chain,
-        wall_ms=now_ms,
-        progress=progress(),
-        others=[other for other in databases.values() if other is not chosen],
-        apply=None if time_ms is None and since_ms is None else apply,
-        since_ms=since_ms,
-    )
+    begun_ms, databases = now_ms(), _databases(files)
+    chosen, is_complete = _choose(files, databases, name), True
+    try:
+        if since_ms is not None and time_ms is None:
+            chosen, is_complete = await_upload(files, chosen, chain, begun_ms, _note)
+        restored = rebuild(
+            files,
+            chosen,
+            time_ms=time_ms,
+            chain=chain,
+            wall_ms=now_ms,
+            progress=progress(),
+            others=[other for other in databases.values() if other.name != chosen.name],
+            apply=None if time_ms is None and since_ms is None else apply,
+            since_ms=since_ms,
+        )
+    except LateBeginningError as error:
+        error.remedy = f"replace the export with this one:\n  {_export_line(error.first_ms)}"
+        raise
+    if not is_complete:
+        _say(
+            f"warning: the backup ends at {time_text(restored.time_ms)}, and no further upload has "
+            "come, so later deletions are missing; if a node runs, see its HEALTH and its clock, "
+            "and repeat the export"
+        )
+    return restored
 
 
 def _check_age(restored: Restored, listed_ms: int) -> None:
