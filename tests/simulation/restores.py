@@ -31,6 +31,18 @@ async def check_stopped_site(site):
             await directory_has(site, target, checkpoint, "backup restore --to-time")
 
 
+async def restore_keeps_writes_beside_a_copy(site, checkpoint):
+    """The source has acknowledged and uploaded a checkpoint after the first upload of a copy."""
+    target = site.new_path("restored")
+    words = ("backup", "restore", *BACKUP_FLAGS, "--target-dir", target)
+    result = try_tool(*words)
+    if result.exit_code == 0:
+        await directory_has(site, target, checkpoint, "a restore beside a copy")
+    else:
+        is_explained = "--database" in result.stderr and result.stderr.count("  nodes: ") > 1
+        require(is_explained, "a restore that asks lists the databases", result.stderr)
+
+
 def audit_logs_are_whole(site):
     Path("syslog").write_text("".join(f"{each}\n" for each in receiver.messages), encoding="utf-8")
     tool("audit", "verify", "syslog")
