@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import platform
 import subprocess
@@ -189,6 +190,14 @@ async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp
             4500,
         ),
         (
+            "4:memory:/hidden/task\n",
+            {
+                "sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712",
+                "sys/fs/cgroup/memory/memory.stat": "rss 1\nhierarchical_memory_limit 3000\n",
+            },
+            2700,
+        ),
+        (
             "4:memory:/\n",
             {"sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712"},
             None,
@@ -204,3 +213,64 @@ def test_the_limit_of_the_container_is_the_default(tmp_path, cgroup, files, expe
 
 def test_a_machine_without_control_groups_has_no_limit(tmp_path):
     assert container_limit(tmp_path) is None
+
+
+@pytest.fixture
+def resize(tmp_path, monkeypatch):
+    """Sets `memory.max` of a process that holds 500 MiB, and returns when a server has read it."""
+    for name in ("proc/self", "sys/fs/cgroup"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text("0::/\n")
+    was_read = asyncio.Event()
+
+    def read_limit():
+        was_read.set()
+        return container_limit(tmp_path)
+
+    async def resize(size):
+        (tmp_path / "sys/fs/cgroup/memory.max").write_text(f"{size}\n")
+        was_read.clear()
+        await asyncio.wait_for(was_read.wait(), 60)
+
+    monkeypatch.setattr("vaylix_server.app.composition.container_limit", read_limit)
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 500 * MIB)
+    monkeypatch.setattr("vaylix_server.app.housekeeping.CONTAINER_POLL_SECONDS", 0)
+    return resize
+
+
+@pytest.mark.parametrize("larger", [1000 * MIB, "max"])
+async def test_the_default_limit_follows_a_resized_container(tmp_path, resize, larger):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        await resize(400 * MIB)
+        assert (await client.ask(vtp.Set(b"k", b"v"))).code == "SRV-013"
+        info = dict((await client.ask(vtp.Info())).pairs)
+        assert int(info[b"usage.memory_limit_bytes"]) == 360 * MIB
+        assert server.server.services.budget.connections.limit_bytes == 0.75 * 90 * MIB
+        await resize(larger)
+        assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
+        assert dict((await client.ask(vtp.Health())).pairs)[b"reason"] == b"none"
+
+
+async def test_a_configured_limit_stays_in_a_resized_container(tmp_path, resize):
+    async with (
+        serve_in_memory(tmp_path / "fixed", Settings(max_memory_bytes=900 * MIB)) as fixed,
+        serve_in_memory(tmp_path / "following"),
+    ):
+        # Both servers tick at the same rate.
+        await resize(400 * MIB)
+        await resize(300 * MIB)
+        assert await (await fixed.login()).ask(vtp.Set(b"k", b"v")) == Ok()
+
+
+async def test_the_limit_stays_while_no_file_can_be_opened(tmp_path, resize, monkeypatch):
+    def fail(_path):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        await resize(400 * MIB)
+        with monkeypatch.context() as patch:
+            patch.setattr("pathlib.Path.read_bytes", fail)
+            await resize(400 * MIB)
+            assert (await client.ask(vtp.Set(b"k", b"v"))).code == "SRV-013"

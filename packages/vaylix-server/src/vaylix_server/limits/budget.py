@@ -44,8 +44,8 @@ def budget_bytes(memory_limit_bytes: int | None) -> int:
 class _Share:
     """The buffers of some connections, and their bound."""
 
-    def __init__(self, limit_bytes: int) -> None:
-        self.limit_bytes = limit_bytes
+    def __init__(self) -> None:
+        self.limit_bytes = 0
         self.sizes: dict[Holder, int] = {}
         self.total_bytes = 0
 
@@ -59,12 +59,12 @@ class Budget:
     """Implements `wire_protocols.MemoryBudget`. All methods run on the loop's thread."""
 
     def __init__(self, limit_bytes: int) -> None:
-        self._limit_bytes = limit_bytes
-        self._quarter_bytes = quarter = limit_bytes // 4
-        self.connections = _Share(limit_bytes - quarter)
-        self.unauthenticated = _Share(min(quarter, UNAUTHENTICATED_BYTES_MAX))
-        self.throttle = Throttle(self.connections.limit_bytes // 2)
-        self.reply_bytes_max = min(quarter, _REPLY_BYTES_MAX)
+        self._limit_bytes = self._quarter_bytes = 0
+        self.connections = _Share()
+        self.unauthenticated = _Share()
+        self.throttle = Throttle(0)
+        # `resize` keeps it, since the keyspace and open connections hold copies.
+        self.reply_bytes_max = min(limit_bytes // 4, _REPLY_BYTES_MAX)
         self.reserved_bytes = 0
         # Oldest first. A cancelled waiter is skipped when it is at the front.
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
@@ -74,6 +74,16 @@ class Budget:
         self.is_draining = False
         # At most one for each connection.
         self._drain_waiters: deque[Callable[[], None]] = deque()
+        self.resize(limit_bytes)
+
+    def resize(self, limit_bytes: int) -> None:
+        """Set the size. Connections beyond their share are evicted at the next `note_buffers`."""
+        self._limit_bytes = limit_bytes
+        self._quarter_bytes = quarter = limit_bytes // 4
+        self.connections.limit_bytes = limit_bytes - quarter
+        self.unauthenticated.limit_bytes = min(quarter, UNAUTHENTICATED_BYTES_MAX)
+        self.throttle.threshold_bytes = self.connections.limit_bytes // 2
+        self._grant()
 
     # For connections.
 

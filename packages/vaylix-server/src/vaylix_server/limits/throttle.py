@@ -59,7 +59,7 @@ class Throttle:
     """See the rules above. All methods run on the loop's thread."""
 
     def __init__(self, threshold_bytes: int) -> None:
-        self._threshold_bytes = threshold_bytes
+        self.threshold_bytes = threshold_bytes
         self._progress: dict[Holder, _Progress] = {}
         self._active_bytes = 0
         self.is_on = False
@@ -123,7 +123,7 @@ class Throttle:
         self._owner, self._owned_at, self._peak_bytes = holder, monotonic(), holder.held_bytes()
 
     def _update(self) -> None:
-        self.is_on = self._active_bytes > self._threshold_bytes
+        self.is_on = self._active_bytes > self.threshold_bytes
         if self.is_on and not self._is_ticking:
             self._is_ticking = True
             asyncio.get_running_loop().call_later(_TICK_SECONDS, self._tick)
