@@ -87,6 +87,9 @@ def _tls(given: dict[str, Any]) -> ssl.SSLContext | None:
             raise click.UsageError("certificates need --tls")
         return None
     context = ssl.create_default_context(cafile=given["tls_ca_cert"])
+    # The rule of vaylix-client; the defaults depend on the version of Python.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if certificate is not None:
         context.load_cert_chain(certificate, key)
     return context

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import configuration_error, invalid_file, unusable_file
 from vaylix_client.url import parse_url
-from vaylix_protocol.text_files import TextFileError, decode_text
+from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -91,16 +91,17 @@ def read_contexts(file: Path | None = None) -> Contexts:
     if file is None:
         return Contexts(file=Path(), by_name={})
     try:
-        data = file.read_bytes()
+        with file.open("rb") as stream:
+            text = decode_text(read_limited(stream, str(file)), str(file))
+    except TextFileError as error:
+        raise invalid_file(str(error)) from None
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         # `sudo -u` can leave the home of another user in the environment.
         return Contexts(file=file, by_name={})
     except OSError as error:
         raise unusable_file(f"{file}: {describe_os_error(error)}") from error
     try:
-        content = tomllib.loads(decode_text(data, str(file)))
-    except TextFileError as error:
-        raise invalid_file(str(error)) from None
+        content = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise invalid_file(f"{file} is not TOML: {error}") from None
     tables = content.pop("contexts", {})

@@ -14,6 +14,7 @@ from vaylix_node._machine import PersistentStateMachine
 from vaylix_node.internal.options import Options, Terms
 from vaylix_node.internal.system.addresses import is_wildcard, split_address
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
+from vaylix_node.internal.system.tls_files import load_chain, verifying_context
 
 if TYPE_CHECKING:
     import os
@@ -99,9 +100,8 @@ class Settings:
             return None, None
         try:
             accepting = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            # Without a password OpenSSL would ask for one on the terminal.
-            accepting.load_cert_chain(tls.certificate, tls.key, password="")
-            return accepting, ssl.create_default_context(cafile=tls.authority)
+            load_chain(accepting, tls.certificate, tls.key)
+            return accepting, verifying_context(tls.authority)
         except OSError as error:
             raise NodeError(
                 f"the files of {tls} cannot be used: {error}; each must be a PEM file, and the key "

@@ -7,9 +7,11 @@ another encoding is refused, since a wrong guess would change passwords and valu
 from __future__ import annotations
 
 import codecs
+from typing import BinaryIO
 
-__all__ = ["TextFileError", "decode_secret", "decode_text", "marked_encoding"]
+__all__ = ["TextFileError", "decode_secret", "decode_text", "marked_encoding", "read_limited"]
 
+_BYTES_MAX = 16 * 1024 * 1024
 # `Out-File` and `>` of Windows PowerShell write UTF-16, Notepad and Excel mark UTF-8.
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -20,6 +22,17 @@ _MARKS = (
 
 class TextFileError(ValueError):
     """A file is not the text it should be. The message names file, cause and remedy, no content."""
+
+
+def read_limited(stream: BinaryIO, name: str) -> bytes:
+    """Return the content of a buffered stream that holds settings or a secret.
+
+    Raise `TextFileError` beyond 16 MiB, so that a wrong path cannot fill the memory.
+    """
+    data = stream.read(_BYTES_MAX + 1)
+    if len(data) > _BYTES_MAX:
+        raise TextFileError(f"{name} is larger than {_BYTES_MAX >> 20} MiB; check the path")
+    return data
 
 
 def marked_encoding(data: bytes) -> tuple[str, int]:

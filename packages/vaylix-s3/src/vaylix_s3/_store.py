@@ -32,6 +32,7 @@ _REPEATABLE_BYTES: Final = 2 * PART_BYTES
 _RETRIES: Final = 4
 # No attempt begins later. Each may take 30 s, the timeout of the library.
 _RETRY_TIMEOUT: Final = timedelta(seconds=45)
+_CA_BUNDLE_BYTES_MAX: Final = 16 * 1024 * 1024
 # The library ignores the variables of these options as soon as it is given a certificate.
 _CLIENT_OPTIONS: Final = (
     *("allow_http", "allow_invalid_certificates", "default_content_type", "user_agent"),
@@ -200,7 +201,10 @@ def _client(bucket: str, prefix: str, config: S3Config) -> S3Store:
         # The variable may be meant for other programs, so an unusable file prevents no start.
         # If the store needs the file, the certificate error names the variable.
         with suppress(OSError, ValueError, BaseError):
-            roots = Path(bundle).read_bytes()
+            with Path(bundle).open("rb") as file:
+                roots = file.read(_CA_BUNDLE_BYTES_MAX)
+            # Certificates may have been joined without a newline.
+            roots = roots.replace(b"----------BEGIN", b"-----\n-----BEGIN")
             return build(cast("ClientConfig", {**options, "root_certificate": roots}))
     return build(None)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._base.os_errors import describe_os_error, is_from_system
 from vaylix_client.errors import ConfigurationError, unusable_file
-from vaylix_protocol.text_files import TextFileError, decode_secret
+from vaylix_protocol.text_files import TextFileError, decode_secret, read_limited
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -17,7 +17,8 @@ def secret_in(file: Path, kind: str = "password") -> str:
     """Return the first line of a file. Raise `ConfigurationError`."""
     name = f"the {kind} file {file}"
     try:
-        return decode_secret(file.read_bytes(), name)
+        with file.open("rb") as stream:
+            return decode_secret(read_limited(stream, name), name)
     except TextFileError as error:
         raise unusable_file(str(error).replace("be the password", f"be the {kind}")) from None
     except OSError as error:

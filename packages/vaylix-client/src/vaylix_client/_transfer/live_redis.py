@@ -19,6 +19,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from msgspec.structs import replace
 
+from vaylix_client._base.tls_files import load_chain, pem_file, verifying_context
 from vaylix_client._transfer.entries import Entry, Source, missing_extra
 from vaylix_client.errors import (
     AuthenticationError,
@@ -37,6 +38,7 @@ except ImportError:
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
+    from socket import socket
 
 
 _TIMEOUT_SECONDS: Final = 30
@@ -66,6 +68,7 @@ def open_redis(
         url,
         password=password,
         protocol=2,
+        connection_class=_TlsConnection if url.startswith("rediss:") else redis.Connection,
         redis_connect_func=check.on_connect,
         socket_timeout=_TIMEOUT_SECONDS,
         socket_connect_timeout=_TIMEOUT_SECONDS,
@@ -94,6 +97,20 @@ def open_redis(
 
         source.entries, source.read_hashes = read_all(), read_hashes
         yield source
+
+
+class _TlsConnection(redis.SSLConnection):
+    """Uses the TLS rules of this client; redis-py has no argument for a context."""
+
+    def _wrap_socket_with_ssl(self, sock: socket) -> socket:
+        # As in redis-py, `ssl_ca_certs` adds to the CAs of the system.
+        context = verifying_context(None)
+        if self.ca_certs:
+            with pem_file(self.ca_certs) as path:
+                context.load_verify_locations(path)
+        if self.certfile:
+            load_chain(context, self.certfile, self.keyfile, password=None)
+        return context.wrap_socket(sock, server_hostname=self.host)
 
 
 class _SourceCheck:
@@ -184,6 +201,16 @@ def _reported(name: str) -> Iterator[None]:
         raise PermissionDeniedError.of(
             ErrorCode.PERMISSION_DENIED,
             f"{name} answers: {error}; the user needs +@read +@connection on all keys",
+        ) from None
+    except redis.exceptions.MovedError as error:
+        raise _failure(
+            f"{name} is a replica in a Redis Cluster, or has given a slot away (MOVED {error}); "
+            f"import the primary at {error.host}:{error.port}, and each of the other primaries"
+        ) from None
+    except (redis.exceptions.AskError, redis.exceptions.TryAgainError):
+        raise _failure(
+            f"{name} is moving a slot to another node of its Redis Cluster; "
+            "repeat the import of each primary when the resharding has ended"
         ) from None
     except redis.ResponseError as error:
         # The answer to an unknown command repeats its arguments, also those of AUTH.

@@ -6,7 +6,7 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import KEY_BYTES
-from vaylix_protocol.text_files import TextFileError, decode_text
+from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
 from vaylix_server.errors import StartupError
 from vaylix_storage import RealVfs, replace_file_durably
 
@@ -23,7 +23,8 @@ def signing_key(path: Path, *, create: bool = True) -> bytes:
     Raises `StartupError` for any other content, OSError.
     """
     try:
-        text = decode_text(path.read_bytes(), str(path)).strip()
+        with path.open("rb") as stream:
+            text = decode_text(read_limited(stream, str(path)), str(path)).strip()
     except FileNotFoundError:
         if not create:
             raise

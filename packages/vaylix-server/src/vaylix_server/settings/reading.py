@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from vaylix_protocol.text_files import TextFileError, decode_text
+from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings._settings import Settings
 from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text, switch_value
@@ -250,10 +250,12 @@ def _path_text(text: str, source: str, notes: list[str]) -> str:
 
 
 def _read_text(path: Path, what: str) -> str:
+    name = f"{what} {path}"
     try:
-        return decode_text(path.read_bytes(), f"{what} {path}")
+        with path.open("rb") as stream:
+            return decode_text(read_limited(stream, name), name)
     except OSError as error:
-        raise SettingsError(f"cannot read {what} {path}: {error.strerror}") from None
+        raise SettingsError(f"cannot read {name}: {error.strerror}") from None
     except TextFileError as error:
         raise SettingsError(str(error)) from None
 
