@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 from contextlib import nullcontext
-from functools import partial
 from hashlib import sha256
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar
 
 from vaylix_client import _call as reply
+from vaylix_client._base.compressed_files import COMPRESSED_PATTERN, unpacked_blocks
 from vaylix_client._base.output_file import replacing
 from vaylix_client._call import Call, call_of
 from vaylix_client._connection.steps import Pause, send
@@ -129,13 +130,15 @@ def upload(
 def text_blocks(file: BinaryIO, name: str) -> Iterator[bytes]:
     """Yield a text as UTF-8, without a byte order mark and the white space around it.
 
+    The file may be compressed with gzip.
     Raise `ConfigurationError` for another encoding than UTF-8 and marked UTF-16, and `OSError`.
     """
-    first = file.read(BLOCK_BYTES)
-    if not isinstance(first, bytes):
-        raise TypeError(f"{name} must be opened in binary mode")
+    unpacked = unpacked_blocks(file, name, BLOCK_BYTES)
+    first = next(unpacked, b"")
+    if re.match(COMPRESSED_PATTERN, first):
+        raise unusable_file(f"{name} is compressed", "unpack it first")
     encoding, mark_bytes = marked_encoding(first)
-    blocks = chain([first[mark_bytes:]], iter(partial(file.read, BLOCK_BYTES), b""))
+    blocks = chain([first[mark_bytes:]], unpacked)
     # White space that may turn out to be the end; None before the text has begun.
     held: str | None = None
     try:

@@ -64,7 +64,7 @@ class Source:
     the keys that are not imported as they are, by reason; it is complete after the last entry.
     `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
     counted, and does not stop the import of the strings, which come first. `read_hashes` then reads
-    those with the given keys again.
+    those with the given keys again. `damage` is a warning to give before the first write.
     """
 
     name: str
@@ -75,6 +75,7 @@ class Source:
     hashes_are_optional: bool = False
     read_hashes: Callable[[Container[bytes]], Iterable[Entry]] | None = None
     remarks: Counter[str] = field(default_factory=Counter)
+    damage: str = ""
     warnings: list[str] = field(default_factory=list)
 
 

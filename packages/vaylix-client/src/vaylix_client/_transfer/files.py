@@ -7,7 +7,6 @@ several entries with one key the last counts; a temporary database on disk finds
 from __future__ import annotations
 
 import io
-import shutil
 import sqlite3
 import sys
 import tempfile
@@ -17,6 +16,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from vaylix_client._base.compressed_files import GZIP_START, unpacked_blocks
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import formats
 from vaylix_client._transfer.entries import Entry, FormatError, Source, largest_of
@@ -51,7 +51,7 @@ def open_file(
     with ExitStack() as stack:
         with _reported(source.name):
             file = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
-            if not file.seekable() or file.tell():
+            if not file.seekable() or file.tell() or _is_gzip(file):
                 file = stack.enter_context(_spooled(file, source.name))
             read = _reader(file, format_name, prefix, source)
             # SQLite keeps a database without a name in a private file, which it has unlinked.
@@ -86,15 +86,21 @@ def _reported(name: str) -> Iterator[None]:
         raise unusable_file(f"a temporary list of the keys: {error}", _TEMPORARY_REMEDY) from error
 
 
+def _is_gzip(file: BinaryIO) -> bool:
+    start = file.read(len(GZIP_START))
+    file.seek(0)
+    return start == GZIP_START
+
+
 @contextmanager
 def _spooled(stream: BinaryIO, name: str) -> Iterator[BinaryIO]:
-    """Yield a copy that can be read twice, in a private file without a name."""
+    """Yield an unpacked copy that can be read twice, in a private file without a name."""
     with ExitStack() as stack:
         try:
             # Unbuffered, so that closing it cannot fail again on a full disk.
             raw = stack.enter_context(tempfile.TemporaryFile(buffering=0))
             with open(raw.fileno(), "wb", closefd=False) as writer:
-                shutil.copyfileobj(stream, writer)
+                writer.writelines(unpacked_blocks(stream, name, _HEAD_BYTES))
         except OSError as error:
             why = f"a temporary copy of {name}: {describe_os_error(error)}"
             raise unusable_file(why, _TEMPORARY_REMEDY) from error
@@ -119,7 +125,7 @@ def _reader(
     if format_name == "jsonl":
         return lambda: formats.read_lines(_lines(file, encoding), prefix)
     file.seek(0)
-    read = formats.DOCUMENT_READERS[format_name]
+    read = formats.DOCUMENT_READERS[format_name] if format_name else formats.read_any_document
     return list(read(decode_text(file.read(), source.name), prefix, source)).__iter__
 
 

@@ -6,11 +6,13 @@ Readers raise `FormatError`. Its message may name a key, and never holds a value
 from __future__ import annotations
 
 import re
+from hashlib import sha256
 from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
-from vaylix_client._transfer.entries import Entry, FormatError
+from vaylix_client._base.compressed_files import COMPRESSED_PATTERN
+from vaylix_client._transfer.entries import Entry, FormatError, shown_key
 from vaylix_client._transfer.env_file import read_env
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import fields_of
@@ -32,13 +34,12 @@ _UNREADABLE: Final = {
     "start a server on it, and import its redis:// URL",
     rb"(?s).{16}\xed\xda\x0c\xed": "is a snapshot of etcd; start an etcd on the result of "
     "`etcdutl snapshot restore`, and import the output of `etcdctl get --prefix '' -w json`",
-    rb"\x1f\x8b|\x28\xb5\x2f\xfd|\xfd7zXZ|PK\x03\x04": "is compressed; unpack it first. "
+    COMPRESSED_PATTERN
+    + rb"|(?s:.){257}ustar[ ]*\0": "is compressed or an archive; unpack it first. "
     "For a snapshot of Consul, restore it and import the output of `consul kv export`",
 }
-_FIRST_FIELDS: Final = {
-    **dict.fromkeys(("version", "created_at_ms", "entries"), "backup"),
-    **dict.fromkeys(("header", "kvs", "count"), "etcd"),
-}
+_LINES_REMEDY: Final = "for JSON lines, put each object on one line, as `jq -c` does"
+_OBJECT_REMEDY: Final = "use --format json if each field is a key"
 # As milliseconds these times are in 1970, so every such key would be left out as expired.
 _UNIX_SECONDS: Final = range(10**9, 10**10)
 
@@ -77,6 +78,7 @@ class _BackupRecord(_Record):
     # Beside a string it is an unknown field, which may hold anything.
     kind: object = None
     typed_value_base64: bytes | None = None
+    version: msgspec.Raw = msgspec.Raw(b"1")
 
     def content(self) -> tuple[bytes, int]:
         value, kind = self.typed_value_base64, self.kind
@@ -85,11 +87,30 @@ class _BackupRecord(_Record):
         fields_of(value, kind)
         return value, kind
 
+    def checksum_text(self, entry: Entry) -> bytes:
+        """Return the record of an entry as `ContentChecksum` of vaylix-storage hashes it."""
+        typed = {"kind": entry.kind, "typed_value_base64": entry.value}
+        value = typed if entry.kind else {"value_base64": entry.value}
+        end = {"expires_at_ms": self.expires_at_ms, "version": self.version}
+        return msgspec.json.encode({"key": self.key, **value, **end}) + b","
+
 
 class _Backup(msgspec.Struct):
     version: int
     entries: list[msgspec.Raw]
     warning: str = ""
+    # Only the checksum needs these, so they may hold anything.
+    created_at_ms: object = None
+    source_engine_version: object = None
+    source_sequence: object = None
+    content_sha256: object = None
+
+    def checksum_text(self) -> bytes:
+        """Return the header as `ContentChecksum` of vaylix-storage hashes it."""
+        names = ["version", "created_at_ms", "source_engine_version", "source_sequence"]
+        if self.warning:
+            names.append("warning")
+        return msgspec.json.encode({name: getattr(self, name) for name in names}) + b","
 
 
 class _EtcdRange(msgspec.Struct):
@@ -107,9 +128,8 @@ class _EtcdPair(msgspec.Struct, gc=False):
 
 class _ConsulPair(msgspec.Struct, gc=False):
     key: str
-    # Required, so that another list of keys and values is not decoded as base64.
-    flags: int
     value: bytes | None
+    flags: int = 0
 
 
 _EXPECTED: Final[Mapping[type, str]] = {
@@ -124,12 +144,50 @@ def refusal_of(head: bytes) -> str | None:
     return next((why for start, why in _UNREADABLE.items() if re.match(start, head)), None)
 
 
-def format_of(head: str) -> str:
-    """Return the format of a text that begins so."""
-    start = re.match(r'\s*(?:(\[)|\{\s*"?(\w*))', head)
-    if start is None:
-        return "env" if head.strip() else "jsonl"
-    return "consul" if start[1] else _FIRST_FIELDS.get(start[2], "jsonl")
+def format_of(head: str) -> str | None:
+    """Return the format of a text that begins so; None for JSON that must be read whole."""
+    text = head.lstrip()
+    if not text.startswith(("[", "{")):
+        return "env" if text else "jsonl"
+    first_field = re.match(r'\{[ \t]*"(\w+)"', text)
+    if first_field and first_field[1] in Line.__struct_fields__:
+        return "jsonl"
+    return "jsonl" if re.match(r"\{.*\}[ \t\r]*\n\s*\{", text) else None
+
+
+def read_any_document(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    """Return the entries of a JSON document. Its fields tell its format, in any order."""
+    if text.lstrip().startswith("["):
+        _require_consul_flags(text)
+        return _read_consul(text, prefix, source)
+    return DOCUMENT_READERS[_format_of_object(text)](text, prefix, source)
+
+
+def _require_consul_flags(text: str) -> None:
+    """Refuse a list without any `flags`, since a value such as "blue" is valid base64, too."""
+    pairs = _decode(text, list[dict[str, msgspec.Raw]], _EXPECTED[_ConsulPair])
+    if pairs and not any("flags" in pair for pair in pairs):
+        raise FormatError(
+            _line_of("{", text),
+            "entry 1: Object missing field `flags`, so the values may be base64 or text; "
+            "use --format consul for base64, or make JSON lines of text with `jq -c '.[]'`",
+        )
+
+
+def _format_of_object(text: str) -> str:
+    fields = _decode(text, dict[str, msgspec.Raw], "expected one JSON object")
+    starts = {(name, chr(memoryview(value)[0])) for name, value in fields.items()}
+    if ("entries", "[") in starts or fields.keys() >= {"version", "created_at_ms"}:
+        return "backup"
+    if starts & {("header", "{"), ("kvs", "[")}:
+        return "etcd"
+    if fields.keys() >= {"backup_version", "sha256"}:
+        raise FormatError(1, "this is the sidecar of a dump; import the dump beside it")
+    if names := [name for name in fields if name.lower() in {"key", "value"}]:
+        why = f"with its field `{names[0]}`, the object may be one entry or several keys"
+        entry = 'write an entry on one line, as {"key": "a", "value": "1"}'
+        raise FormatError(1, f"{why}; {entry}, or {_OBJECT_REMEDY}")
+    return "json"
 
 
 def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
@@ -145,6 +203,8 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
             raise FormatError(number, "the text is not valid UTF-8; save it as UTF-8") from None
         except (msgspec.DecodeError, RecursionError) as error:
             expected = 'each line must be one object, such as {"key": "a", "value": "1"}'
+            if number == 1:
+                expected += f"; {_OBJECT_REMEDY}"
             raise FormatError(number, f"{error}; {expected}") from None
         yield _entry_of(record, prefix, number)
 
@@ -166,8 +226,35 @@ def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
     if backup.warning:
         source.warnings.append(f"the backup says: {backup.warning}")
+    checksum = sha256(backup.checksum_text())
     for line, record in _decode_each(text, backup.entries, _BackupRecord):
-        yield _entry_of(record, prefix, line)
+        entry = _entry_of(record, prefix, line)
+        checksum.update(record.checksum_text(entry))
+        yield entry
+    if backup.content_sha256 not in (None, checksum.hexdigest()):
+        source.damage = (
+            f"{source.name} does not match its checksum, so keys or values may be wrong; unless "
+            "you have edited the dump, import another copy with --on-conflict replace"
+        )
+
+
+def _read_object(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    fields = _decode(text, dict[str, msgspec.Raw], "expected one JSON object")
+    if not fields:
+        source.warnings.append(f"{source.name} has no keys; check the command that wrote it")
+    for name, raw in fields.items():
+        key, value = name.encode(), bytes(raw)
+        if value.startswith((b"{", b"[", b"null")):
+            why = f"the value of {shown_key(key)} is an object, a list or null"
+            remedy = "flatten the file, or store JSON texts with `jq 'map_values(tostring)'`"
+            raise FormatError(_line_of(f'"{name}"', text), f"{why}; {remedy}")
+        if value.startswith(b'"'):
+            value = msgspec.json.decode(value, type=str).encode()
+        yield Entry(prefix + key, value)
+
+
+def _line_of(part: str, text: str) -> int:
+    return text.count("\n", 0, max(0, text.find(part))) + 1
 
 
 def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
@@ -206,7 +293,9 @@ def _decode(text: str, kind: type[T], expected: str) -> T:
         offset = re.search(r"\(byte (\d+)\)", str(error))
         end = int(offset[1]) if offset else -1 if "truncated" in str(error) else 0
         line = text.encode().count(b"\n", 0, end) + 1
-        raise FormatError(line, f"{error}; {expected}; --format names another format") from None
+        has_several = "trailing characters" in str(error)
+        remedy = _LINES_REMEDY if has_several else "--format names another format"
+        raise FormatError(line, f"{error}; {expected}; {remedy}") from None
 
 
 def _decode_each(text: str, parts: list[msgspec.Raw], kind: type[T]) -> Iterator[tuple[int, T]]:
@@ -231,4 +320,5 @@ DOCUMENT_READERS: Final[Mapping[str, Callable[[str, bytes, Source], Iterator[Ent
     "etcd": _read_etcd,
     "consul": _read_consul,
     "env": read_env,
+    "json": _read_object,
 }

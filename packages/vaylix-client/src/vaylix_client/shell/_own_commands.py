@@ -32,7 +32,7 @@ _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
 _COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
 _SHELLS: Final = ("bash", "zsh", "fish")
-_FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env")
+_FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env", "json")
 # In or behind quotes, the word is a key.
 _PREFIX_OPTION: Final = re.compile(r"[^\"']*\s--prefix(\s|=|$)")
 _GRACE_SECONDS: Final = 5
@@ -100,7 +100,7 @@ watch {WATCH_OPERANDS}
 {_IMPORT_USAGE}
   Copy keys from a file, standard input, or a running Redis (strings, hashes). Not at the prompt.
   A file is an export, a backup, the output of `etcdctl get -w json` or `consul kv export`,
-  or a .env file. It is checked whole before the first write.
+  a .env file or a JSON object, also with gzip. It is checked whole before the first write.
     --prefix <prefix>       put this before each key
     --on-conflict <action>  for a key with another value: fail (default), skip or replace
     --types <types>         string, hash, or string,hash (default)

@@ -89,6 +89,8 @@ def _export(client: Client, request: ExportRequest) -> None:
 def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
     with ExitStack() as stack:
         source = _open_source(request, stack)
+        if source.damage:
+            complain(f"warning: {source.damage}")
         importer = Importer(
             Server(client),
             source,

@@ -238,6 +238,11 @@ class BackupDirectory:
 
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)
+        if data.startswith(b"\x1f\x8b"):
+            why = (
+                "the dump is compressed with gzip; unpack it, or use `vaylix-client restore < FILE`"
+            )
+            raise BackupFileError(why, path=path)
         decoder = getincrementaldecoder("utf-8")()
         try:
             text = as_utf8(data)
