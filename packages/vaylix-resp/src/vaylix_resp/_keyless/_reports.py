@@ -10,6 +10,7 @@ from vaylix_resp._commands import DATABASE_COUNT, parse_integer
 from vaylix_resp._commands.databases import stored_key
 from vaylix_resp._commands.patterns import Pattern
 from vaylix_resp._commands.sizes import too_large
+from vaylix_resp._keyless._info import eviction_policy
 from vaylix_resp._keyless._model import pre_encoded, unknown_subcommand
 from vaylix_resp._wire.values import Error, error_of
 
@@ -34,7 +35,7 @@ def config(connection: Connection, arguments: list[bytes]) -> Value:
         b"databases": DATABASE_COUNT,
         b"maxclients": settings.max_connections,
         b"maxmemory": settings.max_memory_bytes or 0,
-        b"maxmemory-policy": "noeviction",
+        b"maxmemory-policy": eviction_policy(connection),
         b"notify-keyspace-events": "",
         b"proto-max-bulk-len": settings.max_value_bytes,
         b"save": "",

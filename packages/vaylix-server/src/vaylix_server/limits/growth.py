@@ -8,7 +8,7 @@ from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS, keys_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from vaylix_storage import Keyspace
 
@@ -24,6 +24,18 @@ def growing_parts(command: log.Command, keyspace: Keyspace) -> Iterator[log.Comm
             yield from growing_parts(each, keyspace)
     elif OPERATIONS[type(command)].grows or type(command) in RENAMES:
         yield command
+
+
+def stored_sizes(write: log.Command, keyspace: Keyspace) -> Iterable[tuple[bytes, int]]:
+    """Return the keys that get a value, each with the least size that it has afterwards."""
+    if isinstance(write, RENAMES):
+        return [(write.destination, keyspace.table.value_bytes(write.source, 0))]
+    if isinstance(write, log.SetRange):
+        return [(write.key, write.offset + len(write.value))] if write.value else []
+    if isinstance(write, log.MapSet):
+        return [(write.key, sum(len(name) + len(value) for name, value in write.pairs))]
+    values = OPERATIONS[type(write)].operands.values(write)
+    return zip(keys_of(write), map(len, values), strict=False)
 
 
 def _parts_of_atomic(command: log.Atomic, keyspace: Keyspace) -> Iterator[log.Command]:
