@@ -64,7 +64,8 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     if services.cluster is not None:
         count += services.cluster.unlock_peers(command.username)
     name = services.authenticator.shown_name(command.username)
-    services.log.info("server.security", f"{caller.actor} unlocked {name}")
+    what = f"unlocked {name}" if count else f"tried to unlock {name}, who has no lockout here"
+    services.log.info("server.security", f"{caller.actor} {what}")
     return vtp.CountReply(count)
 
 
