@@ -248,3 +248,17 @@ def test_the_data_directory_of_each_platform() -> None:
     with pytest.raises(ConfigurationError) as caught:
         data_directory(sys.platform, {})
     assert caught.value.code == "CLI-005"
+
+
+def test_a_mistyped_user_command_stays_out_of_the_history(
+    keyboard: PipeInput, tmp_path: Path
+) -> None:
+    mistyped = ["create user ada pasword", "alter user ada", "creat usr ada", "add user ada"]
+    mistyped += ["atuh ada", "login ada", "login", "acl setuser ada", "ping\\nauth ada"]
+    kept = "gte a\nset a\nwatch a\ncreate role r\ncreate user ada with token\nget user\n"
+    file = tmp_path / "history.txt"
+    file.write_text("#V2\n" + "".join(f"{line} hunter2\n" for line in mistyped) + kept)
+    with toy_server_thread() as server:
+        keyboard.send_text("create user ada passwd hunter2\r\x04")
+        at_prompt(server, Editor(file), io.StringIO())
+    assert file.read_text() == f"#V2\n{kept}"

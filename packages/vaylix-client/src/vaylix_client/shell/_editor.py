@@ -17,11 +17,11 @@ from prompt_toolkit.styles import Style
 
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ConfigurationError
+from vaylix_client.internal.history import holds_secret
 from vaylix_client.shell._history import (
     decode_history,
     default_history_file,
     encode_history,
-    holds_secret,
     write_private,
 )
 from vaylix_client.shell._input import NOT_TEXT, InputInterruptedError, UnreadableLineError

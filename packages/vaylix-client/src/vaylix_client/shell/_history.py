@@ -1,4 +1,4 @@
-"""The history of the prompt: its path, its format, and the lines that it must not keep."""
+"""The history of the prompt: its path and its format."""
 
 from __future__ import annotations
 
@@ -56,12 +56,6 @@ def decode_history(data: bytes) -> list[str]:
     if lines and lines[0] == _HEADER:
         del lines[0]
     return [_unescaped(line) for line in lines if line][-LINES_MAX:]
-
-
-def holds_secret(line: str) -> bool:
-    """Whether a line may hold a password, also if it is mistyped."""
-    words = line.replace('"', " ").lower().split()
-    return "password" in words or words[:1] == ["auth"]
 
 
 def write_private(path: Path, text: str) -> None:

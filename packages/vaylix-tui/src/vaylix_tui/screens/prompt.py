@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from textual.widgets import Input
 
+from vaylix_client.internal.history import holds_secret
 from vaylix_protocol.grammar import completions, usage_hint
 from vaylix_tui.facts.text import Grade, fit
 from vaylix_tui.facts.user_input import InputError, password_start
@@ -104,7 +105,7 @@ class Prompt(Input):
         event.stop()
         text = event.value
         self.close()
-        if self._is_command and text.strip() and password_start(text) is None:
+        if self._is_command and text.strip() and not holds_secret(text):
             self.history.append(text)
             del self.history[:-_HISTORY_MAX]
         try:

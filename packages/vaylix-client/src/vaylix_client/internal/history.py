@@ -1,0 +1,54 @@
+"""The lines that the histories of shell and console must not keep."""
+
+from __future__ import annotations
+
+from difflib import get_close_matches
+from typing import Final
+
+from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser
+from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
+
+_PASSWORD_ROOTS: Final = frozenset(("auth", "create", "alter"))
+# With the commands that shell and console run themselves.
+_KNOWN_ROOTS: Final = ROOT_WORDS | {"holder", "keys", "report", "usage", "watch"}
+_LOGIN_METHODS: Final = ("certificate", "token")
+
+
+def holds_secret(text: str) -> bool:
+    """Whether a typed or pasted text may hold a password.
+
+    Any word of a user command can be mistyped or missing. So a line that is no command counts,
+    unless it is recognizable as another command.
+    """
+    words = text.replace('"', " ").lower().split()
+    if "password" in words:
+        return True
+    if (has_password := _has_password(text)) is not None:
+        return has_password
+    if "\n" in text:
+        return any(map(holds_secret, text.split("\n")))
+    if len(words) < 2:
+        return False
+    if words[0] in _PASSWORD_ROOTS or words[1] == "user":
+        return True
+    return words[0] not in _KNOWN_ROOTS and not _is_harmless_typo(text)
+
+
+def _has_password(line: str) -> bool | None:
+    """Return None for a line that is no command."""
+    try:
+        command = parse_typed_line(line)
+    except CommandError:
+        return None
+    if isinstance(command, CreateUser | AlterUserPassword):
+        return command.password not in _LOGIN_METHODS
+    return isinstance(command, Auth)
+
+
+def _is_harmless_typo(line: str) -> bool:
+    """Whether a corrected first word makes the line a command without a password."""
+    root, _, operands = line.lower().strip().partition(" ")
+    letters = sorted(root)
+    swapped = [word for word in ROOT_WORDS if sorted(word) == letters]
+    meant = swapped or get_close_matches(root, ROOT_WORDS, n=1, cutoff=0.75)
+    return any(_has_password(f"{word} {operands}") is False for word in meant)
