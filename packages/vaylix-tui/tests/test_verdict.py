@@ -10,19 +10,30 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from vaylix_protocol import ShowReplication
 from vaylix_tui.facts.cluster import ClusterFacts, Handover
 from vaylix_tui.facts.journal import Journal
 from vaylix_tui.facts.node import NodeFacts
 from vaylix_tui.facts.text import Grade
 from vaylix_tui.facts.verdict import assess, summary
 from vaylix_tui.settings import ConsoleSettings
-from vaylix_tui.testing import NAMES, cluster, electing, node, open_console, silent
+from vaylix_tui.testing import (
+    NAMES,
+    ToyCluster,
+    cluster,
+    electing,
+    entries,
+    node,
+    open_console,
+    silent,
+)
 from vaylix_tui.widgets.node_tables import resource_table, service_table
 
 HEALTHY = (node("node-1"), node("node-2"), node("node-3", applied=1_284_911))
 
 DISK = {"ready": "false", "status": "degraded", "reason": "log_failed: no space left on device"}
 DIVERGED = DISK | {"reason": "data_diverged: the data of this node differ"}
+PAUSED = DISK | {"reason": "replication_paused"}
 MAINTENANCE = {"maintenance_mode": "true"}
 READER = {"replication": {}, "refused": {"SHOW REPLICATION": "SRV-017"}}
 # The leader has not heard from node-3 since it stopped answering the console.
@@ -435,3 +446,46 @@ def test_without_monitor_the_verdict_says_only_what_health_says(said, headline, 
     verdict = assess(facts)
     assert (f"{verdict.grade.sign} {verdict.headline}", summary(facts)) == (headline, below)
     assert verdict.consequence == "ada cannot see members and lag without the monitor permission."
+
+
+@pytest.mark.parametrize(
+    ("said", "is_third_lost", "headline", "consequence"),
+    [
+        (PAUSED, False, "Replication is paused on node-2", "Writes continue. 1 may fail."),
+        (PAUSED, True, "node-3 does not answer", "Writes continue. No further node may fail."),
+        (DISK, True, "node-2 cannot write: log_failed; node-3 does not answer", "Repair the disk"),
+        (
+            PAUSED | {"reason": "replication_paused; backup_failed: no bucket"},
+            False,
+            "node-2 has a problem: backup_failed",
+            "no bucket",
+        ),
+    ],
+)
+def test_one_problem_does_not_hide_a_worse_one(said, is_third_lost, headline, consequence):
+    others = (MISSES_NODE_3, silent("node-3")) if is_third_lost else HEALTHY[::2]
+    verdict = assess(cluster(*others, node("node-2", said=said)))
+    assert verdict.headline == headline
+    assert consequence in verdict.consequence
+
+
+def test_a_note_does_not_hide_a_warning():
+    leader = replace(HEALTHY[0], info={"usage.memory_quotas": "cache/*=10/10"})
+    facts = cluster(leader, node("node-2", said=MAINTENANCE), HEALTHY[2])
+    assert assess(facts).headline.startswith("Memory quota reached")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "name", ["vaylix-production-eu-{}", "vaylix-production-{}.db.svc.cluster.local"]
+)
+async def test_long_names_stay_distinct_at_80_columns(name):
+    async with ToyCluster() as toys:
+        for number, toy in enumerate(toys.nodes.values(), 7):
+            toy.replies[ShowReplication] = entries({"node_id": name.format(number)})
+        addresses = tuple(toys.addresses.values())
+        settings = ConsoleSettings(name="here", addresses=addresses, user="ada", password="ada")
+        async with open_console(settings, size=(80, 24)) as driver:
+            await driver.see("3 of 3 nodes polled: ready")
+            rows = driver.screen.partition(" NODE ")[2].splitlines()[1:4]
+            assert [re.sub(r"\D", "", row.split()[0]) for row in rows] == ["7", "8", "9"]

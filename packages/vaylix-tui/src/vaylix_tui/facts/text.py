@@ -16,6 +16,7 @@ _ASCII: Final = str.maketrans(
     "●○▲×■·–…↓─│╭╮╰╯▁▂▃▄▅▆▇█░",
     "+o!x#--~v-|++++..::||##.",
 )
+_HOST_NAME_LENGTH_MAX: Final = 255
 _WIDE: Final = frozenset(("W", "F"))
 
 
@@ -106,6 +107,25 @@ def join_names(names: Sequence[str], word: str = "and") -> str:
 def fit(text: str, width: int) -> str:
     """Truncate `text` to `width` columns, with an ellipsis."""
     return text if len(text) <= width else f"{text[: max(0, width - 1)]}…"[:width]
+
+
+def fit_distinct(names: Sequence[str], width: int) -> dict[str, str]:
+    """Return each name in `width` columns, by the shortening that tells most of them apart."""
+
+    def excerpt(name: str, start: int) -> str:
+        start = min(start, len(name) - width)
+        return fit(f"…{name[start + 1 : start + width + 1]}" if start > 0 else name, width)
+
+    def ends(name: str, head: int) -> str:
+        return name if len(name) <= width else f"{name[:head]}…{name[head + 1 - width :]}"
+
+    heads = sorted(range(1, width - 1), key=lambda head: abs(2 * head - width))
+    starts = range(min(max(map(len, names), default=0), _HOST_NAME_LENGTH_MAX) - width + 1)
+    # Of equally distinct forms the first wins: the beginning, both ends, then the middle.
+    forms = [{name: fit(name, width) for name in names}]
+    forms += [{name: ends(name, head) for name in names} for head in heads]
+    forms += [{name: excerpt(name, start) for name in names} for start in starts]
+    return max(forms, key=lambda form: len(set(form.values())))
 
 
 def bars(values: Iterable[float | None], *, height: int = 1, top_min: float = 1) -> list[str]:

@@ -81,7 +81,8 @@ class BackupsScreen(TableScreen):
             for name, text in reply.entries.items()
         }
         width = min(max(4, *map(len, addresses)), 21)
-        self.rows.columns = (self.columns[0], Column("NODE", width), *self.columns[2:])
+        nodes = Column("NODE", width, is_identifier=True)
+        self.rows.columns = (self.columns[0], nodes, *self.columns[2:])
         self.rows.fill(_row(addresses[dump.node], dump) for dump in dump_rows(replies))
         searched = [reply for reply in replies if not reply.failure]
         self.rows.empty_text = "No dumps; press n to write one." if searched else ""

@@ -39,9 +39,10 @@ class _Spec:
     is_right: bool = True
     is_optional: bool = False
     may_shrink: bool = False
+    is_identifier: bool = False
 
 
-_NODE: Final = _Spec("NODE", is_right=False, may_shrink=True)
+_NODE: Final = _Spec("NODE", is_right=False, may_shrink=True, is_identifier=True)
 _SERVICE: Final = (
     _NODE,
     _Spec("ROLE", 8, is_right=False),
@@ -59,7 +60,7 @@ _SERVICE: Final = (
 )
 _RESOURCES: Final = (
     _NODE,
-    _Spec("ADDRESS", is_right=False, may_shrink=True),
+    _Spec("ADDRESS", is_right=False, may_shrink=True, is_identifier=True),
     _Spec("UPTIME", 7),
     _Spec("MEMORY", is_right=False),
     _Spec("DISK", is_right=False),
@@ -88,7 +89,7 @@ def server_table(cluster: ClusterFacts, width: int) -> Table:
     """Return the servers of a data engine. A long address must not push the state out of sight."""
     longest = max((cell_len(server.address) for server in cluster.servers), default=0)
     columns = (
-        Column("SERVER", max(_ADDRESS_WIDTH_MIN, min(longest, width * 3 // 8))),
+        Column("SERVER", max(_ADDRESS_WIDTH_MIN, min(longest, width * 3 // 8)), is_identifier=True),
         Column("STATE", 11),
         Column("SEEN", 10, is_right=True),
         Column("VERSION", 8),
@@ -210,7 +211,10 @@ def _fitted(
             widths.popitem()
         else:
             widths[max(long, key=widths.__getitem__)] -= 1
-    columns = tuple(Column(specs[i].title, each, specs[i].is_right) for i, each in widths.items())
+    columns = tuple(
+        Column(specs[i].title, each, specs[i].is_right, is_identifier=specs[i].is_identifier)
+        for i, each in widths.items()
+    )
     rows = [
         Row(node.address, tuple(row[index] for index in widths))
         for node, row in zip(cluster.nodes, cells, strict=True)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from rich.text import Text
 
+from vaylix_tui.facts.text import fit_distinct
 from vaylix_tui.widgets.lines import DIM, HEAD, SELECTED, Lines, line
 
 if TYPE_CHECKING:
@@ -23,13 +24,15 @@ class Column:
     """A column; one without a width fills the remaining space.
 
     Columns that do not fit are dropped from the right. A column is also hidden while the table is
-    narrower than its `screen_width_min`.
+    narrower than its `screen_width_min`. With `is_identifier` and a width, long texts are shortened
+    so that they stay distinct; that is meant for a few values, such as the names of nodes.
     """
 
     title: str
     width: int | None = None
     is_right: bool = False
     screen_width_min: int = 0
+    is_identifier: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +59,8 @@ class Rows(Lines):
         self.filter = ""
         self._all: tuple[Row, ...] = ()
         self._rows: tuple[Row, ...] = ()
+        # The short forms of identifiers, by the index of their column.
+        self._short: dict[int, dict[str, str]] = {}
         self._cursor = 0
         self._top = 0
         self._is_chosen = False
@@ -73,6 +78,7 @@ class Rows(Lines):
     def columns(self, columns: Sequence[Column]) -> None:
         if tuple(columns) != self._columns:
             self._columns = tuple(columns)
+            self._shorten_identifiers()
             self.refresh()
 
     @property
@@ -121,6 +127,7 @@ class Rows(Lines):
         new = tuple(rows)
         if new != self._all:
             self._all = new
+            self._shorten_identifiers()
             self._apply_filter()
             if self._known is None or not new:
                 self._known = self.selected
@@ -158,7 +165,7 @@ class Rows(Lines):
         position = self._top + y - 1
         if position >= len(self._rows):
             return line((f" {self.empty_text}", DIM)) if y == 1 and not self._rows else Text()
-        cells = self._rows[position].cells
+        cells = [self._shown(index, cell) for index, cell in enumerate(self._rows[position].cells)]
         is_selected = self.has_cursor and position == self._cursor
         return self._format(cells, widths, SELECTED if is_selected else "")
 
@@ -170,6 +177,17 @@ class Rows(Lines):
     def on_resize(self) -> None:
         """Keep the cursor visible."""
         self._scroll()
+
+    def _shorten_identifiers(self) -> None:
+        self._short = {}
+        for index, column in enumerate(self._columns):
+            if column.is_identifier and column.width:
+                cells = {cell for row in self._all for cell in row.cells[index : index + 1]}
+                names = [cell for cell in cells if isinstance(cell, str)]
+                self._short[index] = fit_distinct(names, column.width)
+
+    def _shown(self, index: int, cell: str | tuple[str, str]) -> str | tuple[str, str]:
+        return self._short.get(index, {}).get(cell, cell) if isinstance(cell, str) else cell
 
     def _apply_filter(self) -> None:
         # The cursor stays on the first row until the user moves it.
