@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,6 +18,7 @@ from vaylix_protocol.grammar import (
     command_phrase,
     format_reply,
     help_text,
+    line_warnings,
     parse_typed_line,
 )
 from vaylix_tui.context import Live, present, subject
@@ -111,13 +113,20 @@ class Operations:
 
     async def attempt(self, node: NodeFacts | None, command: vtp.Command, title: str) -> vtp.Reply:
         """Run a command without asking. A failure is reported, and raised as `InputError`."""
+        reply, _ = await self._attempt(node, command, title)
+        return reply
+
+    async def _attempt(
+        self, node: NodeFacts | None, command: vtp.Command, title: str
+    ) -> tuple[vtp.Reply, str]:
+        """Do as `attempt`, and also return any warning, which is reported in place of "done"."""
         console = self._console
         if node is None:
             raise InputError("No node is known.")
         if not reads_only(command):
             console.say(f"{title} …")
         try:
-            reply = await console.runner.run(node.address, command)
+            reply, warning = await console.runner.run_checked(node.address, command)
         except OutcomeUnknownError as error:
             failure = f"outcome unknown: {error.message}"
         except ClientError as error:
@@ -126,7 +135,9 @@ class Operations:
             if not isinstance(reply, vtp.ErrorReply):
                 if not reads_only(command):
                     console.ask_anew()
-                return reply
+                if warning:
+                    console.report(f"{title}, by {console.user}: {warning}", Grade.WARNING)
+                return reply, warning
             failure = f"{reply.code}, {_with_remedy(reply)}"
         console.report(f"{title}: {failure}")
         raise InputError(failure)
@@ -142,8 +153,7 @@ class Operations:
         needs_word = self._consent(node, command).word is not None
         if needs_word and not await self.consented(node, command, title):
             return False
-        await self.attempt(self.target(node, command), command, title)
-        self.report_done(title)
+        await self._apply(node, command, title)
         return True
 
     def change(self, command: vtp.Command, title: str, node: NodeFacts | None = None) -> None:
@@ -153,10 +163,16 @@ class Operations:
             self._console.work(self._change(node, command, title))
 
     async def _change(self, node: NodeFacts, command: vtp.Command, title: str) -> None:
-        reply = await self.carry_out(node, command, title)
+        if await self.consented(node, command, title):
+            with suppress(InputError):
+                await self._apply(node, command, title)
+
+    async def _apply(self, node: NodeFacts, command: vtp.Command, title: str) -> None:
+        """Run a confirmed change, and report its outcome; raise `InputError`."""
+        reply, warning = await self._attempt(self.target(node, command), command, title)
         if isinstance(reply, vtp.Bool | vtp.CountReply) and not reply.value:
             self._console.say(f"{title}: there was nothing to change")
-        elif reply is not None:
+        elif not warning:
             self.report_done(title)
 
     def report_done(self, title: str) -> None:
@@ -360,6 +376,8 @@ class Operations:
                 self._console.say("usage: del --prefix <prefix>, in no transaction", Grade.BAD)
             case _:
                 self._dispatch(line.strip(), command)
+        if warnings := line_warnings(line.strip()):
+            self._console.report("; ".join(warnings), Grade.WARNING)
 
     take_line = run_line  # An alias that existing panels may call.
 
@@ -399,11 +417,22 @@ class Operations:
         def question() -> str:
             return f"{_title(line, command)} at {self.target(node, command).name}"
 
-        if not await self.consented(node, command, question):
+        cautions = [f"{Grade.WARNING.sign} {each}" for each in line_warnings(line)]
+
+        def lines() -> list[str]:
+            return [*cautions, *self._effects(self.target(node, command), command)]
+
+        if not await self.consented(node, command, question, lines):
             return
         title = question()
-        if (reply := await self.run(self.target(node, command), command, title)) is None:
-            return
+        with suppress(InputError):
+            reply, warning = await self._attempt(self.target(node, command), command, title)
+            if not warning:
+                self._show_reply(command, reply, title, cautions)
+
+    def _show_reply(
+        self, command: vtp.Command, reply: vtp.Reply, title: str, cautions: Sequence[str]
+    ) -> None:
         text, done = (
             format_reply(reply, OutputMode.TABLE),
             f"{title}: done, by {self._console.user}",
@@ -411,7 +440,7 @@ class Operations:
         if isinstance(command, vtp.ShowLocks):
             text += "\n\nThese are lockouts after failed logins; :holder lists held locks."
         if reads_only(command):
-            self._console.read(title, text)
+            self._console.read(title, "\n\n".join((*cautions, text)))
         elif isinstance(reply, vtp.Ok):
             self._console.report(done, Grade.GOOD)
         elif isinstance(reply, vtp.Bool | vtp.Integer | vtp.CountReply):

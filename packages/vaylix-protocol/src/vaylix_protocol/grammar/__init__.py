@@ -9,6 +9,7 @@ from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typ
 from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
 from vaylix_protocol.grammar._text import escape_controls
+from vaylix_protocol.grammar._warnings import line_warnings
 
 __all__ = [
     "COMMANDS",
@@ -22,6 +23,7 @@ __all__ = [
     "escape_controls",
     "format_reply",
     "help_text",
+    "line_warnings",
     "parse_command",
     "parse_typed_line",
     "suggestion",

@@ -8,18 +8,24 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol.errors import CommandError, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 _SEPARATORS: Final = " \t\n\r"
 _WORD: Final = re.compile(r'[^ \t\n\r"]+')
 # Up to the next quote that is not escaped; a backslash takes any character along.
-_QUOTED: Final = re.compile(r'"((?:[^"\\]|\\.)*)"', re.DOTALL)
+# Possessive, since backtracking would keep over 100 bytes for each character.
+_QUOTED: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 # As in a POSIX shell, a backslash has no meaning here.
 _SINGLE_QUOTED: Final = re.compile(r"'([^']*)'")
 _JSON: Final = json.JSONDecoder()
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPES: Final = {'"': '"', "\\": "\\", "n": "\n", "t": "\t"}
+_UNKNOWN_ESCAPE: Final = re.compile(rf"\\[^{re.escape(''.join(_ESCAPES))}]")
 _UPPER_TO_LOWER: Final = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 
 
@@ -33,28 +39,36 @@ def tokenize(line: str, *, is_lenient: bool = False) -> list[str]:
 
     If it is lenient, a token may also be a JSON object or array, or stand in single quotes.
     """
-    tokens: list[str] = []
+    return [token for token, _ in scan_tokens(line, is_lenient=is_lenient)]
+
+
+def scan_tokens(line: str, *, is_lenient: bool) -> Iterator[tuple[str, str]]:
+    """Yield each token of `tokenize` with its source text."""
     position = 0
     while position < len(line):
-        lenient = _lenient_token(line, position) if is_lenient else None
-        if lenient is not None:
-            token, position = lenient
-            tokens.append(token)
-        elif line[position] in _SEPARATORS:
+        if line[position] in _SEPARATORS:
             position += 1
-        elif line[position] == '"':
-            quoted = _QUOTED.match(line, position)
-            if quoted is None:
-                start = len(line[:position].encode(errors="surrogatepass"))
-                raise CommandError.of(ErrorCode.UNTERMINATED_STRING, start=start)
-            tokens.append(_ESCAPE.sub(_unescape, quoted[1]))
-            position = quoted.end()
-        else:
-            word = _WORD.match(line, position)
-            assert word is not None
-            tokens.append(word[0])
-            position = word.end()
-    return tokens
+            continue
+        lenient = _lenient_token(line, position) if is_lenient else None
+        token, end = lenient or _strict_token(line, position)
+        yield token, line[position:end]
+        position = end
+
+
+def has_unknown_escape(source: str) -> bool:
+    """Whether the text would lose a backslash in double quotes."""
+    return _UNKNOWN_ESCAPE.search(source.replace("\\\\", "")) is not None
+
+
+def _strict_token(line: str, position: int) -> tuple[str, int]:
+    """Return the word or double-quoted string that begins at `position`, and its end."""
+    if word := _WORD.match(line, position):
+        return word[0], word.end()
+    quoted = _QUOTED.match(line, position)
+    if quoted is None:
+        start = len(line[:position].encode(errors="surrogatepass"))
+        raise CommandError.of(ErrorCode.UNTERMINATED_STRING, start=start)
+    return _ESCAPE.sub(_unescape, quoted[1]), quoted.end()
 
 
 def _lenient_token(line: str, position: int) -> tuple[str, int] | None:
@@ -76,9 +90,4 @@ def _lenient_token(line: str, position: int) -> tuple[str, int] | None:
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    character = escape[1]
-    if character == "n":
-        return "\n"
-    if character == "t":
-        return "\t"
-    return character
+    return _ESCAPES.get(escape[1], escape[1])

@@ -45,7 +45,7 @@ def parse_command(line: str) -> ParsedCommand:
     TRN-012 for a lone surrogate, which no byte stands for.
     """
     _check_encoding(line)
-    return _parse_tokens(tokenize(line))
+    return parse_tokens(tokenize(line))
 
 
 def parse_typed_line(line: str) -> ParsedCommand:
@@ -57,10 +57,10 @@ def parse_typed_line(line: str) -> ParsedCommand:
     """
     _check_encoding(line)
     try:
-        return _parse_tokens(translated(tokenize(line)))
+        return parse_tokens(translated(tokenize(line)))
     except CommandError as refusal:
         try:
-            return _parse_tokens(translated(tokenize(line, is_lenient=True)))
+            return parse_tokens(translated(tokenize(line, is_lenient=True)))
         except CommandError:
             raise refusal from None
 
@@ -72,7 +72,8 @@ def _check_encoding(line: str) -> None:
         raise CommandError.of(error.error_code) from None
 
 
-def _parse_tokens(tokens: Tokens) -> ParsedCommand:
+def parse_tokens(tokens: Tokens) -> ParsedCommand:
+    """Return the command of these tokens; raise CommandError."""
     if not tokens:
         raise CommandError.of(ErrorCode.EMPTY_COMMAND)
     root = fold(tokens[0])

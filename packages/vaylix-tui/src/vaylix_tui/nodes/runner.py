@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import server_error
-from vaylix_protocol import ErrorReply, Wait
+from vaylix_client.errors import ClientError, server_error
+from vaylix_client.internal.preflight import TIMEOUT_SECONDS, operand_warning, preflight
+from vaylix_client.tools import run
+from vaylix_protocol import ErrorReply, Ok, Wait
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -54,6 +56,26 @@ class Runner:
         """Return the reply to a command, errors of the server too; raise other `ClientError`."""
         call: Call[Reply] = Call(command, lambda reply: reply, reads_only=reads_only(command))
         return await self.ask(address, call)
+
+    async def run_checked(self, address: str, command: Command) -> tuple[Reply, str]:
+        """Do as `run`, and also return the warning for a misleading OK; empty if there is none."""
+        # The command connects first, so that the check cannot take the last connection slot.
+        async with self._client((address, False)):
+            warning = await self._warning(address, command)
+        reply = await self.run(address, command)
+        return reply, warning if isinstance(reply, Ok) else ""
+
+    async def _warning(self, address: str, command: Command) -> str:
+        if (steps := preflight(command)) is None:
+            return operand_warning(command)
+        try:
+            async with (
+                asyncio.timeout(TIMEOUT_SECONDS),
+                await self._access().connect(address, call_timeout_seconds=None) as client,
+            ):
+                return await run(steps, client.execute)
+        except (ClientError, TimeoutError):
+            return ""
 
     async def ask(self, address: str, call: Call[T]) -> T:
         """Return the result of a call, without a timeout."""

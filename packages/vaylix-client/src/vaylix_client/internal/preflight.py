@@ -1,0 +1,180 @@
+"""Warnings for administrative commands whose OK would mislead, such as a REVOKE of no grant.
+
+A server answers OK whenever the named grant or member is absent afterwards, and programs rely on
+that. So shell and console read the state before the command, and show the warning after its OK.
+
+A check must not affect its command. Its caller therefore gives it a separate connection, since rate
+limits and the order of replies apply per connection, and ends it after `TIMEOUT_SECONDS`.
+"""
+
+from __future__ import annotations
+
+from difflib import get_close_matches
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_client._call import call_of, text_entries
+from vaylix_client._connection.steps import send
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_client._connection.steps import Steps
+
+
+TIMEOUT_SECONDS: Final = 2.0
+_LISTED_MAX: Final = 10
+_KEY_PERMISSIONS: Final = ("read", "write")
+
+
+def preflight(command: vtp.Command) -> Steps[str] | None:
+    """Return the reads that result in the warning, which may be empty; None if none are needed.
+
+    The steps raise `ClientError`.
+    """
+    match command:
+        case vtp.RevokePermission(permission, pattern, role):
+            return _revoke_permission(permission.lower(), pattern, role)
+        case vtp.RevokeRole(role, user):
+            return _revoke_role(role, user)
+        case vtp.ClusterRemove(name):
+            return _remove_member(name)
+        case vtp.PauseReplication() | vtp.ResumeReplication():
+            return _pause_or_resume(is_pause=isinstance(command, vtp.PauseReplication))
+        case vtp.MaintenanceOff():
+            return _other_maintenance("cluster", "cluster maintenance off")
+        case vtp.ClusterMaintenanceOff():
+            return _other_maintenance("node", "maintenance off")
+    return None
+
+
+def operand_warning(command: vtp.Command) -> str:
+    """Return the warning that follows from the operands alone; empty if there is none."""
+    match command:
+        case vtp.GrantPermission(permission, pattern):
+            return _grant_permission(permission.lower(), pattern)
+        case vtp.CreateUser(name, password):
+            return _kept_quotes(password, "password") or _kept_quotes(name, "name")
+        case vtp.AlterUserPassword(_, password):
+            return _kept_quotes(password, "password")
+        case vtp.CreateRole(name) | vtp.BackupTo(name):
+            return _kept_quotes(name, "name")
+    return ""
+
+
+def _grant_permission(permission: str, pattern: str) -> str:
+    if permission not in _KEY_PERMISSIONS and pattern != "*":
+        return f"this grant allows nothing: {permission} counts only on *"
+    if "*" in pattern.partition("*")[2]:
+        return "only the first * of a grant is a wildcard; a later one matches only itself"
+    return _kept_quotes(pattern, "pattern")
+
+
+def _kept_quotes(operand: str, name: str) -> str:
+    is_quoted = len(operand) > 1 and operand[0] == operand[-1] == "'"
+    return f"the single quotes are part of the {name}" if is_quoted else ""
+
+
+def _revoke_permission(permission: str, pattern: str, role: str) -> Steps[str]:
+    fields = yield from _read(vtp.ShowGrantsForRole(role))
+    if fields is None:
+        return ""
+    revoked = f"{permission} on {pattern}"
+    others = [grant for grant in fields.values() if grant != revoked]
+    if revoked in fields.values():
+        remaining = [grant for grant in others if _still_applies(grant, permission, pattern)]
+        if not remaining:
+            return ""
+        return f"{revoked} is revoked, but the role {role} still has {_listed(remaining)}"
+    similar = [grant for grant in others if _still_applies(grant, permission, "*")]
+    return _joined(
+        f"nothing was revoked: the role {role} has no grant of exactly {revoked}",
+        _kept_quotes(pattern, "pattern"),
+        f"it still has {_listed(similar or others)}" if others else "",
+    )
+
+
+def _still_applies(grant: str, permission: str, pattern: str) -> bool:
+    """Whether a grant gives the permission on the whole pattern; for `*`, on any key."""
+    if grant == "admin on *" or (grant, permission) == ("monitor on *", "metrics"):
+        return True
+    name, _, granted = grant.partition(" on ")
+    prefix, star, suffix = granted.partition("*")
+    covers = bool(star) and pattern.startswith(prefix) and pattern[len(prefix) :].endswith(suffix)
+    return name == permission and (covers or pattern == "*")
+
+
+def _revoke_role(role: str, user: str) -> Steps[str]:
+    fields = yield from _read(vtp.ShowGrantsForUser(user))
+    held = None if fields is None else fields.get(f"user.{user}.roles")
+    if held is None:
+        # `role_admin` alone may list the roles, but not their users.
+        roles = yield from _read(vtp.ShowRoles())
+        if roles is None or role in roles:
+            return ""
+        return _joined(f"nothing was revoked: there is no role {role}", _nearest(role, list(roles)))
+    # The name of a role may contain commas.
+    if f",{role}," in f",{held},":
+        return ""
+    names = held.split(",")
+    return _joined(
+        f"nothing was revoked: the user {user} has no role {role}",
+        f"it still has {_listed(names)}" if held else "",
+        _nearest(role, names),
+    )
+
+
+def _remove_member(name: str) -> Steps[str]:
+    fields = yield from _read(vtp.ShowCluster())
+    members = {
+        key.removeprefix("member.").removesuffix(".advertise_addr"): address
+        for key, address in (fields or {}).items()
+        if key.startswith("member.") and key.endswith(".advertise_addr")
+    }
+    if not members or name in members:
+        return ""
+    # No nearest spelling: after a repeated removal it would name a healthy member.
+    listed = _listed([f"{member} ({address})" for member, address in members.items()])
+    return f"nothing was removed: no member has the ID {name}; the members are {listed}"
+
+
+def _pause_or_resume(*, is_pause: bool) -> Steps[str]:
+    fields = (yield from _read(vtp.ShowReplication())) or {}
+    node, role = fields.get("node_id"), fields.get("role")
+    if role == "standalone":
+        return f"nothing was {'paused' if is_pause else 'resumed'}: this server is standalone"
+    if is_pause and role == "leader":
+        return f"nothing was paused: {node} leads; send the command to a follower"
+    if not is_pause and fields.get("paused") == "false":
+        return f"nothing was resumed: {node} is not paused; send the command to the paused node"
+    return ""
+
+
+def _other_maintenance(scope: str, remedy: str) -> Steps[str]:
+    fields = (yield from _read(vtp.MaintenanceStatus())) or {}
+    if scope not in fields.get("scope", "").split(","):
+        return ""
+    return f'the maintenance of the {scope} is still on, and refuses writes; "{remedy}" ends it'
+
+
+def _read(query: vtp.Command) -> Steps[dict[str, str] | None]:
+    """Return the fields of a reply, or None if the user lacks the permission."""
+    if query.spec.permission is not None:
+        # A denied request would appear in the audit log as an attempt of the user.
+        user = yield from send(call_of(vtp.WhoAmI(), text_entries))
+        if {"admin", query.spec.permission}.isdisjoint(user.get("permissions", "").split(",")):
+            return None
+    return (yield from send(call_of(query, text_entries)))
+
+
+def _nearest(name: str, names: Sequence[str]) -> str:
+    return "".join(f"did you mean {match}?" for match in get_close_matches(name, names, n=1))
+
+
+def _listed(texts: Sequence[str]) -> str:
+    more = len(texts) - _LISTED_MAX
+    return ", ".join(texts[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _joined(*clauses: str) -> str:
+    return "; ".join(filter(None, clauses))

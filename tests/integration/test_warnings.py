@@ -1,0 +1,143 @@
+"""Shell and console warn when the OK of an administrative command would mislead."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from click.testing import CliRunner
+
+from support.local_cluster import LocalCluster
+from vaylix_client.shell import main
+from vaylix_protocol import UnlockUser
+from vaylix_server import Settings, compose
+from vaylix_server.testing import free_ports
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import open_console
+
+pytestmark = pytest.mark.medium
+
+PASSWORD = "Meadow-House-42"
+SHOP = (
+    "create role shop",
+    "grant permission write on shop/* to shop",
+    f"create user web password {PASSWORD}",
+    "grant role shop to web",
+)
+
+
+async def warnings_of(settings, *lines, login=None):
+    """Run a script whose lines all succeed, and return its warnings."""
+    url = f"vaylix://{login or f'{settings.user}:{settings.password}'}@127.0.0.1:{settings.port}"
+    arguments = ["--url", url, "--quiet", "--fail"]
+    result = await asyncio.to_thread(CliRunner().invoke, main, arguments, "\n".join(lines))
+    assert (result.exit_code, result.stdout) == (0, "OK\n" * len(lines)), result.output
+    return "\n".join(line for line in result.stderr.splitlines() if line.startswith("warning: "))
+
+
+@asynccontextmanager
+async def shop(directory, **options):
+    settings = Settings(data_dir=directory, port=free_ports(1)[0], **options)
+    async with compose(settings):
+        assert await warnings_of(settings, *SHOP) == ""
+        yield settings
+
+
+def console_of(settings):
+    addresses = (f"127.0.0.1:{settings.port}",)
+    console = ConsoleSettings(name="here", addresses=addresses, password=settings.password)
+    return open_console(console, size=(200, 30))
+
+
+async def enter(driver, line, consent=None):
+    await driver.press("colon")
+    await driver.write(line)
+    await driver.press("enter")
+    if consent is not None:
+        await driver.see("confirm")
+        await driver.press(*("y",) if "y  confirm" in driver.screen else (*consent, "enter"))
+
+
+async def test_the_shell_warns_of_each_misleading_ok_and_of_no_other(tmp_path):
+    script = [
+        ("revoke permission write from shop", "exactly write on *; it still has write on shop/*"),
+        ("revoke permission write on shop/a/* from shop", "nothing was revoked"),
+        ("revoke permission write on 'shop/*' from shop", "quotes are part of the pattern"),
+        ("revoke role shpo from web", "has no role shpo; it still has shop; did you mean shop?"),
+        ("revoke permission write from admin", "still has admin on *"),
+        ("grant permission write on shop/a to shop", ""),
+        ("revoke permission write on shop/a from shop", "but the role shop still has write on"),
+        ("revoke permission WRITE on shop/* from shop", ""),
+        ("grant permission monitor to shop", ""),
+        ("revoke permission monitor from shop", ""),
+        ("revoke role shop from web", ""),
+        ("grant permission backup on shop/* to shop", "allows nothing"),
+        ("grant permission read on */a/* to shop", "only the first *"),
+        ("grant permission read on 'a*' to shop", "quotes are part of the pattern"),
+        (f"alter user web password '{PASSWORD}'", "quotes are part of the password"),
+        ("pause replication", "standalone"),
+        ("maintenance on ticket #42", ""),
+        ("cluster maintenance off", '"maintenance off" ends it'),
+        ("cluster maintenance on", ""),
+        ("maintenance off", '"cluster maintenance off" ends it'),
+        ("cluster maintenance off", ""),
+    ]
+    async with shop(tmp_path) as settings:
+        for line, expected in script:
+            warning = await warnings_of(settings, line)
+            assert expected in warning if expected else not warning, line
+
+
+async def test_a_warning_lists_at_most_ten_grants(tmp_path):
+    grants = [f"grant permission read on {number} to shop" for number in range(11)]
+    async with shop(tmp_path) as settings:
+        warning = await warnings_of(settings, *grants, "revoke permission read from shop")
+    assert warning.endswith("read on 8 and 1 more")
+
+
+async def test_a_check_causes_no_denial_and_no_failed_login(tmp_path):
+    typo = "revoke role shpo from web"
+    async with shop(tmp_path) as settings:
+        await warnings_of(settings, "grant permission role_admin to shop")
+        assert "there is no role shpo" in await warnings_of(settings, typo, login=f"web:{PASSWORD}")
+        warning = await warnings_of(settings, f"alter user vaylix password {PASSWORD}", typo)
+        assert warning.startswith("warning: line 2: nothing was revoked")
+    assert "SRV-0" not in (tmp_path / "audit.log").read_text()
+
+
+async def test_checks_do_not_use_up_the_rate_limit_of_a_script(tmp_path):
+    async with shop(tmp_path, requests_per_second=1, request_burst=8) as settings:
+        warnings = await warnings_of(settings, *["revoke role shpo from web"] * 6)
+    assert warnings.count("nothing was revoked") == 6
+
+
+async def test_the_console_has_the_same_warnings_and_recalls_no_password(tmp_path):
+    async with shop(tmp_path) as settings, console_of(settings) as driver:
+        await driver.see("One node, ready")
+        await enter(driver, "revoke permission write from shop", "shop")
+        await driver.see("it still has write on shop/*")
+        assert "done" not in driver.screen
+        await enter(driver, "del old # mode")
+        await driver.see("to confirm")
+        await driver.see("are operands, not a comment")
+        await driver.press("escape")
+        await enter(driver, "atuh web hunter2")
+        await driver.press("colon", "up")
+        await driver.see("del old # mode")
+        assert "hunter2" not in driver.screen
+
+
+async def test_commands_for_the_wrong_node_get_a_warning_and_a_true_log(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        address = f"127.0.0.1:{follower.settings.port}"
+        warning = await warnings_of(leader.settings, f"cluster remove {address}")
+        assert "nothing was removed" in warning
+        assert f"{follower.name} ({address})" in warning
+        await leader.wait_for_line(f"{address} is not a member, so nothing has changed")
+        await leader.ask(UnlockUser("ada"))
+        await leader.wait_for_line("who has no lockout here")
+        assert "nothing was paused" in await warnings_of(leader.settings, "pause replication")
+        assert "nothing was resumed" in await warnings_of(follower.settings, "resume replication")
+        assert await warnings_of(follower.settings, "pause replication", "resume replication") == ""
+        assert await warnings_of(leader.settings, f"cluster remove {follower.name}") == ""
+        await leader.wait_for_line(f"{follower.name} is removed")
