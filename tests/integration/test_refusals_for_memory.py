@@ -108,3 +108,31 @@ async def test_a_waiter_waits_for_a_held_lock_and_gets_the_error_for_a_free_one(
                 await holder.delete(FILL.key)
                 services.memory.is_full = False
             assert await waiting > first_token
+
+
+def payment(request_id, *guards):
+    once = vtp.Once(b"app/done/" + request_id, 600_000)
+    return vtp.Atomic(guards, (vtp.Add(b"balance", -100),), once)
+
+
+@pytest.mark.parametrize("limit", ["quota", "memory"])
+async def test_the_repeat_of_a_completed_write_gets_its_first_result(tmp_path, monkeypatch, limit):
+    async with LocalCluster(tmp_path, memory_quotas=QUOTAS, follower_mode="serve") as cluster:
+        leader, follower, _ = await cluster.roles()
+        conflict = await leader.ask(payment(b"conflict", vtp.ValueGuard(b"balance", b"1")))
+        assert not conflict.succeeded
+        lag = Lag(monkeypatch, follower)
+        lag.is_on = limit == "memory"
+        first = await leader.ask(payment(b"made"))
+        if limit == "quota":
+            await fill_prefix(leader, follower)
+        else:
+            fill_memory(monkeypatch, leader)
+            fill_memory(monkeypatch, follower)
+            assert (await lag.ask(follower.client, payment(b"made"))).is_repeat
+        for node in (leader, follower):
+            repeat = await node.ask(payment(b"made"))
+            assert (repeat.is_repeat, repeat.results) == (True, first.results)
+            for request_id in (b"new", b"conflict"):
+                assert is_memory_limit((await node.ask(payment(request_id))).message)
+        assert await leader.ask(vtp.Get(b"balance")) == vtp.Value(b"-100")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage import commands as log
+from vaylix_storage.internal import decode_once_record
 from vaylix_storage.operations import OPERATIONS, keys_of
 
 if TYPE_CHECKING:
@@ -40,6 +41,8 @@ def stored_sizes(write: log.Command, keyspace: Keyspace) -> Iterable[tuple[bytes
 
 def _parts_of_atomic(command: log.Atomic, keyspace: Keyspace) -> Iterator[log.Command]:
     if command.once is not None:
+        if _is_completed(command.once, keyspace):
+            return
         yield log.Set(command.once.key, b"")
     # A guarded write replaces the entry that it is compared with, unless that is moved or deleted.
     revisions = {g.key: g.revision for g in command.guards if type(g) is log.RevisionGuard}
@@ -52,6 +55,16 @@ def _parts_of_atomic(command: log.Atomic, keyspace: Keyspace) -> Iterator[log.Co
         )
         if not fits:
             yield from growing_parts(part, keyspace)
+
+
+def _is_completed(once: log.Once, keyspace: Keyspace) -> bool:
+    """Return whether a once key records a success, so that a request with it stores nothing.
+
+    A record that has expired and is not freed yet admits one more write.
+    """
+    entry = keyspace.table.find(once.key, 0)
+    record = None if entry is None else decode_once_record(entry.value)
+    return record is not None and record.succeeded
 
 
 def _fits_in_place(write: log.Set | log.SetTyped, revision: int, keyspace: Keyspace) -> bool:
