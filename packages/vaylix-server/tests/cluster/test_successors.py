@@ -6,6 +6,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages
 from support.nodes import until
 from support.remedies import send
+from vaylix_node.internal.members.membership import Membership
 from vaylix_replication.messages import TimeoutNow
 
 pytestmark = pytest.mark.medium
@@ -61,3 +62,18 @@ async def test_a_leader_that_removes_itself_repeats_a_transfer_that_fails(tmp_pa
         await until(lambda: driver.status.raft.transferee is None)
         has_failed = True
         assert await leader.client.receive() == vtp.Ok()
+
+
+async def test_a_leader_is_not_removed_after_its_successor_has_died(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, *_ = await cluster.roles()
+        requests = []
+        monkeypatch.setattr(Membership, "handle_leave", lambda _, name: requests.append(name))
+        (await leader.connect()).send(vtp.ClusterRemove(leader.name))
+        await until(lambda: requests)
+        successor, *rest = await cluster.roles()
+        (other,) = set(rest) - {leader}
+        await successor.stop()
+        monkeypatch.undo()
+        await other.wait_for_line(f"{successor.name} cannot be reached; bring that back")
+        assert await other.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
