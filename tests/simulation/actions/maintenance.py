@@ -58,7 +58,9 @@ async def cluster_maintenance_off(site, _node):
 
 
 @action(weight=1, needs_leader=False, needs_running_node=True)
-async def inspect(_site, node):
+async def inspect(site, node):
+    # A paused node that serves refuses to read, also users and roles.
+    skip_unless(not (node.paused_in and site.flags["follower-mode"] == "serve"))
     for command in _REPORTS:
         await eventually(node.ask, command)
     tool("audit", "tail", "--data-dir", node.directory)
