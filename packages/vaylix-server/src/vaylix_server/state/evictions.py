@@ -9,11 +9,17 @@ an eviction from the delete of a client.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from vaylix_server.state.keyspace_payload import decode_payload
+from vaylix_storage import BatchKind
 from vaylix_storage.commands import Atomic, Bounded, Command, RevisionGuard, Set, SetOptions
+from vaylix_storage.operations import is_write, keys_of
 
-EVICTION_MARK: Final = "␛evicted".encode()
+if TYPE_CHECKING:
+    from vaylix_storage import Batch
+
+_MARK: Final = "␛evicted".encode()
 # A failed guard returns the value, which nobody reads. This bound spares the copy of a large one.
 _REPLY_BYTES_MAX: Final = 16_384
 _NO_LIFETIME: Final = SetOptions(ttl_ms=0)
@@ -21,7 +27,7 @@ _NO_LIFETIME: Final = SetOptions(ttl_ms=0)
 
 def eviction_of(key: bytes, revision: int) -> Command:
     """Return the command that evicts a key if it still has this revision."""
-    delete = Set(key, EVICTION_MARK, _NO_LIFETIME)
+    delete = Set(key, _MARK, _NO_LIFETIME)
     return Bounded(Atomic((RevisionGuard(key, revision),), (delete,)), _REPLY_BYTES_MAX)
 
 
@@ -31,3 +37,14 @@ def is_eviction(command: Command) -> bool:
         case Bounded(Atomic((RevisionGuard(key, revision),))):
             return command == eviction_of(key, revision)
     return False
+
+
+def evicted_keys(batch: Batch) -> set[bytes]:
+    """Return the keys that a batch tries to evict, and that no other write of it names."""
+    if batch.kind != BatchKind.KEYSPACE or _MARK not in batch.payload:
+        return set()
+    evicted: set[bytes] = set()
+    written: set[bytes] = set()
+    for command in filter(is_write, decode_payload(batch.payload).commands):
+        (evicted if is_eviction(command) else written).update(keys_of(command))
+    return evicted - written

@@ -18,6 +18,7 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.restore import apply_batch, read_batches
+from vaylix_server.state.evictions import evicted_keys
 from vaylix_server.state.keyspace_payload import decode_payload
 from vaylix_storage import BatchKind
 from vaylix_storage.errors import StorageError
@@ -108,7 +109,7 @@ class Deletions:
         return [scope.deletion for scope in self._scopes]
 
     def apply(self, machine: StateMachine, batch: Batch) -> None:
-        """Do as `apply_batch`, and count the keys before and after. Expiry changes no count."""
+        """Do as `apply_batch`, and count the change in keys, ignoring expiry and eviction."""
         table, time_ms, prefix = machine.keyspace.table, batch.timestamp_ms, self._shortest
         if time_ms < self._since_ms or batch.last_index <= machine.last_applied:
             apply_batch(machine, batch)
@@ -119,8 +120,12 @@ class Deletions:
                 for key in keys_of(command):
                     absent[key] = not table.stamp(key, time_ms)
         count = table.entry_count + table.expired_count
+        chosen = [key for key in evicted_keys(batch) if table.stamp(key, time_ms)]
         apply_batch(machine, batch)
-        changed = [key for key, was in absent.items() if was == bool(table.stamp(key, time_ms))]
+        evicted = {key for key in chosen if not table.stamp(key, time_ms)}
+        count -= len(evicted)
+        changed = {key for key, was in absent.items() if was == bool(table.stamp(key, time_ms))}
+        changed -= evicted
         for scope in self._scopes:
             fall = 0 if scope.prefix else count - table.entry_count - table.expired_count
             for key in changed if scope.prefix else ():

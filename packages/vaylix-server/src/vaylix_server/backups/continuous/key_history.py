@@ -21,6 +21,7 @@ from vaylix_server.backups.continuous.restore import (
     refuse_fork,
 )
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
+from vaylix_server.state.evictions import evicted_keys
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class Kind(StrEnum):
     DELETED = "deleted"
     CLEARED = "cleared"
     EXPIRED = "expired"
+    EVICTED = "evicted"
 
 
 class Change(NamedTuple):
@@ -142,6 +144,8 @@ class KeyHistory:
                 before, self._entry = self._entry, table.find(self._key, time_ms)
                 if self._entry != before:
                     kind = _kind(before, self._entry, is_cleared=is_cleared)
+                    if kind == Kind.DELETED and self._key in evicted_keys(batch):
+                        kind = Kind.EVICTED
                     deletion = self._deletion(time_ms) if kind == Kind.DELETED else None
                     yield Change(time_ms, kind, self._entry, deletion)
                     self._written_ms = time_ms
