@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
 import vaylix_protocol as vtp
 from vaylix_client._item import Item, ItemPage, Sum
-from vaylix_client.errors import ClientError, InvalidCallError, server_error
+from vaylix_client._quota_hints import UNNAMED_QUOTA, quota_hint
+from vaylix_client.errors import ClientError, InvalidCallError, QuotaExceededError, server_error
 from vaylix_protocol import (
     Auth,
     Bool,
@@ -70,7 +71,12 @@ class Call(Generic[T_co]):
         """Return what the call gives back, or raise the error that `outcome` is or stands for."""
         if isinstance(outcome, ClientError):
             raise outcome
-        return self.decode(outcome)
+        try:
+            return self.decode(outcome)
+        except QuotaExceededError as error:
+            if outcome == UNNAMED_QUOTA:
+                error.hint = quota_hint(self.command, {})
+            raise
 
 
 def call_of(command: Command, decode: Callable[[Reply], T_co]) -> Call[T_co]:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import ClientError, OutcomeUnknownError
+from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceededError
 from vaylix_client.hints import remedy_for
+from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol.grammar import (
     OutputMode,
@@ -138,7 +139,8 @@ class Operations:
                 if warning:
                     console.report(f"{title}, by {console.user}: {warning}", Grade.WARNING)
                 return reply, warning
-            failure = f"{reply.code}, {_with_remedy(reply)}"
+            hint = quota_hint(command, node.info) if reply == UNNAMED_QUOTA else ""
+            failure = f"{reply.code}, {hint or _with_remedy(reply)}"
         console.report(f"{title}: {failure}")
         raise InputError(failure)
 
@@ -491,4 +493,5 @@ def _title(line: str, command: vtp.Command) -> str:
 
 
 def _with_remedy(error: ClientError | vtp.ErrorReply) -> str:
-    return "; ".join(filter(None, (error.message, remedy_for(error.code, error.message))))
+    hint = error.hint if isinstance(error, QuotaExceededError) else ""
+    return "; ".join(filter(None, (error.message, hint or remedy_for(error.code, error.message))))

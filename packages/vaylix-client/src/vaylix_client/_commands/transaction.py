@@ -28,6 +28,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
+from vaylix_client._quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.errors import (
     ClientError,
     InvalidCallError,
@@ -109,7 +110,11 @@ class TransactionPlan:
         queued = yield self.commands
         refusal = next((answer for answer in queued if not isinstance(answer, Queued)), None)
         if refusal is not None:
-            yield from self._discard(_ran_outside(queued) or _refused(refusal))
+            error = _refused(refusal)
+            if refusal == UNNAMED_QUOTA:
+                index = queued.index(refusal)
+                error.hint = quota_hint(self.commands[index], {}, position=index + 2)
+            yield from self._discard(_ran_outside(queued) or error)
             return
         self._may_have_run = False
         if self._was_abandoned():

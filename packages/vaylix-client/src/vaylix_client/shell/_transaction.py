@@ -20,6 +20,8 @@ class TransactionGuard:
 
     def __init__(self) -> None:
         self.is_open = False
+        self.position = 0
+        """That of the last answered command in its transaction, where MULTI has 1; else 0."""
         self.fault: str | None = None
         """Why the transaction was given up, until EXEC or DISCARD."""
 
@@ -29,6 +31,7 @@ class TransactionGuard:
 
     def on_reply(self, command: Command, reply: Reply, why: str) -> bool:
         """Handle a reply; `why` is what an error would mean. Return as `give_up` does."""
+        self.position = self.position + 1 if self.is_open else int(isinstance(command, Multi))
         if isinstance(reply, ErrorReply):
             # After a refused MULTI, the commands that follow must not run on their own.
             self.is_open = self.is_open or isinstance(command, Multi)
