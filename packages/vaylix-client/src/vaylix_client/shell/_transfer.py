@@ -47,10 +47,14 @@ def run_transfer(
     request: ExportRequest | ImportRequest,
 ) -> int:
     """Return the exit code. Raise `ClientError`."""
-    if settings.read_only and not (isinstance(request, ExportRequest) or request.is_dry):
+    writes = not (isinstance(request, ExportRequest) or request.is_dry)
+    if settings.read_only and writes:
         screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
         return DENIED
-    nodes = tuple(replace(each, asks_highest_limits=True) for each in settings.connections)
+    nodes = tuple(
+        replace(each, asks_highest_limits=True, asks_forwarding=writes)
+        for each in settings.connections
+    )
     settings = replace(settings, connections=nodes)
     with ShellConnection(settings, screen, ask).log_in_client() as client, exit_on_termination():
         if isinstance(request, ExportRequest):
