@@ -92,7 +92,7 @@ class Lifetime:
         """Count as restored from the nearest of these that `Ancestry` names, if there is one."""
         if (ancestry := self.origin.ancestry) is None:
             return
-        earlier = [life for life in lives if life.begun_ms < ancestry.made_ms]
+        earlier = [life for life in lives if life.first_upload_ms < ancestry.made_ms]
         for name, index in ancestry.sources.items():
             found = [life for life in earlier if name in {life.database.name, *life.directories}]
             if source := max(found, key=lambda life: life.uploaded_ms, default=None):
@@ -148,7 +148,8 @@ class Lifetime:
     def conflicts_with(self, other: Lifetime, lives: Mapping[str, Lifetime]) -> bool:
         """Return whether it, or a copy that it descends from, lacks later writes of the other."""
         is_descendant = other.database.name in self.ancestry
-        if not self.is_related(other) or (self.begun_ms < other.begun_ms and not is_descendant):
+        is_older = self.first_upload_ms < other.first_upload_ms
+        if not self.is_related(other) or (is_older and not is_descendant):
             return False
         copies = lives.keys() & self.ancestry - other.ancestry
         return any(lives[name].lacks_later_writes(other) for name in copies)
@@ -187,7 +188,8 @@ def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
     lives = {name: Lifetime(database) for name, database in databases.items() if database.heads}
     for life in lives.values():
         life.find_source(lives.values())
-    for older, younger in combinations(sorted(lives.values(), key=lambda life: life.begun_ms), 2):
+    by_age = sorted(lives.values(), key=lambda life: life.first_upload_ms)
+    for older, younger in combinations(by_age, 2):
         if younger.source == older.database.name or younger.directories & older.directories:
             younger.ancestry |= older.ancestry
     return lives
