@@ -1,16 +1,17 @@
 """A map from keys to their removals that takes about the memory of these keys in a server.
 
-As Python objects they would take three times as much. A native table also reuses the memory that
-the keys have left in the replayed state.
+As Python objects they would take three times as much. A native table also reuses the blocks that
+the keys have left in the replayed state, but only for entries of the same size. So the time and the
+flag of a removal take the place of the entry's version, which no export prints.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-import msgspec
+from msgspec.structs import replace
 
-from vaylix_storage import Keyspace, make_entry
+from vaylix_storage import Keyspace
 from vaylix_storage.internal import SHARD_COUNT
 
 if TYPE_CHECKING:
@@ -23,8 +24,6 @@ if TYPE_CHECKING:
 Removal: TypeAlias = "tuple[int, Entry, bool]"
 # An export that a person reads is in order. To sort a large one would take a copy of all keys.
 _SORTED_KEYS: Final = 10_000
-_ENCODE: Final = msgspec.msgpack.Encoder().encode
-_DECODE: Final = msgspec.msgpack.Decoder(tuple[int, tuple[bytes, int, int, int, int], bool]).decode
 
 
 class Removals:
@@ -49,15 +48,14 @@ class Removals:
         return key in self._table
 
     def __getitem__(self, key: bytes) -> Removal:
-        if (record := self._table.value(key, 0)) is None:
+        if (entry := self._table.find(key, 0)) is None:
             raise KeyError(key)
-        time_ms, fields, is_held = _DECODE(record)
-        return time_ms, make_entry(*fields), is_held
+        time_ms, is_held = divmod(entry.version - 1, 2)
+        return time_ms, entry, bool(is_held)
 
     def __setitem__(self, key: bytes, removal: Removal) -> None:
         time_ms, entry, is_held = removal
-        fields = entry.value, entry.version, entry.expires_at_ms, entry.revision, entry.kind
-        self._table.set_plain(key, _ENCODE((time_ms, fields, is_held)), 0)
+        self._table.put(key, replace(entry, version=1 + 2 * time_ms + is_held))
 
     def pop(self, key: bytes) -> Removal:
         """Remove a key, and return its removal; raises KeyError."""
