@@ -83,18 +83,21 @@ class DiskSpaceWatch:
             polled = self._write_path.between_batches(partial(_poll, self._disk))
             polled.add_done_callback(self._end)
 
+    async def is_nearly_full(self) -> bool:
+        """Check now whether space is missing. Raises StorageError and OSError."""
+        if self._disk is not None:
+            self._note(await self._write_path.between_batches(partial(_poll, self._disk)))
+        return self.missing_bytes > 0
+
     async def plan_space(self) -> int:
         """Check now, and plan to remove history; return how many bytes will still be missing.
 
         Raises StorageError and OSError.
         """
         disk = self._disk
-        if disk is None:
+        if disk is None or not await self.is_nearly_full():
             return 0
-        self._note(await self._write_path.between_batches(partial(_poll, disk)))
         missing_bytes = self.missing_bytes
-        if not missing_bytes:
-            return 0
         freed = await self._write_path.between_batches(lambda: disk.plan_room(missing_bytes))
         return max(missing_bytes - freed, 0)
 

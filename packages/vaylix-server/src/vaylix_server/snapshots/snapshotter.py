@@ -18,6 +18,9 @@ the disk full removes more history, and begins again.
 Small batches take long to replay, and make the log grow slowly. So between two regular snapshots
 there can be *interim* ones, which end no tiny segment, skip step 4 and postpone no regular one.
 
+The snapshots of a stop and a start are interim ones, too, so a restart removes no history. The log
+stays bounded because the triggers of regular snapshots count across restarts.
+
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
 
@@ -30,9 +33,11 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
+from weakref import WeakSet
 
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
@@ -65,6 +70,12 @@ _ENTRY_BYTES = 40
 _REPLAY_BYTES = 32 * 1024 * 1024
 # A restore without a new chunk for so long has lost its sender, and could not be aborted yet.
 STALLED_SECONDS = 10.0
+# Each start begins a segment. So many of them make a regular snapshot due, but only after a week:
+# a crash loop must not remove the history from before it.
+RESTART_SEGMENTS_MAX = 1024
+_RESTART_SEGMENTS_SECONDS = 7 * 86_400
+# An overdue snapshot waits so long after a start, while the backup and other nodes catch up.
+START_DELAY_SECONDS = 60.0
 _STOPPING = "the server is stopping"
 
 
@@ -102,11 +113,13 @@ class Snapshotter:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-snapshot")
         # The futures that wait for the next snapshot to begin and end.
         self._waiting: list[asyncio.Future[None]] = []
-        # The future of the newest request for an interim snapshot.
-        self._interim_request: asyncio.Future[None] | None = None
+        # Those for which an interim snapshot is enough.
+        self._interim_requests: WeakSet[asyncio.Future[None]] = WeakSet()
         self._task: asyncio.Task[None] | None = None
         self._is_stopping = False
-        self._begun_at = self._loop.time()
+        self._interval = settings.snapshot_interval_seconds or math.inf
+        # When the last regular snapshot or the server began, and the seconds until the next is due.
+        self._begun_at, self._due_after = self._loop.time(), self._first_interval(storage)
         # The size of the log after the last regular snapshot was taken.
         self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
         if self._interim is not None:
@@ -129,10 +142,16 @@ class Snapshotter:
         Raises StorageError, also for a restore that is stalled, or open while the server stops.
         Does nothing when the last snapshot holds everything already.
         """
-        done: asyncio.Future[None] = self._loop.create_future()
-        self._waiting.append(done)
-        self._begin()
-        await done
+        await self._enqueue(is_interim=False)
+
+    async def take_for_restart(self) -> None:
+        """Do as `take`, but keep the history, unless nothing else would bound the log."""
+        settings = self._settings
+        kept_bytes = settings.wal_retain_segments * settings.wal_segment_size_bytes
+        if settings.wal_retain_bytes is not None:
+            kept_bytes = min(kept_bytes, settings.wal_retain_bytes)
+        is_within_limits = self._written_bytes - self._log_bytes <= kept_bytes
+        await self._enqueue(is_interim=settings.snapshot_wal_bytes > 0 or is_within_limits)
 
     @property
     def last_at_ms(self) -> int | None:
@@ -174,11 +193,7 @@ class Snapshotter:
 
     def request(self, *, is_interim: bool = False) -> None:
         """Begin a snapshot that no request waits for."""
-        done: asyncio.Future[None] = self._loop.create_future()
-        done.add_done_callback(self._report_unexpected)
-        self._interim_request = done if is_interim else None
-        self._waiting.append(done)
-        self._begin()
+        self._enqueue(is_interim=is_interim).add_done_callback(self._report_unexpected)
 
     def begin_stop(self) -> None:
         """Refuse snapshots that wait for a restore, which may never end."""
@@ -193,6 +208,23 @@ class Snapshotter:
             await asyncio.wait((self._task,))
         self._thread.shutdown(wait=True)
 
+    def _enqueue(self, *, is_interim: bool) -> asyncio.Future[None]:
+        done: asyncio.Future[None] = self._loop.create_future()
+        if is_interim and self._interim is not None:
+            self._interim_requests.add(done)
+        self._waiting.append(done)
+        self._begin()
+        return done
+
+    def _first_interval(self, storage: Storage) -> float:
+        """Return the seconds from the start until time asks for a regular snapshot."""
+        count, first_ms = storage.log_since_regular() if storage.log_since_regular else (0, 0)
+        interval = self._interval
+        if count >= RESTART_SEGMENTS_MAX:
+            interval = min(interval, _RESTART_SEGMENTS_SECONDS)
+        age = (self._wall_ms() - first_ms) / 1000 if first_ms else 0
+        return min(interval, max(interval - age, START_DELAY_SECONDS))
+
     def _report_unexpected(self, done: asyncio.Future[None]) -> None:
         """Report programming errors; other failures were logged, and the snapshot is retried."""
         error = done.exception()
@@ -203,8 +235,7 @@ class Snapshotter:
         """Return whether time or the length of the log ask for a regular snapshot."""
         if self._machine.last_applied <= self._last_index and not self._is_interim:
             return False
-        interval = self._settings.snapshot_interval_seconds
-        if interval is not None and self._loop.time() - self._begun_at >= interval:
+        if self._loop.time() - self._begun_at >= self._due_after:
             return True
         if self._loop.time() < self._retry_at:
             return False
@@ -261,8 +292,9 @@ class Snapshotter:
     async def _serve_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
         failure: Exception | None = None
+        is_interim = all(done in self._interim_requests for done in waiting)
         try:
-            if not await self._take_with_room(is_interim=waiting == [self._interim_request]):
+            if not await self._take_with_room(is_interim=is_interim):
                 self._waiting = waiting + self._waiting
                 waiting = []
         except StateReplacedError as error:
@@ -322,7 +354,7 @@ class Snapshotter:
         """Take a snapshot; False when a restore has begun meanwhile."""
         started = self._loop.time()
         if not is_interim:
-            self._begun_at = started
+            self._begun_at, self._due_after = started, self._interval
         await self._write_path.wait_applied()
         if self._write_path.failure is not None:
             raise LogPoisonedError(f"the log has failed: {self._write_path.failure}")
@@ -333,14 +365,16 @@ class Snapshotter:
             if self._machine.keyspace.is_being_restored:
                 return False
             interim = self._interim
-            if self._machine.last_applied > self._last_index:
+            if has_changed := self._machine.last_applied > self._last_index:
                 await self._store(interim if is_interim else None)
                 self.last_duration_ms = round((self._loop.time() - started) * 1000)
                 self._metrics.snapshots += 1
-            elif interim is not None and interim.is_interim and not is_interim:
+                # One more snapshot must not take the space that the next one needs.
+                is_interim = is_interim and not await self._disk.is_nearly_full()
+            if interim is not None and interim.is_interim and not is_interim:
                 now_ms = self._wall_ms()
                 await self._write_path.between_batches(lambda: interim.make_regular(now_ms))
-            else:
+            elif not has_changed:
                 return True
         self._problems.resolve("snapshot_failed")
         if not is_interim:

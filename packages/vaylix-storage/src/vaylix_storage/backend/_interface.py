@@ -363,3 +363,6 @@ class Storage:
     history: HistoryPort | None = None
     # Returns how much of the log a full disk would remove; called while nothing is appended.
     history_bytes: Callable[[], int] | None = None
+    # Returns the number of segments after the newest regular snapshot, and the time of the first
+    # entry after it in ms, or 0; called at a start.
+    log_since_regular: Callable[[], tuple[int, int]] | None = None

@@ -51,6 +51,7 @@ def wal_storage(
         disk=snapshots,
         history=_History(engine),
         history_bytes=lambda: engine.plan_room(engine.log.size_bytes).segment_bytes,
+        log_since_regular=snapshots.log_since_regular,
     )
 
 
@@ -144,10 +145,18 @@ class _Snapshots:
         return len(self._engine.regular_snapshots) < len(self._engine.manifest.snapshots)
 
     @property
+    def _regular_index(self) -> int:
+        return max((entry.meta.index for entry in self._engine.regular_snapshots), default=0)
+
+    @property
     def regular_bytes(self) -> int:
-        index = max((entry.meta.index for entry in self._engine.regular_snapshots), default=0)
-        sealed = self._engine.log.catalog()[:-1]
+        index, sealed = self._regular_index, self._engine.log.catalog()[:-1]
         return sum(part.size_bytes for part in sealed if part.last_index <= index)
+
+    def log_since_regular(self) -> tuple[int, int]:
+        index, log = self._regular_index, self._engine.log
+        count = sum(part.last_index > index for part in log.catalog())
+        return count, log.time_of(max(index + 1, log.first_index)) if count else 0
 
     @property
     def removes_before(self) -> int:
@@ -175,6 +184,7 @@ class _Snapshots:
         with self._lock:
             # What it would remove may be gone.
             self._plan = None
+            self._engine.mark_snapshot(incoming.info.meta.index, is_interim=False)
             self._engine.commit_snapshot(incoming.info, installed=True)
             self._on_snapshot()
 

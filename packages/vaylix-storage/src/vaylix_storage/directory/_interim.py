@@ -2,7 +2,8 @@
 
 Retention counts snapshots and segments, and a snapshot ends a segment. So the next snapshot
 replaces an interim one without archiving it, and the short segments count by their size. An interim
-snapshot ends no tiny segment, since retention would then keep too many files.
+snapshot ends no tiny segment, since retention would then keep too many files. A start ends a
+segment of any size, so only a bounded number of tiny ones count by their size.
 
 `interim.json` lists the current one and those that have ended a kept segment. Earlier releases
 would refuse a mark in the manifest. Without the list all snapshots and segments count as usual.
@@ -27,6 +28,10 @@ if TYPE_CHECKING:
     from vaylix_storage.log._segment_facts import SegmentStat
 
 
+# Twice as many as a server collects between two regular snapshots.
+TINY_SEGMENTS_MAX = 2048
+
+
 class InterimList:
     """The indexes of the interim snapshots of one directory."""
 
@@ -46,9 +51,11 @@ class InterimList:
             raise FileSystemError(reason, path=self._path, remedy=REPAIR_REMEDY) from error
         self.indexes = indexes
 
-    def uncounted(self, sealed: Sequence[SegmentStat], segment_bytes: int) -> Iterator[int]:
+    def uncounted(
+        self, sealed: Sequence[SegmentStat], segment_bytes: int, tiny_bytes: int
+    ) -> Iterator[int]:
         """Yield the first index of each segment that only an interim snapshot has split off."""
-        indexes, room = sorted(self.indexes), 0
+        indexes, room, tiny_count = sorted(self.indexes), 0, 0
         for part in reversed(sealed):
             if bisect_left(indexes, part.first_index) == bisect_left(indexes, part.last_index + 1):
                 # A full segment must not take away the room that a later short one has left.
@@ -56,5 +63,7 @@ class InterimList:
             elif part.size_bytes > room:
                 room = max(room, 0) + segment_bytes
             else:
-                yield part.first_index
+                tiny_count += part.size_bytes < tiny_bytes
+                if tiny_count <= TINY_SEGMENTS_MAX:
+                    yield part.first_index
             room -= part.size_bytes

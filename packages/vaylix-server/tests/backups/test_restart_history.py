@@ -1,0 +1,145 @@
+"""Restarts remove no history, and the log of a server that often restarts stays bounded."""
+
+import re
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from support.local_cluster import LocalCluster, until
+from vaylix_server.cli.tools import pitr
+from vaylix_server.settings import Settings
+from vaylix_server.snapshots import snapshotter
+from vaylix_server.testing import serve_in_memory
+from vaylix_storage import DiskSpace, RealVfs
+from vaylix_storage.directory import _interim
+
+pytestmark = pytest.mark.medium
+
+
+@asynccontextmanager
+async def running(path, **settings):
+    """Run a server that finishes a due snapshot before it stops."""
+    async with serve_in_memory(path, Settings(disable_auth=True, **settings)) as server:
+        yield await server.handshake()
+        taker = server.server.services.snapshotter
+        taker.poll()
+
+        async def is_idle() -> bool:
+            return not taker.is_busy
+
+        await until(is_idle)
+
+
+async def write(client) -> None:
+    assert await client.ask(vtp.Set(b"key", bytes(1000))) == vtp.Ok()
+
+
+async def save(client, count: int = 1) -> None:
+    for _ in range(count):
+        await write(client)
+        assert await client.ask(vtp.Save()) == vtp.Ok()
+
+
+async def restart(path, count: int, **settings) -> None:
+    for _ in range(count):
+        async with running(path, **settings) as client:
+            await write(client)
+
+
+def earliest(data, *flags) -> int:
+    done = CliRunner().invoke(pitr, ["inspect", f"--data-dir={data}", *flags])
+    assert done.exit_code == 0, done.output
+    return int(re.search(r"earliest_sequence=(\d+)", done.stdout)[1])
+
+
+def snapshots(path) -> list[int]:
+    return sorted(int(file.stem) for file in path.rglob("*.snapshot"))
+
+
+@pytest.mark.parametrize("setup", ["default", "archive", "backup", "no trigger", "interval"])
+async def test_restarts_keep_the_recovery_window(site, setup) -> None:
+    data, archive = site.path / "data", site.path / "archive"
+    settings = {
+        "default": {},
+        "archive": {"wal_archive_dir": archive, "wal_archive_retain_seconds": 0},
+        "backup": site.settings,
+        "no trigger": {"snapshot_wal_bytes": 0},
+        "interval": {"snapshot_interval_seconds": 3600},
+    }[setup] | {"wal_retain_segments": 2}
+    flags = [f"--wal-archive-dir={archive}"] if setup == "archive" else []
+    async with running(site.path, **settings) as client:
+        await save(client, 5)
+    before, regular = earliest(data, *flags), snapshots(data)
+    await restart(site.path, 5, **settings)
+    assert earliest(data, *flags) == before > 1
+    # The next start has nothing to replay.
+    assert snapshots(data) == [*regular, regular[-1] + 5]
+
+
+@pytest.mark.usefixtures("compared_nodes")
+async def test_restarts_of_a_cluster_keep_the_recovery_window(tmp_path) -> None:
+    cluster, windows = LocalCluster(tmp_path, wal_retain_segments=2), []
+    for number in range(3):
+        async with cluster:
+            leader, *_ = await cluster.roles()
+            for _ in range(0 if number else 4):
+                await write(leader)
+                for node in cluster.nodes:
+                    assert await node.ask(vtp.Save()) == vtp.Ok()
+        windows.append([earliest(node.settings.data_dir) for node in cluster.nodes])
+    assert windows == 3 * windows[:1]
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stops", "kills"])
+async def test_the_segments_of_restarts_count_by_their_size(tmp_path, is_killed) -> None:
+    path = tmp_path
+    async with running(path, wal_retain_segments=2) as client:
+        await save(client, 4)
+    base = snapshots(path)[-1]
+    for number in range(4):
+        async with running(path, wal_retain_segments=2) as client:
+            await write(client)
+            if is_killed:
+                data, path = path / "data", tmp_path / str(number)
+                shutil.copytree(data, path / "data", ignore=shutil.ignore_patterns("*.sock"))
+    async with running(path, wal_retain_segments=2) as client:
+        await save(client)
+    assert earliest(path / "data") == base
+
+
+@pytest.mark.parametrize("trigger", [0, 4096])
+async def test_the_size_of_the_log_is_bounded_across_restarts(tmp_path, trigger) -> None:
+    await restart(tmp_path, 12, snapshot_wal_bytes=trigger, wal_retain_bytes=4096)
+    assert sum(file.stat().st_size for file in tmp_path.rglob("*.wal")) < 3 * 4096
+
+
+async def test_the_interval_counts_across_restarts(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(snapshotter, "START_DELAY_SECONDS", 0)
+
+    async def has_removed_history() -> bool:
+        await restart(tmp_path, 1, snapshot_interval_seconds=1, wal_retain_segments=0)
+        return earliest(tmp_path / "data") > 1
+
+    await until(has_removed_history)
+
+
+async def test_many_segments_of_restarts_go_unless_they_are_recent(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(snapshotter, "RESTART_SEGMENTS_MAX", 2)
+    monkeypatch.setattr(_interim, "TINY_SEGMENTS_MAX", 4)
+    await restart(tmp_path, 9, wal_retain_segments=1)
+    assert len([*tmp_path.rglob("*.wal")]) == 9
+    monkeypatch.setattr(snapshotter, "_RESTART_SEGMENTS_SECONDS", 0)
+    await restart(tmp_path, 1, wal_retain_segments=1)
+    assert len([*tmp_path.rglob("*.wal")]) == 1 + 4 + 1
+
+
+async def test_a_stop_leaves_no_extra_snapshot_on_a_nearly_full_disk(tmp_path, monkeypatch) -> None:
+    async with running(tmp_path) as client:
+        await save(client, 2)
+    monkeypatch.setattr(RealVfs, "disk_space", lambda *_: DiskSpace(10**9, 10**7))
+    await restart(tmp_path, 1)
+    assert len(snapshots(tmp_path)) == 2
