@@ -122,12 +122,14 @@ async def test_both_ways_around_the_snapshots_of_a_diverged_node_restore(site) -
             await site.uploaded(node.server.services.write_path.read_time_ms())
             cluster_id = node.server.services.cluster.cluster_id
         if number == 0:
-            # No backup has this write, so the later chains cannot continue the first.
+            # Only a backfill has this write. Without it, no later chain continues the first.
             node.settings = replace(on, backup_url=None, backup_key_file=None)
             async with cluster:
                 await cluster.roles()
                 assert await node.ask(vtp.Set(b"k", b"lost")) == vtp.Ok()
             node.settings = on
+    for backfill in site.store.rglob("*.backfill"):
+        backfill.unlink()
     store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
     (database,) = read_databases(store).values()
     _, head, _ = (database.heads[name] for name in database.chains)

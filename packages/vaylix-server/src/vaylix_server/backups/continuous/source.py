@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -11,6 +12,7 @@ import msgspec
 
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.backups.continuous.files import CHUNK_BYTES, PlainSnapshot
+from vaylix_storage.backend import InterimSnapshotPort
 from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import BackupHeader
 from vaylix_storage.offline.internal import SnapshotSender
@@ -27,6 +29,22 @@ if TYPE_CHECKING:
 
 # Writes wait during a read, and each batch is decrypted on its own.
 _READ_BATCHES_MAX: Final = 1024
+# What a batch takes in memory beside its payload.
+_BATCH_BYTES: Final = 128
+
+
+class Entries(NamedTuple):
+    """The batches for one file, in groups of about a chunk."""
+
+    groups: list[list[Batch]]
+    last_index: int
+    size_bytes: int
+    # Whether they end before the last entry that was asked for.
+    has_more: bool
+
+    def complete_until(self, end_ms: int) -> int:
+        """Return the time up to which they lack no entry, given that of the whole request."""
+        return max(0, self.groups[-1][-1].timestamp_ms - 1) if self.has_more else end_ms
 
 
 class Position(NamedTuple):
@@ -87,17 +105,33 @@ class NodeSource:
         """Return the size of the log."""
         return self.storage.log.size_bytes
 
-    async def snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
+    async def snapshot(
+        self, *, is_first: bool
+    ) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         """Open a new snapshot of all that is applied; it stays readable after its removal."""
-        await self.snapshotter.take()
+        if is_first and isinstance(self.storage.snapshots, InterimSnapshotPort):
+            await self.snapshotter.take_for_restart()
+        else:
+            await self.snapshotter.take()
         return await self.write_path.between_batches(self._open_snapshot)
 
-    async def read(self, first_index: int, last_index: int) -> list[Batch] | None:
-        """Return about a chunk of these entries; None if the log has lost the first.
+    async def read(self, first_index: int, last_index: int, bytes_max: int) -> Entries | None:
+        """Return these entries, or about `bytes_max` of them; None if the log has lost one.
 
         It reads between two batches, so a write waits for one chunk at most.
         """
-        return await self.write_path.between_batches(lambda: self._read(first_index, last_index))
+        groups: list[list[Batch]] = []
+        index, size = first_index - 1, 0
+        while index < last_index and size < bytes_max:
+            batches = await self.write_path.between_batches(
+                partial(self._read, index + 1, last_index)
+            )
+            if not batches:
+                return None
+            groups.append(batches)
+            index = batches[-1].last_index
+            size += sum(len(batch.payload) + _BATCH_BYTES for batch in batches)
+        return Entries(groups, index, size, has_more=index < last_index)
 
     def _open_snapshot(self) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         assert self.storage.group_snapshots is not None
