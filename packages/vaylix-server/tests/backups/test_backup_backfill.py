@@ -102,7 +102,7 @@ async def test_an_interrupted_backfill_is_completed(site, restarts) -> None:
             raise OSError("the store is gone")
 
     time, works, site.fault = await miss_entries(site), site.fault, fail_after_the_first
-    async with site.server(wal_retain_segments=0) as client:
+    async with site.server(wal_retain_segments=0, snapshot_retain=1) as client:
         await wait_for_reason(client, "the store is gone")
         assert site.exported() == {"k": "v"}
         if not restarts:

@@ -117,6 +117,13 @@ async def test_the_size_of_the_log_is_bounded_across_restarts(tmp_path, trigger)
     assert sum(file.stat().st_size for file in tmp_path.rglob("*.wal")) < 3 * 4096
 
 
+async def test_stops_move_a_log_without_retention_to_the_archive(tmp_path) -> None:
+    archive = tmp_path / "archive"
+    await restart(tmp_path, 3, wal_archive_dir=archive, wal_retain_segments=0)
+    assert len([*archive.rglob("*.wal")]) == 3
+    assert earliest(tmp_path / "data", f"--wal-archive-dir={archive}") <= 1
+
+
 async def test_the_interval_counts_across_restarts(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(snapshotter, "START_DELAY_SECONDS", 0)
 

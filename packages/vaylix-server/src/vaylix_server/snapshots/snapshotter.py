@@ -19,7 +19,8 @@ Small batches take long to replay, and make the log grow slowly. So between two 
 there can be *interim* ones, which end no tiny segment, skip step 4 and postpone no regular one.
 
 The snapshots of a stop and a start are interim ones, too, so a restart removes no history. The log
-stays bounded because the triggers of regular snapshots count across restarts.
+stays bounded because the triggers of regular snapshots count across restarts. `take_final` has the
+exceptions.
 
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
@@ -144,14 +145,29 @@ class Snapshotter:
         """
         await self._enqueue(is_interim=False)
 
-    async def take_for_restart(self) -> None:
-        """Do as `take`, but keep the history, unless nothing else would bound the log."""
+    async def take_interim(self) -> None:
+        """Do as `take`, but remove no history, unless the backend lacks interim snapshots."""
+        await self._enqueue(is_interim=True)
+
+    async def take_final(self, *, is_log_needed: bool) -> None:
+        """Take the snapshot of a stop. `is_log_needed` says that the backup lacks entries.
+
+        It is a regular one only if the log since the last one exceeds the retention limits by
+        itself, and the settings give a reason to enforce them now.
+        """
         settings = self._settings
         kept_bytes = settings.wal_retain_segments * settings.wal_segment_size_bytes
         if settings.wal_retain_bytes is not None:
             kept_bytes = min(kept_bytes, settings.wal_retain_bytes)
-        is_within_limits = self._written_bytes - self._log_bytes <= kept_bytes
-        await self._enqueue(is_interim=settings.snapshot_wal_bytes > 0 or is_within_limits)
+        is_regular = self._written_bytes - self._log_bytes > kept_bytes and (
+            # The archive keeps the history.
+            settings.wal_archive_dir is not None
+            # The operator wants no earlier base.
+            or settings.snapshot_retain == 1
+            # Nothing else may bound the log.
+            or settings.snapshot_wal_bytes == 0
+        )
+        await self._enqueue(is_interim=is_log_needed or not is_regular)
 
     @property
     def last_at_ms(self) -> int | None:

@@ -110,7 +110,7 @@ class NodeSource:
     ) -> tuple[SnapshotMeta, SnapshotTransfer | PlainSnapshot]:
         """Open a new snapshot of all that is applied; it stays readable after its removal."""
         if is_first and isinstance(self.storage.snapshots, InterimSnapshotPort):
-            await self.snapshotter.take_for_restart()
+            await self.snapshotter.take_interim()
         else:
             await self.snapshotter.take()
         return await self.write_path.between_batches(self._open_snapshot)
