@@ -138,10 +138,11 @@ async def test_many_segments_of_restarts_go_unless_they_are_recent(tmp_path, mon
     monkeypatch.setattr(snapshotter, "RESTART_SEGMENTS_MAX", 2)
     monkeypatch.setattr(_interim, "TINY_SEGMENTS_MAX", 4)
     await restart(tmp_path, 9, wal_retain_segments=1)
-    assert len([*tmp_path.rglob("*.wal")]) == 9
+    assert len([*tmp_path.rglob("[0-9]*.wal")]) == 9
     monkeypatch.setattr(snapshotter, "_RESTART_SEGMENTS_SECONDS", 0)
-    await restart(tmp_path, 1, wal_retain_segments=1)
-    assert len([*tmp_path.rglob("*.wal")]) == 1 + 4 + 1
+    async with running(tmp_path, wal_retain_segments=1):
+        pass
+    assert len([*tmp_path.rglob("[0-9]*.wal")]) == 1 + 4
 
 
 async def test_a_stop_leaves_no_extra_snapshot_on_a_nearly_full_disk(tmp_path, monkeypatch) -> None:
