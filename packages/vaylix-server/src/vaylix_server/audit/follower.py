@@ -15,17 +15,18 @@ import socket
 import time
 from collections import deque
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Event
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import read_lines
+from vaylix_node.internal.system.background import start_thread
+from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.interfaces import AuditSink
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.telemetry.problems import Problems
 
 
 # Not Final: tests lower these.
@@ -57,8 +58,8 @@ class AuditFollower:
         self._is_closing = Event()
         self._is_closed = False
         self._timer = self._loop.call_later(POLL_SECONDS, self._measure_lag)
-        self._thread = Thread(target=self._follow, name="vaylix-audit-sink", daemon=True)
-        self._thread.start()
+        on_failure = task_failure_reporter(problems, "audit_sink")
+        self._thread = start_thread(self._follow, "vaylix-audit-sink", self._loop, on_failure)
 
     async def close(self, timeout_seconds: float) -> int:
         """Deliver the rest of a closed log; return the number of unconfirmed records."""

@@ -11,21 +11,21 @@ import asyncio
 import time
 from dataclasses import dataclass
 from functools import partial
-from threading import Event, Thread
+from threading import Event
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError, Loss, LostRecordsError
+from vaylix_node.internal.system.background import start_thread
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.audit.encoding import chain
 from vaylix_server.audit.outside_rotation import rotation_remedy
 from vaylix_server.audit.sampling import Sampler
+from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
-
-    from vaylix_server.telemetry.problems import Problems
 
 
 # Not Final: tests change these, which a compiled module would not see.
@@ -69,7 +69,6 @@ class AuditTrail:
         self._retention = retention
         self._blocks = blocks
         self._loop = asyncio.get_running_loop()
-        self._writer = Thread(target=self._write, name="vaylix-audit", daemon=True)
         self._waiting: list[Occurrence] = []
         self._lost_count = 0
         self._sampler = Sampler()
@@ -82,7 +81,9 @@ class AuditTrail:
         self._is_closing = Event()
         self._synced_at = 0.0
         self.notes = self._log.report.messages()
-        self._writer.start()
+        self._writer = start_thread(
+            self._write, "vaylix-audit", self._loop, self._on_writer_failure
+        )
 
     @property
     def path(self) -> Path:
@@ -163,6 +164,11 @@ class AuditTrail:
     def _report(self, text: str) -> None:
         # A server that refuses every login is of no use to new clients.
         self._problems.report(PROBLEM, text, stops_service=self.refuses)
+
+    def _on_writer_failure(self, error: BaseException) -> None:
+        self._has_failed = True
+        task_failure_reporter(self._problems, "audit_log")(error)
+        self._report("events cannot be written until the server is restarted")
 
     def _recovered(self) -> None:
         self._problems.resolve(PROBLEM)

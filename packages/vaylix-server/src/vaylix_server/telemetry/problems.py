@@ -16,8 +16,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import reasons
+from vaylix_server.telemetry.event_log import trace_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
 
@@ -88,3 +91,13 @@ class Problems:
             return None
         first = sorted(self._by_name.items(), key=lambda item: not item[1].stops_service)
         return reasons.join(problem.reason for _, problem in first)
+
+
+def task_failure_reporter(problems: Problems, task: str) -> Callable[[BaseException], None]:
+    """Return the `on_failure` of a background task without which the server can go on."""
+
+    def report(error: BaseException) -> None:
+        text = f"this background task has ended with {trace_of(error)}; restart the server"
+        problems.report(f"task_failed_{task}", text)
+
+    return report

@@ -16,6 +16,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_node.internal.system.background import start_task
 from vaylix_server.waits.registry import too_many_keys
 
 if TYPE_CHECKING:
@@ -116,7 +117,7 @@ class _Queue:
         for wait in waits:
             self._due[wait] = None
         if self._due and (self._comparing is None or self._comparing.done()):
-            self._comparing = asyncio.create_task(self._compare_due())
+            self._comparing = start_task(self._compare_due())
 
     async def _compare_due(self) -> None:
         loop = asyncio.get_running_loop()

@@ -16,17 +16,19 @@ A voter is never followed to an address that only itself names: it could be a co
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.probe import ProbeError
 from vaylix_node.internal.network.wire import AddLearner, Moved
 from vaylix_node.internal.system.addresses import is_local
+from vaylix_node.internal.system.background import start_task
 from vaylix_replication import Join, JoinAsLearner, MemberKind
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
+    import asyncio
+
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.members.state import StateStore
     from vaylix_node.internal.network.peers import Peers
@@ -141,7 +143,7 @@ class Addresses:
             )
             is_fallback = address in self.fallbacks(member.node_id)
             if address and is_concerned and is_fallback and _may_replace(member.address, address):
-                self._task = asyncio.create_task(self._follow(member, address))
+                self._task = start_task(self._follow(member, address))
                 return
 
     async def _follow(self, member: Member, address: str) -> None:
@@ -159,7 +161,7 @@ class Addresses:
     def _check_self(self, own: Member) -> None:
         address = self._configured.get(own.node_id, own.address)
         if not self._has_checked_self and _may_replace(own.address, address):
-            self._task = asyncio.create_task(self._follow_self(own, address))
+            self._task = start_task(self._follow_self(own, address))
         else:
             self._has_checked_self = True
 

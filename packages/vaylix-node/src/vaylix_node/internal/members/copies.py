@@ -7,12 +7,14 @@ directory, and proves it, this is the copy.
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_node.internal.network.probe import ProbeError
+from vaylix_node.internal.system.background import start_task
 
 if TYPE_CHECKING:
+    import asyncio
+
     from vaylix_node.internal.members.state import StoredMember
     from vaylix_node.internal.network.peers import Peers
 
@@ -37,7 +39,7 @@ class AddressCheck:
     def attempt(self, own: StoredMember) -> None:
         """Dial once, unless that is under way or no longer needed."""
         if not self._has_ended and (self._task is None or self._task.done()):
-            self._task = asyncio.create_task(self._probe(own))
+            self._task = start_task(self._probe(own))
 
     def end(self) -> None:
         """Stop for good."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node._errors import NotAppliedError
 from vaylix_node.internal.network.probe import ProbeError
 from vaylix_node.internal.system.addresses import is_local, split_address
+from vaylix_node.internal.system.background import start_task
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class Joins:
             reason = f"the address of another {self._terms.join} is being checked; try again"
             answer(NotAppliedError(reason))
         else:
-            self._task = asyncio.create_task(self._join_if_there(member, address, answer))
+            self._task = start_task(self._join_if_there(member, address, answer))
 
     def stop(self) -> None:
         """End a check that is under way."""

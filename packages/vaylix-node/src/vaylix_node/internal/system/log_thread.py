@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from queue import SimpleQueue
-from threading import Thread
 from time import perf_counter
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from vaylix_node.internal.system.background import start_thread
 from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX, SyncGate
+
+if TYPE_CHECKING:
+    from threading import Thread
 
 _T = TypeVar("_T")
 # The work, its callback, and whether it is a write to the log.
@@ -82,9 +85,7 @@ class LogThread:
         if self._is_closed:
             raise RuntimeError("the log thread has ended")
         if self._worker is None:
-            worker = Thread(target=self._serve, name="vaylix-log", daemon=True)
-            worker.start()
-            self._worker = worker
+            self._worker = start_thread(self._serve, "vaylix-log", self._loop)
         self._submitted_count += 1
         self._tasks.put(task)
 
