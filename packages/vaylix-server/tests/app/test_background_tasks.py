@@ -9,6 +9,7 @@ import vaylix_protocol as vtp
 from support.nodes import until
 from vaylix_node.internal.system.log_thread import LogThread
 from vaylix_server import hookimpl
+from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.interfaces import AuditScheme, DataEngine
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
@@ -81,3 +82,19 @@ async def test_the_end_of_the_log_thread_reaches_the_handler_that_stops_the_serv
     thread.submit(Mock(side_effect=Panic), Mock())
     assert isinstance(await failure, Panic)
     thread.close()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kind", [Panic, SystemExit])
+async def test_the_backup_reports_a_panic_of_its_store_and_goes_on(tmp_path, monkeypatch, kind):
+    (tmp_path / "backup").mkdir()
+    (key := tmp_path / "key").write_text("5a" * 32)
+    url = str(tmp_path / "backup")
+    settings = Settings(backup_url=url, backup_key_file=key, backup_interval_seconds=1)
+    put = DirectoryStore.put
+    monkeypatch.setattr(DirectoryStore, "put", Mock(side_effect=kind("invalid header")))
+    async with serve_in_memory(tmp_path, settings) as server:
+        health = await reported(server, await server.login(), "backup_failed")
+        assert b"invalid header" in health[b"reason"]
+        monkeypatch.setattr(DirectoryStore, "put", put)
+        await until(lambda: "backup_failed: resolved" in server.output.getvalue())

@@ -40,9 +40,11 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakSet
 
+from vaylix_node.internal.system.background import start_task
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
+from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 from vaylix_server.write.write_path import errno_of
 from vaylix_storage.backend import InterimSnapshotPort
 from vaylix_storage.errors import LogPoisonedError, StorageError
@@ -54,7 +56,6 @@ if TYPE_CHECKING:
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import SnapshotSink, Storage
 
@@ -284,7 +285,9 @@ class Snapshotter:
         if not self._waiting or self._task is not None:
             return
         if not self._machine.keyspace.is_being_restored:
-            self._task = self._loop.create_task(self._serve_waiting())
+            self._task = start_task(
+                self._serve_waiting(), task_failure_reporter(self._problems, "snapshot")
+            )
         elif self._is_stopping:
             self._refuse_waiting(_STOPPING)
 
@@ -335,7 +338,9 @@ class Snapshotter:
         if not self._disk.missing_bytes:
             self._problems.resolve("disk_nearly_full")
         elif self._task is None:
-            self._task = self._loop.create_task(self._free_space())
+            self._task = start_task(
+                self._free_space(), task_failure_reporter(self._problems, "snapshot")
+            )
 
     async def _free_space(self) -> None:
         """Remove as much history as is needed to free space; report if that is not enough."""
