@@ -514,3 +514,19 @@ def test_errors_say_where_and_what_to_do() -> None:
     error = CorruptionError("reason", path=Path("/x"), offset=7, remedy="do this")
     assert str(error) == "/x: reason at byte 7 (do this)"
     assert str(KeyringError("reason")) == "reason"
+
+
+@pytest.mark.parametrize("name", [".gitkeep", "wal/", "wal/.gitkeep", "wal/lost+found/"])
+def test_placeholders_and_an_empty_log_volume_count_as_no_data(name: str, tmp_path: Path) -> None:
+    entry = tmp_path / "data" / name
+    (entry if name.endswith("/") else entry.parent).mkdir(parents=True)
+    entry.touch()
+    (tmp_path / "data.format3").mkdir()
+    with pytest.raises(MigrationRequiredError, match="there are no data here"):
+        Store.open(tmp_path / "data")
+    (tmp_path / "data.format3").rmdir()
+    with Store.open(tmp_path / "data") as store:
+        store.set(b"k", b"v")
+    with Store.open(tmp_path / "data") as store:
+        assert store.get(b"k") == b"v"
+    assert entry.exists()

@@ -14,6 +14,8 @@ KEY_NAME: Final = "storage.key"
 # Marks that a log was created, so that a lost log is not mistaken for a new one.
 LOG_BEGUN_NAME: Final = "wal.begun"
 MANIFEST_NAME: Final = "manifest.bin"
+# Held by a server on the backend of a plugin, which may take `LOCK` itself.
+SERVER_LOCK_NAME: Final = "server.lock"
 SNAPSHOTS_NAME: Final = "snapshots"
 WAL_NAME: Final = "wal"
 

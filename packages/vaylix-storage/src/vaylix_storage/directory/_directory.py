@@ -28,7 +28,7 @@ from vaylix_storage._names import (
     SNAPSHOTS_NAME,
 )
 from vaylix_storage._vfs import Lock, Vfs, create_file_durably, read_file
-from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
+from vaylix_storage.directory._staging import content_names, migrate_command, refuse_unfinished
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,
@@ -66,7 +66,6 @@ _OLDER_FORMAT_NAMES: Final = frozenset(
 # it, and what a fresh volume holds.
 _EARLY_NAMES: Final = frozenset(
     {
-        "LOCK",
         f"{IDENTITY_NAME}.tmp",
         "audit.log",
         "backups",
@@ -280,8 +279,7 @@ def _refuse_foreign(path: Path, vfs: Vfs, known: Iterable[Path]) -> None:
     root = vfs.resolve(path)
     inside = [real.relative_to(root) for real in map(vfs.resolve, known) if _is_below(real, root)]
     allowed = _EARLY_NAMES.union(real.parts[0] for real in inside)
-    names = {*vfs.list_directory(path), *vfs.list_subdirectories(path)}
-    foreign = sorted(names - allowed)
+    foreign = sorted(content_names(path, vfs) - allowed)
     if foreign:
         shown = ", ".join(foreign[:_SHOWN_NAMES])
         if len(foreign) > _SHOWN_NAMES:

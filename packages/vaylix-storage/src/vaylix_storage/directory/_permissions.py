@@ -49,6 +49,7 @@ OWN_NAMES: Final = frozenset(
         "migration.json",
         "node.json",
         "restore.json",
+        "server.lock",
         "shared-users",
         "storage-backend",
         "storage.key",

@@ -17,6 +17,7 @@ from vaylix_storage._names import (
     KEYRING_NAME,
     LOG_BEGUN_NAME,
     MANIFEST_NAME,
+    SERVER_LOCK_NAME,
     SNAPSHOTS_NAME,
     STAGING_SUFFIX,
     WAL_NAME,
@@ -34,6 +35,8 @@ MIGRATING_SUFFIX: Final = ".migrating"
 ORIGINAL_SUFFIX: Final = ".format3"
 RESTORING_SUFFIX: Final = ".restoring"
 _LOST_AND_FOUND: Final = "lost+found"
+# Keep an empty directory in version control.
+_PLACEHOLDERS: Final = frozenset({".gitignore", ".gitkeep", ".keep"})
 # All that a copy or a restore writes. Other files of a volume are somebody else's.
 _BUILT_NAMES: Final = frozenset(
     {IDENTITY_NAME, KEYRING_NAME, KEY_NAME, LOG_BEGUN_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME}
@@ -66,7 +69,7 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
             path=path / UNFINISHED_NAME,
             remedy="start the migration or the restore again; it begins anew",
         )
-    if vfs.exists(path) and not is_empty(path, vfs):
+    if vfs.exists(path) and content_names(path, vfs):
         # A migration of a mount point works within it, and puts the identity there last.
         is_begun = vfs.exists(path / MIGRATING_SUFFIX) or vfs.exists(path / ORIGINAL_SUFFIX)
         if is_begun and not vfs.exists(path / IDENTITY_NAME):
@@ -95,6 +98,16 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
             remedy="start the restore again, or give a `.replaced` beside it its name back; to "
             f"start with no data, move {beside} away",
         )
+
+
+def content_names(path: Path, vfs: Vfs) -> set[str]:
+    """Return the names in a directory, except locks, placeholders and an unused `wal/`."""
+    names = _names_in(path, vfs) - {"LOCK", SERVER_LOCK_NAME, *_PLACEHOLDERS}
+    wal = path / WAL_NAME
+    is_new = IDENTITY_NAME not in names and vfs.is_directory(wal)
+    if is_new and _names_in(wal, vfs) <= {_LOST_AND_FOUND, *_PLACEHOLDERS}:
+        names.discard(WAL_NAME)
+    return names
 
 
 def is_empty(path: Path, vfs: Vfs) -> bool:
