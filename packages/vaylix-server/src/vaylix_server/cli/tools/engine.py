@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -13,7 +14,7 @@ from vaylix_node.internal.system.clock import TimeKeeper
 from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_protocol import ErrorCode
 from vaylix_server.access import AccessState, decode_access_state
-from vaylix_server.app.backend_marker import open_backend
+from vaylix_server.app.backend_opening import open_backend
 from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
@@ -211,15 +212,18 @@ async def _shared_users(store: EngineStore) -> AccessState:
 def _replace_users(settings: Settings, plugins: Plugins, shared: AccessState) -> None:
     key_source = plugins.key_source(settings.key_provider)
     request = StorageRequest(directory=settings.data_dir, settings=settings, key_source=key_source)
-    storage = open_backend(plugins.storage_backend(settings.storage_backend), request)
-    try:
-        machine = rebuild(storage)
-        clock = TimeKeeper(wall_ms=wall_ms, elapsed_ms=boot_ms, start_ms=machine.last_timestamp_ms)
-        replace_users(storage, machine, clock, shared)
-    except BaseException:
-        storage.abandon()
-        raise
-    storage.close()
+    with ExitStack() as locks:
+        storage = open_backend(plugins.storage_backend(settings.storage_backend), request, locks)
+        try:
+            machine = rebuild(storage)
+            clock = TimeKeeper(
+                wall_ms=wall_ms, elapsed_ms=boot_ms, start_ms=machine.last_timestamp_ms
+            )
+            replace_users(storage, machine, clock, shared)
+        except BaseException:
+            storage.abandon()
+            raise
+        storage.close()
 
 
 async def _upgrade(record: DataEngine, store: EngineStore) -> None:

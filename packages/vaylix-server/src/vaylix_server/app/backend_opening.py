@@ -1,0 +1,75 @@
+"""Opens a storage backend for one process at a time.
+
+The `open` of a plugin may repair or compact its log, which would destroy the writes of a running
+server. So the server holds a lock file. That is neither `LOCK` nor the directory, since the backend
+may lock these itself, as `wal` does.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_server.app.backend_marker import plugin_backends, refuse_plugin_directory
+from vaylix_server.errors import StartupError, refusal
+from vaylix_storage import RealVfs
+from vaylix_storage.errors import DirectoryLockedError, ForeignFormatError, MigrationRequiredError
+from vaylix_storage.internal import SERVER_LOCK_NAME
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import ExitStack
+    from pathlib import Path
+
+    from vaylix_server.interfaces import StorageBackend, StorageRequest
+    from vaylix_storage.backend import Storage
+
+
+def open_backend(backend: StorageBackend, request: StorageRequest, locks: ExitStack) -> Storage:
+    """Open the storage; raises `StartupError`. Close `locks` after the storage."""
+    if backend.name == "wal" or not backend.is_durable:
+        return _open(backend, request)
+    if _has_files(request.directory):
+        locks.callback(_lock(request.directory))
+        return _open(backend, request)
+    # No server runs here, and a backend may recognize its first start by the untouched directory.
+    storage = _open(backend, request)
+    try:
+        locks.callback(_lock(request.directory))
+    except StartupError:
+        storage.abandon()
+        raise
+    return storage
+
+
+def _has_files(directory: Path) -> bool:
+    try:
+        return directory.exists() and any(directory.iterdir())
+    except OSError as error:
+        raise refusal(error) from error
+
+
+def _lock(directory: Path) -> Callable[[], None]:
+    vfs = RealVfs()
+    try:
+        vfs.make_directory(directory)
+        return vfs.hold_lock_file(directory / SERVER_LOCK_NAME)
+    except BlockingIOError as error:
+        in_use = DirectoryLockedError(
+            "another server has this data directory open",
+            path=directory,
+            remedy="stop that server, or choose another --data-dir",
+        )
+        raise refusal(in_use) from error
+    except OSError as error:
+        raise refusal(error) from error
+
+
+def _open(backend: StorageBackend, request: StorageRequest) -> Storage:
+    """If the backend refuses the files of another one, name that one."""
+    try:
+        return backend.open(request)
+    except StartupError as error:
+        is_foreign = error.code in {ForeignFormatError.code, MigrationRequiredError.code}
+        if is_foreign and backend.name not in plugin_backends(request.directory):
+            refuse_plugin_directory(request.directory, f"--storage-backend {backend.name}")
+        raise
