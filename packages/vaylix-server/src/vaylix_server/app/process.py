@@ -69,12 +69,12 @@ def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
         log.drain(LOG_DRAIN_SECONDS)
 
 
-def check_settings(settings: Settings) -> None:
-    """Raise what `run_server` would raise for these settings, and change nothing.
+def check_settings(settings: Settings) -> list[str]:
+    """Raise what `run_server` would raise for these settings, or return its warnings about them.
 
-    Ports and the data directory are not tried, since a running server may hold them.
+    Changes nothing. Ports and the storage are not tried, since a running server may hold them.
     """
-    asyncio.run(_compose_for_process(settings, EventLog(io.StringIO())).check())
+    return asyncio.run(_compose_for_process(settings, EventLog(io.StringIO())).check())
 
 
 def _fit_default_connections(settings: Settings, log: EventLog) -> Settings:

@@ -69,6 +69,17 @@ def ignored_limit_warnings(
             )
 
 
+def unserved_option_warnings(
+    protocol: WireProtocol, given: Mapping[str, object], *, is_standalone: bool
+) -> Iterator[str]:
+    """Yield a warning for each changed option of a protocol that has no port here."""
+    # A leader applies the limits to the requests that other nodes forward from their ports.
+    used = () if is_standalone else _limit_options(protocol).values()
+    for name, option in declared_options([protocol]).items():
+        if name not in used and given.get(name, option.default) != option.default:
+            yield f"--{name} has no effect: its port is off; set --listen {protocol.name}=HOST:PORT"
+
+
 def _limit_options(protocol: WireProtocol) -> dict[str, str]:
     """Return the option of each limit. A setting of the protocol keeps its name."""
     taken = {option_name(protocol, each.name) for each in protocol.settings}

@@ -30,7 +30,7 @@ def show() -> None:
     Settings that a start would refuse are refused; ports and writing to paths are not tried.
     """
     configuration = server_configuration()
-    check_settings(configuration.settings)
+    warnings = check_settings(configuration.settings)
     for note in configuration.notes:
         emit(f"# {note}")
     for setting in dataclasses.fields(configuration.settings):
@@ -45,3 +45,6 @@ def show() -> None:
             emit(f"# {name} comes from {origin}")
         else:
             emit(f"{name} = {text}  # {origin}")
+    # Last, so that a terminal still shows them.
+    for warning in warnings:
+        click.echo(f"# warning: {warning}", err=True)
