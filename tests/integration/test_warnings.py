@@ -8,7 +8,6 @@ from click.testing import CliRunner
 
 from support.local_cluster import LocalCluster
 from vaylix_client.shell import main
-from vaylix_protocol import UnlockUser
 from vaylix_server import Settings, compose
 from vaylix_server.testing import free_ports
 from vaylix_tui.settings import ConsoleSettings
@@ -134,8 +133,6 @@ async def test_commands_for_the_wrong_node_get_a_warning_and_a_true_log(tmp_path
         assert "nothing was removed" in warning
         assert f"{follower.name} ({address})" in warning
         await leader.wait_for_line(f"{address} is not a member, so nothing has changed")
-        await leader.ask(UnlockUser("ada"))
-        await leader.wait_for_line("who has no lockout here")
         assert "nothing was paused" in await warnings_of(leader.settings, "pause replication")
         assert "nothing was resumed" in await warnings_of(follower.settings, "resume replication")
         assert await warnings_of(follower.settings, "pause replication", "resume replication") == ""

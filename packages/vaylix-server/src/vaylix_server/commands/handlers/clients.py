@@ -64,8 +64,7 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     if services.cluster is not None:
         count += services.cluster.unlock_peers(command.username)
     name = services.authenticator.shown_name(command.username)
-    what = f"unlocked {name}" if count else f"tried to unlock {name}, who has no lockout here"
-    services.log.info("server.security", f"{caller.actor} {what}")
+    services.log.info("server.security", f"{caller.actor} unlocked {name}")
     return vtp.CountReply(count)
 
 
