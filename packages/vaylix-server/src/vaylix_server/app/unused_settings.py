@@ -9,18 +9,16 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from vaylix_node import DirectoryError
-from vaylix_node.internal.members.state import read_state
 from vaylix_server.app.backend_marker import reads_cluster_state
 from vaylix_server.builtin.storage_wal import KEY_VARIABLE
+from vaylix_server.cluster.members.startup import stored_names
+from vaylix_server.errors import StartupError
 from vaylix_server.ports.protocol_options import ignored_limit_warnings, unserved_option_warnings
 from vaylix_server.settings import Settings, flag_of
-from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from vaylix_node.internal.members.state import ClusterState
     from vaylix_server.app.plugins import Plugins
     from vaylix_server.interfaces import StorageBackend
 
@@ -53,8 +51,8 @@ def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[st
     """Yield one warning for each such setting. Reads the cluster state, and changes nothing."""
     backend = plugins.storage_backend(settings.storage_backend)
     try:
-        stored = read_state(settings.data_dir, RealVfs())
-    except (OSError, DirectoryError):
+        stored = stored_names(settings.data_dir)
+    except (OSError, StartupError):
         # As for another user than the server's. The directory may be that of a member.
         stored, is_standalone = None, False
     else:
@@ -121,16 +119,17 @@ def _of_standalone_server(settings: Settings) -> _Unused:
         yield ("user", "password", *lockout), _NO_LOGINS
 
 
-def _of_member(settings: Settings, stored: ClusterState | None) -> _Unused:
+def _of_member(settings: Settings, stored: tuple[str, str] | None) -> _Unused:
     yield ("wal_sync",), "the members of a cluster sync every write"
     if settings.write_ack_mode == "local":
         yield ("write_ack_mode",), "in a cluster, a write is acknowledged once a majority has it"
     if stored is None:
         return
-    if settings.node_id != (name := stored.own_member.node_id):
-        yield ("node_id",), f"{settings.data_dir} belongs to the member {name}"
-    if settings.replication_group_id != (name := stored.cluster_name):
-        yield ("replication_group_id",), f"{settings.data_dir} belongs to the cluster {name!r}"
+    node_id, cluster = stored
+    if settings.node_id != node_id:
+        yield ("node_id",), f"{settings.data_dir} belongs to the member {node_id}"
+    if settings.replication_group_id != cluster:
+        yield ("replication_group_id",), f"{settings.data_dir} belongs to the cluster {cluster!r}"
 
 
 def _plugin_warnings(settings: Settings, plugins: Plugins, *, is_standalone: bool) -> Iterator[str]:
