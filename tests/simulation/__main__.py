@@ -11,11 +11,14 @@ from concurrent.futures import FIRST_COMPLETED, wait
 from contextlib import suppress
 
 from simulation.plans import Plan, draw_plan
-from simulation.runner import Runner
+from simulation.planted_faults import FAULTS
+from simulation.runner import Runner, kept_plans
 
 
 def main():
     chosen = _arguments()
+    if chosen.planted_faults:
+        return _catch_planted_faults(chosen.jobs)
     if chosen.seed is not None:
         seeds = [chosen.seed]
     elif chosen.seeds is not None:
@@ -45,6 +48,24 @@ def main():
     return 1 if failed else 0
 
 
+def _catch_planted_faults(jobs):
+    def play(name):
+        seed, plan = kept_plans()[FAULTS[name].plan]
+        return runner.play(seed, [f"planted={name}", *plan])
+
+    missed = []
+    with Runner(jobs) as runner:
+        for name, outcome in zip(FAULTS, runner.threads.map(play, FAULTS), strict=True):
+            if outcome.rule in FAULTS[name].rules:
+                print(f"{name} is caught by: {outcome.rule}", flush=True)
+            else:
+                missed.append(name)
+                print(f"{name} is MISSED; the broken rule is: {outcome.rule or 'none'}")
+                print(f"  replay: {outcome.replay_command}", flush=True)
+    print(f"{len(FAULTS)} planted faults; missed: {missed or 'none'}")
+    return 1 if missed else 0
+
+
 def _play_all(runner, seeds, chosen):
     """Yield the outcomes as they come. The next seed is taken only when a worker is idle."""
     seeds, running = iter(seeds), set()
@@ -64,6 +85,7 @@ def _arguments():
     which.add_argument("--seed", type=int, help="play one seed")
     which.add_argument("--seeds", type=_range, metavar="A..B", help="a range, the end excluded")
     which.add_argument("--minutes", type=_positive(float), help="play new seeds for this long")
+    which.add_argument("--planted-faults", action="store_true", help="check that each is caught")
     parser.add_argument("--plan", type=_plan, help="play these words, not the plan of the seed")
     parser.add_argument("--verbose", action="store_true", help="print all logs; do not shrink")
     parser.add_argument("--keep-going", action="store_true", help="play all seeds; do not shrink")

@@ -28,6 +28,8 @@ class Outcome:
     fingerprint: str = ""
     # The actions, commands and tools that have run.
     used: tuple = ()
+    # Values of `reached.State`.
+    reached: tuple = ()
 
     @property
     def replay_command(self):

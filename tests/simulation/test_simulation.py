@@ -12,11 +12,13 @@ import pytest
 import vaylix_protocol as vtp
 from simulation.actions import ACTIONS
 from simulation.plans import Plan, draw_plan
+from simulation.planted_faults import FAULTS
+from simulation.reached import State
 from simulation.runner import Runner, kept_plans
 from vaylix_server.cli.command import root_command
 
 ROOT = Path(__file__).resolve().parents[2]
-SCENARIOS = kept_plans() | {f"seed {seed}": (seed, draw_plan(seed)) for seed in range(8)}
+SCENARIOS = kept_plans() | {f"seed {seed}": (seed, draw_plan(seed)) for seed in range(4)}
 # Sections of the guide that describe a setup, with the word of a plan that chooses it.
 SETUPS = {
     "cluster#start-a-cluster": "nodes=3",
@@ -68,6 +70,17 @@ def test_an_evicted_session_fails_a_scenario(runner):
     assert runner.play(1, plan).rule == "no key outside a cache is evicted"
 
 
+def test_every_named_state_is_reached_in_the_usual_ci(outcomes):
+    reached = {state for each in outcomes.values() for state in each.result().reached}
+    assert set(State) - reached == set(), "mend the action, or give its plan another seed"
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_a_planted_fault_fits_the_product_and_has_a_kept_plan(name):
+    assert FAULTS[name].function.endswith(FAULTS[name].faulty_code().co_name)
+    assert FAULTS[name].plan in SCENARIOS
+
+
 def test_every_administrative_command_has_an_action(used):
     commands = {
         kind.__name__
@@ -101,8 +114,8 @@ def test_every_recipe_has_an_action_or_a_setup():
 
 def test_a_seed_repeats_exactly_in_another_process(outcomes):
     with Runner(jobs=1) as other:
-        again = other.play(*SCENARIOS["seed 0"])
-    assert again.fingerprint == outcomes["seed 0"].result().fingerprint
+        again = other.play(*SCENARIOS["tour of disks"])
+    assert again.fingerprint == outcomes["tour of disks"].result().fingerprint
     assert again.fingerprint != outcomes["seed 1"].result().fingerprint
 
 

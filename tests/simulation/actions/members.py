@@ -49,6 +49,8 @@ async def grow(site, node):
 
 
 def begin_database(site, node):
+    # The node starts alone.
+    site.correct_clocks()
     site.nodes, site.leader, site.removed, site.checkpoints = {node.name: node}, node, [], []
     node.is_voter = True
 

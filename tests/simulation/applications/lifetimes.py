@@ -20,7 +20,7 @@ class _Lifetime:
 
 
 class Lifetimes(Application):
-    """Writes keys that expire, and reads them around that time."""
+    """Writes keys that expire, renews some, and reads them around that time."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -32,10 +32,18 @@ class Lifetimes(Application):
         else:
             await self._read(host.client, self.draw.choice(self._lifetimes[-5:]))
 
+    async def verify(self, host):
+        for life in self._lifetimes[-5:]:
+            await self._read(host.client, life)
+
     async def _write(self, client):
         key, seconds = f"{self.prefix}{next(self.workload.numbers)}", self.draw.choice((1, 2, 6))
         began = unix_time()
         await client.set(key, "1", ex=seconds)
+        if self.draw.random() < 0.4:
+            began, seconds = unix_time(), seconds + 8
+            if not await client.expire(key, seconds):
+                return
         ends = began + seconds * (1 - _TOLERANCE), unix_time() + seconds * (1 + _TOLERANCE)
         self._lifetimes.append(_Lifetime(key, began, *ends))
 

@@ -1,0 +1,97 @@
+"""Wraps a few methods of the product, to see events that no command shows. Changes no result.
+
+A vote that is forgotten elects two leaders only in a rare race. So each start is compared with the
+last vote that was sent from its directory.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+from simulation.reached import State, reach
+from simulation.rules import ViolationError
+from simulation.world.loop import current_process, loop
+from vaylix_node.internal.network.peers import Peers
+from vaylix_node.internal.raft.log import ReplicationLog
+from vaylix_replication import RaftNode, _elections
+from vaylix_replication.messages import Vote, VoteReply
+from vaylix_server.state.machine import StateMachine
+
+
+@dataclass
+class _LastVote:
+    term: int = 0
+    candidate: str | None = None
+
+
+# By cluster and data directory.
+_votes = defaultdict(_LastVote)
+
+
+def install():
+    _observe(Peers, "send", _on_send)
+    _observe(RaftNode, "__init__", _on_start)
+    _observe(ReplicationLog, "write", _on_write)
+    _observe(StateMachine, "replace_with", _on_snapshot)
+    _observe(_elections, "is_up_to_date", _on_candidate)
+
+
+def _observe(owner, name, observer):
+    original = getattr(owner, name)
+
+    def observed(*arguments, **options):
+        observer(*arguments)
+        return original(*arguments, **options)
+
+    observed.__wrapped__ = original
+    setattr(owner, name, observed)
+
+
+def _on_send(_peers, messages):
+    for recipient, message in messages:
+        if type(message) is Vote:
+            _on_vote(message, message.sender)
+        elif type(message) is VoteReply and message.granted:
+            _on_vote(message, recipient)
+
+
+def _on_vote(message, candidate):
+    process = current_process.get()
+    last = _votes[message.cluster_id, process.volume]
+    _require_successor(last, message.term, candidate, "a node votes once in a term")
+    last.term, last.candidate = message.term, candidate
+    process.on_vote(candidate)
+
+
+def _on_start(_node, settings, restored):
+    last, stored = _votes[settings.cluster_id, current_process.get().volume], restored.hard_state
+    _require_successor(last, stored.term, stored.vote, "a node remembers its vote")
+
+
+def _require_successor(last, term, candidate, rule):
+    if term <= last.term and (term, candidate) != (last.term, last.candidate):
+        error = ViolationError(rule, current_process.get().name, term, candidate, "after", last)
+        # The product would handle an exception that is raised here.
+        loop.call_exception_handler({"exception": error})
+
+
+def _on_write(log, *writes):
+    for write in writes:
+        if write.truncate_after is not None:
+            reach(State.LOG_TRUNCATED, when=write.truncate_after < log.last_index)
+
+
+def _on_candidate(state, message):
+    reach(State.OUTDATED_CANDIDATE, when=message.last_index < state.log.last_index)
+
+
+def _on_snapshot(old, new):
+    if not old.keyspace.table.entry_count:
+        return
+    current_process.get().has_installed_snapshot = True
+    was_on, is_on = (each.maintenance_reason is not None for each in (old, new))
+    reach(State.SNAPSHOT_OVER_DATA)
+    reach(State.SNAPSHOT_BEGINS_MAINTENANCE, when=is_on and not was_on)
+    reach(State.SNAPSHOT_ENDS_MAINTENANCE, when=was_on and not is_on)
+    reach(State.SNAPSHOT_RAISES_VERSION, when=new.semantics_version > old.semantics_version)
+    has_new_secret = new.access.cluster_secret != old.access.cluster_secret
+    reach(State.SNAPSHOT_CHANGES_SECRET, when=has_new_secret)

@@ -1,0 +1,40 @@
+"""States that the usual plans must reach. An action can run and still miss its purpose."""
+
+from enum import StrEnum
+
+from simulation.world.journal import journal
+
+
+class State(StrEnum):
+    SNAPSHOT_OVER_DATA = "snapshot installed over data"
+    SNAPSHOT_BEGINS_MAINTENANCE = "installed snapshot begins maintenance"
+    SNAPSHOT_ENDS_MAINTENANCE = "installed snapshot ends maintenance"
+    SNAPSHOT_RAISES_VERSION = "installed snapshot raises the state machine version"
+    SNAPSHOT_CHANGES_SECRET = "installed snapshot changes the cluster secret"
+    LEADER_AFTER_SNAPSHOT = "node leads after it has installed a snapshot"
+    OUTCOME_RECOVERED = "outcome of a write recovered"
+    OUTCOME_BEHIND_SNAPSHOT = "outcome asked for at a node that got the write in a snapshot"
+    READ_AT_DEPOSED_LEADER = "read refused by a deposed leader"
+    READ_AT_LAGGING_FOLLOWER = "read waits at a lagging follower"
+    OUTDATED_CANDIDATE = "candidate asks a voter whose log is longer"
+    LOG_TRUNCATED = "uncommitted entries removed from a log"
+    POWER_CUT_AFTER_VOTE = "power cut right after a vote"
+    POWER_CUT_IN_SYNC = "power cut during a sync of the log"
+    SYNC_FAILED = "sync of the log fails"
+    KILL_IN_FILE_OPERATION = "kill inside a file operation"
+    IO_ERROR = "I/O error in a file operation"
+    NO_SPACE = "write to a full volume"
+    LEADER_WITH_WRONG_CLOCK = "leader has a wrong clock"
+    KEY_EXPIRED = "key read after its expiry"
+    WRITE_DURING_RESTORE = "write acknowledged during a restore"
+    HTTP_LOCK_CONTENDED = "lock of the HTTP port refused to a second session"
+
+
+# In this scenario.
+reached = set()
+
+
+def reach(state, *, when=True):
+    if when and state not in reached:
+        journal.note("reached", state)
+        reached.add(state)

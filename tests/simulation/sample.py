@@ -1,0 +1,123 @@
+"""Keys, users and grants that the operator changes in each way, and then looks for at a node."""
+
+from contextlib import closing
+
+import vaylix_protocol as vtp
+from simulation import invariants, ports
+from simulation.node import LOST, RefusedError
+from simulation.rules import NotYetError, eventually, expect, require
+from vaylix_client.errors import ClientError
+
+_ALREADY_DONE = ("SRV-019", "SRV-020", "SRV-021", "SRV-022")
+_PASSWORD, _NEW_PASSWORD = "sample-password-1", "sample-password-2"
+_PERMISSION_DENIED = "SRV-017"
+_USERS = ("kept", "demoted", "altered", "dropped", "replaced")
+# `@` stands for the name of the sample. Each command may be repeated.
+_CREATION = (
+    "mset @/kept 1 @/changed 1 @/deleted 1 @/expiring 1 @/expired 1 @/old/key 1 @/new/key 1",
+    "set @/persisted 1 ex 1000000000",
+    "create role @",
+    "create role @-dropped",
+    "grant permission read on @/old/* to @",
+    *(f"create user @-{user} password {_PASSWORD}" for user in _USERS),
+    *(f"grant role @ to @-{user}" for user in _USERS),
+)
+_CHANGE = (
+    "mset @/changed 2 @/added 2",
+    "expire @/expiring 1000000000",
+    "set @/expired 2 px 1",
+    "persist @/persisted",
+    "revoke permission read on @/old/* from @",
+    "grant permission read on @/new/* to @",
+    "revoke role @ from @-demoted",
+    f"alter user @-altered password {_NEW_PASSWORD}",
+    "drop user @-dropped",
+    "drop user @-replaced",
+    f"create user @-replaced password {_NEW_PASSWORD}",
+    "grant role @ to @-replaced",
+    "drop role @-dropped",
+    "del @/deleted",
+)
+
+
+class Sample:
+    """It stays in the database, so that checkpoints and backups have each kind of data."""
+
+    def __init__(self, site):
+        self._site, self.name = site, f"sample{next(site.numbers)}"
+        self._expected = None
+        # The connections of its users, by node and user.
+        self._sessions = {}
+
+    async def create(self):
+        await self._write(_CREATION, "HSET @/hash kept 1 changed 1")
+
+    async def open_sessions(self, node):
+        """Log in and read before the change, so that the node has cached passwords and rights."""
+        for user in _USERS:
+            client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
+            await node.exchange(client, self._read("old"))
+            self._sessions[node, user] = client
+
+    async def change(self):
+        await self._write(_CHANGE, "HSET @/hash changed 2 added 2")
+        self._expected = await eventually(self._state_of_leader)
+
+    async def verify(self, node):
+        """Require the changed state; raises `NotYetError` while the node cannot answer."""
+        for part, found in (await self._state(node)).items():
+            right = self._expected[part]
+            require(
+                found == right, f"a node has the acknowledged {part}", node, found, "not", right
+            )
+        for user in ("altered", "dropped", "replaced"):
+            await invariants.login_is_refused(node, (f"{self.name}-{user}", _PASSWORD))
+        with closing(await node.log_in((f"{self.name}-altered", _NEW_PASSWORD))) as client:
+            await self._has_only_the_new_grant(node, client)
+        if (client := self._sessions.pop((node, "kept"), None)) and not client.closed.is_set():
+            await self._has_only_the_new_grant(node, client)
+        for user in ("demoted", "dropped", "replaced"):
+            if client := self._sessions.pop((node, user), None):
+                await self._refusal(node, client, "new")
+
+    async def _has_only_the_new_grant(self, node, client):
+        await node.exchange(client, self._read("new"))
+        code = await self._refusal(node, client, "old")
+        expect(code in {_PERMISSION_DENIED, LOST}, "a read without a grant is denied", node, code)
+
+    async def _refusal(self, node, client, folder):
+        try:
+            reply = await node.exchange(client, self._read(folder))
+        except RefusedError as error:
+            return error.code
+        return require(False, "a revoked right permits no read", node, reply)
+
+    def _read(self, folder):
+        return vtp.parse_command(f"read {self.name}/{folder}/key")
+
+    async def _write(self, commands, redis_command):
+        async def write_hash():
+            try:
+                with closing(await ports.Redis.connect(await self._site.find_leader())) as redis:
+                    await redis.call(redis_command.replace("@", self.name))
+            except ClientError as error:
+                raise NotYetError("the Redis port writes", error) from None
+
+        await eventually(write_hash)
+        for command in commands:
+            await self._site.tell_leader(command.replace("@", self.name), done_if=_ALREADY_DONE)
+
+    async def _state_of_leader(self):
+        return await self._state(await self._site.find_leader())
+
+    async def _state(self, node):
+        # This read is linearizable, so the listings after it are current, too.
+        page = await node.ask(vtp.ReadPrefix(f"{self.name}/".encode(), None, 100))
+        expect(
+            not any(0 < each.expires_at_ms < page.now_ms + 2 for each in page.items), "time passes"
+        )
+        state = {"keys": page.items}
+        for part in ("users", "roles"):
+            listed = (await node.ask(f"show {part}")).items()
+            state[part] = {name: text for name, text in listed if name.split("-")[0] == self.name}
+        return state
