@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from support.released_engine import opened
 from vaylix_postgres import PostgresStore
 from vaylix_server.interfaces import EngineUnavailableError
 from vaylix_storage import Entry
@@ -44,6 +45,45 @@ async def test_a_role_that_may_not_ask_for_the_role_of_a_host_still_refuses_a_st
     url = pair.standby.url("postgres").replace("user=vaylix", "user=incurious")
     with pytest.raises(EngineUnavailableError, match="hot standby"):
         await PostgresStore(url).read([b"a"])
+
+
+READS = (
+    lambda store: store.read([b"a"]),
+    lambda store: store.scan(0, 9),
+    lambda store: store.scan_prefix(b"a", 0, 9),
+    lambda store: store.read_prefix(b"a", b"", 9, 999),
+    lambda store: store.prefix_tags([b"a"]),
+    lambda store: store.count(),
+    lambda store: store.read_shared(0),
+    lambda store: store.servers(9),
+)
+
+
+@pytest.mark.medium
+async def test_a_standby_answers_no_read_and_a_read_only_primary_answers_all(pair) -> None:
+    async def dump(store):
+        return [view async for view in store.snapshot()]
+
+    async def check(reads, prepare):
+        pair.await_replay()
+        for option in ("read_only%3Don", "isolation%3Dserializable"):
+            # As behind a pooler, the choice of the host does not protect these connections.
+            query = f"&target_session_attrs=any&options=-cdefault_transaction_{option}"
+            async with (
+                opened(PostgresStore(pair.primary.url("postgres") + query)) as primary,
+                opened(PostgresStore(pair.standby.url("postgres") + query)) as standby,
+            ):
+                prepare(primary), prepare(standby)
+                for read in reads:
+                    await read(primary)
+                    with pytest.raises(EngineUnavailableError, match=r"standby|recovery"):
+                        await read(standby)
+
+    async with opened(PostgresStore(pair.url)) as owner:
+        await owner.tend()
+        await check((*READS, dump), lambda _: None)
+        await owner.convert(dict, bytes, b"1234")
+    await check((*READS, dump, PostgresStore.wrapped_keys), PostgresStore.expect_sealed)
 
 
 async def test_a_read_only_primary_serves_reads_only_if_it_is_the_only_host(

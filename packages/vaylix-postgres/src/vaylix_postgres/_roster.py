@@ -56,7 +56,7 @@ async def list_servers(count: int, connection: Connection, dialect: Dialect) -> 
             "the list needs the table vaylix_servers; run `vaylix engine upgrade`, or grant "
             "SELECT, INSERT, UPDATE and DELETE on it to the role of the URL"
         )
-    (found,) = await connection.run(Statement(_LIST % (dialect.clock.sql, count)))
+    found = await dialect.select(connection, Statement(_LIST % (dialect.clock.sql, count)))
     return [
         ServerRow(
             (found.get_value(row, 0) or b"").decode(errors="replace"),

@@ -15,6 +15,8 @@ from vaylix_server.interfaces import EngineSetupError, EngineUnavailableError
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from psycopg.pq.abc import PGresult
+
     from vaylix_postgres._connection import Connection
     from vaylix_storage import Entry
 
@@ -24,7 +26,7 @@ SEALED_TABLE: Final = b"vaylix_sealed"
 KEY_ID_BYTES: Final = 4
 CREATE_KEYS: Final = b"CREATE TABLE IF NOT EXISTS vaylix_keys (wrapped bytea PRIMARY KEY)"
 ADD_KEY: Final = b"INSERT INTO vaylix_keys VALUES ($1)"
-_LIST_KEYS: Final = Statement(b"SELECT wrapped FROM vaylix_keys")
+LIST_KEYS: Final = Statement(b"SELECT wrapped FROM vaylix_keys")
 _REMOVE_OTHER_KEYS: Final = b"DELETE FROM vaylix_keys WHERE wrapped <> $1"
 
 
@@ -49,14 +51,14 @@ def require_form(table: bytes, *, is_sealed: bool) -> None:
         )
 
 
-async def read_keys(connection: Connection) -> list[bytes]:
-    """Return the wrapped copies of the data key."""
-    (found,) = await connection.run(_LIST_KEYS)
+def keys_of(found: PGresult) -> list[bytes]:
+    """Return the wrapped copies of the data key from the result of `LIST_KEYS`."""
     return [found.get_value(row, 0) or b"" for row in range(found.ntuples)]
 
 
 async def key_change(connection: Connection, kept: bytes, added: bytes | None) -> Statement:
     """Return the write that changes the copies, within a serializable transaction."""
-    if kept not in await read_keys(connection):
+    (found,) = await connection.run(LIST_KEYS)
+    if kept not in keys_of(found):
         raise EngineUnavailableError("another command has just removed this key file")
     return Statement(_REMOVE_OTHER_KEYS, (kept,)) if added is None else Statement(ADD_KEY, (added,))
