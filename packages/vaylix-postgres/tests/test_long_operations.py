@@ -248,6 +248,60 @@ def slow_down_deletes(postgres, url, seconds):
     )
 
 
+def database_of_new_role(postgres, attributes=""):
+    """Return the URLs of a new database: for the administrator, and for a new role."""
+    url, role = postgres.new_database(), f"limited_{secrets.token_hex(4)}"
+    postgres.execute(
+        f"CREATE ROLE {role} LOGIN {attributes}",
+        f"GRANT CREATE ON SCHEMA public TO {role}",
+        url=url,
+    )
+    return url, url.replace("user=vaylix", f"user={role}")
+
+
+@asynccontextmanager
+async def rewriting(postgres, url, old, new):
+    """Yield the URL of a relay that replaces bytes by as many others, in both directions."""
+    assert len(old) == len(new)
+    relays = []
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                writer.write(data.replace(old, new))
+
+    async def relay(reader, writer):
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        await asyncio.gather(copy(reader, other[1]), copy(other[0], writer))
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        async with await asyncio.start_unix_server(relay, f"{home}/.s.PGSQL.5432"):
+            yield url.replace(str(postgres.home), home)
+            await asyncio.gather(*relays)
+
+
+async def test_only_restores_and_dumps_turn_the_transaction_timeout_off(postgres):
+    # A custom setting stands for it, since it exists only from PostgreSQL 17 on.
+    url = await fill(database_of_new_role(postgres)[1])
+    postgres.execute(
+        "ALTER ROLE current_user SET statement_timeout = '1h'",
+        "ALTER TABLE vaylix_entries ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+        """CREATE POLICY unlimited ON vaylix_entries USING (
+            current_setting('transaction.timeout') = '0'
+            AND current_setting('statement_timeout') = '0')""",
+        url=url,
+    )
+    url += "&options=-ctransaction_timeout%3D1h"
+    async with (
+        rewriting(postgres, url, b"transaction_timeout", b"transaction.timeout") as url,
+        store_on(url) as store,
+    ):
+        await store.replace_all(pages(page_of([b"new"])), 0)
+        assert [key async for view in store.snapshot() for key in view.entries] == [b"new"]
+        assert (await store.read([b"new"])).entries == {}
+
+
 async def test_a_restore_outlasts_the_statement_timeout_of_its_role(postgres):
     url = await fill(postgres.new_database())
     slow_down_deletes(postgres, url, 0.7)

@@ -154,7 +154,7 @@ async def _exclude_writers(
     """Begin the transaction; return the results of its first statements."""
     begin = (
         Statement(b"BEGIN ISOLATION LEVEL " + isolation),
-        Statement(b"SET LOCAL statement_timeout = 0"),
+        *connection.lift_timeouts,
         # The locks of a server that is lost end after this time.
         Statement(b"SET LOCAL idle_in_transaction_session_timeout = '10s'"),
         Statement(b"SET LOCAL lock_timeout = %d" % (LOCK_SECONDS * 1000)),
