@@ -13,7 +13,7 @@ import pytest
 
 from support.released_engine import opened, released_store  # noqa: F401  # A fixture.
 from vaylix_postgres import PostgresStore, _watchdog
-from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
+from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError, SharedRow
 from vaylix_storage import Entry, make_entry
 
 pytestmark = pytest.mark.medium
@@ -315,14 +315,12 @@ async def test_a_restore_outlasts_the_statement_timeout_of_its_role(postgres):
 async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(
     postgres, monkeypatch, connections_max
 ):
-    url, role = postgres.new_database(), f"limited_{secrets.token_hex(4)}"
-    postgres.execute(
-        f"CREATE ROLE {role} LOGIN CONNECTION LIMIT {connections_max}",
-        f"GRANT CREATE ON SCHEMA public TO {role}",
-        url=url,
-    )
+    url, limited = database_of_new_role(postgres, f"CONNECTION LIMIT {connections_max}")
     monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 3.0)
-    async with store_on(url.replace("user=vaylix", f"user={role}")) as store:
+    async with (
+        rewriting(postgres, limited, b"too many connections", b"trop de connexions  ") as in_french,
+        store_on(in_french) as store,
+    ):
         await store.tend()
         slow_down_deletes(postgres, url, 4)
         store.expect_timeout(0.2)
@@ -361,6 +359,53 @@ async def test_a_slow_restore_ends_well_behind_a_pooler_with_one_connection(post
             await asyncio.gather(*relays)
 
 
+async def test_a_restore_reads_the_users_on_its_only_connection(postgres):
+    url, limited = database_of_new_role(postgres, "CONNECTION LIMIT 1")
+    rows, row = [], SharedRow(7, b"users")
+
+    async def read():
+        given_up = asyncio.create_task(store.read_shared(0))
+        for _ in range(2):
+            await asyncio.sleep(0)
+        given_up.cancel()
+        rows.extend(await asyncio.gather(store.read_shared(0), store.read_shared(7)))
+
+    async with store_on(limited) as store:
+        await store.replace_all(pages(read), 0)
+        assert postgres.query("SELECT pg_relation_size('vaylix_shared')", url) == [(0,)]
+        assert await store.swap_shared(0, row)
+        await store.replace_all(pages(page_of([b"a"]), read, page_of([b"b"])), 0)
+        assert rows == [SharedRow(), SharedRow(), row, SharedRow(7, b"")]
+        assert await store.count() == 2
+
+
+@pytest.mark.parametrize("revision", [0, 1])
+async def test_a_restore_sees_a_change_of_the_users_and_commits(postgres, revision):
+    url, row = await fill(postgres.new_database()), SharedRow(2, b"new")
+
+    async def change():
+        assert (await store.read_shared(0)).revision == revision
+        assert await other.swap_shared(revision, row)
+        assert (await other.read(KEYS)).entries
+        assert await store.read_shared(revision) == row
+
+    async with store_on(url) as store, store_on(url) as other:
+        assert not revision or await other.swap_shared(0, SharedRow(revision, b"old"))
+        await store.replace_all(pages(change, page_of([b"new"])), 0)
+        assert await store.count() == 1
+
+
+async def test_a_restore_fails_if_its_connection_ends_in_a_read_of_the_users(postgres):
+    async def read():
+        postgres.execute("SELECT pg_terminate_backend(pid, 60000) FROM pg_locks WHERE objid > 0")
+        assert await store.read_shared(0) == SharedRow()
+
+    async with store_on(await fill(postgres.new_database())) as store:
+        with pytest.raises(EngineUnavailableError):
+            await store.replace_all(pages(read), 0)
+        assert await store.count() == len(KEYS)
+
+
 async def test_a_restore_passes_on_a_timeout_of_its_pages(postgres):
     async def time_out():
         raise TimeoutError
@@ -372,16 +417,17 @@ async def test_a_restore_passes_on_a_timeout_of_its_pages(postgres):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("last_request", "has_successor", "error"),
+    ("last_request", "later_connections", "error"),
     [
-        (b"setval", False, EngineUnavailableError),
-        (b"restored", False, EngineUnavailableError),
-        (b"restored", True, EngineUnavailableError),
-        (b"COMMIT", False, OutcomeUnknownError),
+        (b"setval", "silent", EngineUnavailableError),
+        (b"restored", "silent", EngineUnavailableError),
+        (b"restored", "closed", EngineUnavailableError),
+        (b"restored", "served", EngineUnavailableError),
+        (b"COMMIT", "silent", OutcomeUnknownError),
     ],
 )
 async def test_a_restore_ends_when_its_host_goes_silent(
-    postgres, monkeypatch, last_request, has_successor, error
+    postgres, monkeypatch, last_request, later_connections, error
 ):
     url, relays, is_armed, silent = await fill(postgres.new_database()), [], False, 0
 
@@ -390,7 +436,7 @@ async def test_a_restore_ends_when_its_host_goes_silent(
         with closing(writer), suppress(OSError):
             while data := await reader.read(65536):
                 if is_armed and not silent and last_request in data:
-                    silent = len(relays) if has_successor else 999
+                    silent = len(relays) if later_connections == "served" else 999
                     postgres.execute(
                         "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE objid > 0"
                     )
@@ -399,6 +445,9 @@ async def test_a_restore_ends_when_its_host_goes_silent(
             await is_over.wait()
 
     async def relay(reader, writer):
+        if silent and later_connections == "closed":
+            writer.close()
+            return
         number = len(relays)
         relays.append(asyncio.current_task())
         other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")

@@ -7,6 +7,8 @@ connection for ever: also when its database is gone, or was promoted since.
 from __future__ import annotations
 
 import asyncio
+import socket
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import psycopg
@@ -16,8 +18,9 @@ from psycopg.conninfo import (
     make_conninfo,
     timeout_from_conninfo,
 )
+from psycopg.pq import ConnStatus, PGconn, PollingStatus
 
-from vaylix_postgres._connection import Connection, Statement, text_of
+from vaylix_postgres._connection import Connection, Statement, readiness, text_of
 from vaylix_postgres._url import setting_of
 
 
@@ -73,6 +76,36 @@ async def connect(conninfo: str, first: tuple[Statement, ...]) -> Connection:
         if not has_timed_out:
             break
     raise psycopg.OperationalError("; ".join(failures))
+
+
+async def refuses_login(conninfo: str) -> bool:
+    """Return whether a host answers a login with a refusal. The caller limits the time.
+
+    libpq reports no SQLSTATE for a login, and its message is translated. So a failure counts as a
+    refusal if the host has sent a byte. `PQping` could tell as well, but would block the process.
+    """
+    libpq = PGconn.connect_start(make_conninfo(conninfo, target_session_attrs="any").encode())
+    step: int = PollingStatus.WRITING
+    has_answered = False
+    try:
+        while libpq.status not in (ConnStatus.OK, ConnStatus.BAD):
+            has_answered |= await _has_input(
+                libpq.socket, for_writing=step == PollingStatus.WRITING
+            )
+            step = libpq.connect_poll()
+        return has_answered and libpq.status == ConnStatus.BAD
+    finally:
+        libpq.finish()
+
+
+async def _has_input(descriptor: int, *, for_writing: bool) -> bool:
+    """Wait until a socket is ready; return whether it has unread bytes."""
+    with readiness(descriptor, for_writing=for_writing) as ready:
+        await ready.wait()
+    with suppress(OSError), socket.socket(fileno=socket.dup(descriptor)) as copy:
+        copy.settimeout(0)
+        return bool(copy.recv(1, socket.MSG_PEEK))
+    return False
 
 
 async def _open(

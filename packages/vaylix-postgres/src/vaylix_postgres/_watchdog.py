@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
+from vaylix_postgres._hosts import refuses_login
 from vaylix_postgres._postgres.bulk import IS_RUNNING
 from vaylix_server.interfaces import EngineUnavailableError
 
@@ -50,6 +51,7 @@ async def watched_session(calls: Calls) -> AsyncIterator[tuple[Connection, Diale
 
 
 async def _watch(calls: Calls, watched: Connection) -> None:
+    conninfo = watched.conninfo
     while seconds := watched.silence_seconds_max:
         await asyncio.sleep(seconds / 8)
         try:
@@ -60,5 +62,7 @@ async def _watch(calls: Calls, watched: Connection) -> None:
         except (EngineUnavailableError, TimeoutError):
             # So does a refusal: the role may be limited to the watched connection.
             # A pooler at its limit does not answer, so there only a missing lock counts.
-            refused_at = time.monotonic() if watched.is_pooled else calls.pool.full_at
-            watched.alive_at = max(watched.alive_at, refused_at)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds / 4):
+                    if watched.is_pooled or await refuses_login(conninfo):
+                        watched.alive_at = time.monotonic()
