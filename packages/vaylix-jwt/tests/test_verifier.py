@@ -5,7 +5,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
@@ -258,7 +258,26 @@ def test_the_timer_reports_and_repeats_a_failed_fetch_of_a_login(issuer, api, cl
     assert verifier.verify(issuer.token()).name == POD
 
 
-def test_in_an_outage_no_login_waits_for_the_fetch_of_the_timer(issuer, api, clock):
+@pytest.mark.parametrize("by_timer", [False, True])
+def test_logins_with_a_new_key_wait_for_the_fetch_that_ends_an_outage(issuer, api, clock, by_timer):
+    verifier = opened(api.url)
+    verifier.vaylix_refresh()
+    api.status, clock.now = 503, 300
+    with pytest.raises(OSError, match="503"):
+        verifier.vaylix_refresh()
+    issuer.use_key("second")
+    token, asked, answer = issuer.token(), threading.Event(), threading.Event()
+    api.status, api.before_reply = 200, lambda: (asked.set(), answer.wait())
+    with ThreadPoolExecutor(10) as threads:
+        threads.submit(verifier.vaylix_refresh if by_timer else lambda: verifier.verify(token))
+        asked.wait()
+        logins = [threads.submit(verifier.verify, token) for _ in range(9)]
+        wait(logins, timeout=0.05)
+        answer.set()
+    assert ([each.result().name for each in logins], api.count) == ([POD] * 9, 3)
+
+
+def test_in_an_outage_no_login_waits_for_a_fetch_that_hangs(issuer, api, clock):
     verifier, known = opened(api.url), issuer.token()
     verifier.vaylix_refresh()
     api.status, clock.now = 503, 300
@@ -271,6 +290,7 @@ def test_in_an_outage_no_login_waits_for_the_fetch_of_the_timer(issuer, api, clo
         fetch = threads.submit(verifier.vaylix_refresh)
         try:
             asked.wait()
+            clock.now += 2
             assert verifier.verify(known).name == POD
             with pytest.raises(OSError, match="503"):
                 verifier.verify(issuer.token())
