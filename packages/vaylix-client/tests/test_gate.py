@@ -141,3 +141,14 @@ async def test_leaving_the_queue_does_not_scan_the_other_waiters(
     assert comparisons < count
     gate.leave()
     assert gate.try_enter(), "nobody stands in the queue any more"
+
+
+@pytest.mark.parametrize("wants_to_own", [False, True])
+async def test_a_new_call_does_not_overtake_a_waiter_that_was_just_admitted(wants_to_own) -> None:
+    gate = Gate(2)
+    await gate.own()
+    earlier = asyncio.create_task(gate.enter())
+    await asyncio.sleep(0)
+    gate.disown()
+    await (gate.own() if wants_to_own else gate.enter())
+    assert earlier.done()

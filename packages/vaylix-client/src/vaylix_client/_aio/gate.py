@@ -6,7 +6,8 @@ Rules:
 2. While a transaction owns the gate, no other call enters. Calls that entered before stay inside:
    their requests are ahead on the wire, so the owner need not wait for their answers.
 3. Strictly first come, first served, calls and owners in one queue. A stream of calls therefore
-   cannot starve a transaction, nor the other way round.
+   cannot starve a transaction, nor the other way round. An admitted waiter resumes a turn of the
+   loop later, so new calls queue until it has.
 4. A waiter that is cancelled just as it is admitted hands the admission to the next.
 5. A closed gate refuses all calls, including those that wait.
 """
@@ -34,13 +35,15 @@ class _Waiter:
 class Gate:
     """See the rules above. Belongs to one event loop; not thread-safe."""
 
-    __slots__ = ("_inside", "_inside_max", "_owned", "_queue", "_refusal")
+    __slots__ = ("_inside", "_inside_max", "_owned", "_queue", "_refusal", "_resuming")
 
     def __init__(self, inside_max: int) -> None:
         assert inside_max >= 1
         self._inside_max = inside_max
         self._inside = 0
         self._owned = False
+        # The waiters that are admitted, and whose tasks have not run yet.
+        self._resuming = 0
         # Ordered, and any of them can be removed in constant time.
         self._queue: OrderedDict[_Waiter, None] = OrderedDict()
         self._refusal: Callable[[], ClientError] | None = None
@@ -50,8 +53,10 @@ class Gate:
         """Whether no call is inside and no transaction owns the gate, so that none waits."""
         return not self._inside and not self._owned
 
-    def try_enter(self) -> bool:
+    def try_enter(self, *, continues_batch: bool = False) -> bool:
         """Enter if that is possible without waiting. The fast path of every call."""
+        if self._resuming and not continues_batch:
+            return False
         if self._queue or self._owned or self._inside >= self._inside_max or self._refusal:
             return False
         self._inside += 1
@@ -70,7 +75,7 @@ class Gate:
 
     async def own(self) -> None:
         """Wait for admission, then own the gate. Raise the error the gate was closed with."""
-        if self._queue or self._owned or self._refusal:
+        if self._queue or self._resuming or self._owned or self._refusal:
             await self._wait(wants_to_own=True)
         else:
             self._owned = True
@@ -102,6 +107,7 @@ class Gate:
                 and not waiter.admitted.cancelled()
                 and not waiter.admitted.exception()
             ):
+                self._resuming -= 1
                 self._give_back(waiter)
             elif waiter in self._queue:
                 del self._queue[waiter]
@@ -109,6 +115,8 @@ class Gate:
                 # that could enter.
                 self._wake()
             raise
+        self._resuming -= 1
+        self._wake()
 
     def _give_back(self, waiter: _Waiter) -> None:
         if waiter.wants_to_own:
@@ -128,4 +136,5 @@ class Gate:
                 self._owned = True
             else:
                 self._inside += 1
+            self._resuming += 1
             waiter.admitted.set_result(None)

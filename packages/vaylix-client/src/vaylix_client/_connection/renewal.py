@@ -8,9 +8,13 @@ A server closes a connection when its token expires, unless another AUTH has com
 * If the old token expires during the AUTH, the server answers SRV-007 and closes.
 * After a refusal the old login holds until it expires. The AUTH is repeated with backoff.
 
-A certificate needs a new connection. The client opens it between two calls, with the same backoff,
-and keeps the old one until that succeeds. No date is compared, so its clock may be wrong.
-The new one sends no AUTH: the default password could change the user, or stop background logins.
+A certificate needs a new connection, the successor. No date is compared, so the clock may be wrong.
+
+* The successor is dialed in the background, with the same backoff. Calls use the old connection.
+* Calls wait briefly for the first dial of a new file. A client that seldom calls may notice the
+  file just before its old certificate expires.
+* The client moves between two calls, if both connections have the same user.
+* No AUTH is sent: the default password could change the user, or stop background logins.
 """
 
 from __future__ import annotations
@@ -26,7 +30,9 @@ T = TypeVar("T")
 
 # The least time between two reads of the proof. Not Final: tests lower it.
 CHECK_SECONDS = 0.1
-# The longest move to a new certificate. Calls wait for it, although the old connection works.
+# How long calls wait for the first dial with a new certificate. Not Final: tests change it.
+FIRST_DIAL_SECONDS = 0.25
+# The longest move to an open successor, which includes the wait for earlier calls.
 MOVE_SECONDS: Final = 2.0
 _RETRY_SECONDS_MIN: Final = 1.0
 _RETRY_SECONDS_MAX: Final = 30.0
@@ -50,6 +56,12 @@ class Renewal(Generic[T]):
         self._check_at = now + CHECK_SECONDS
         proof = self._read()
         return proof if proof != self._latest or now >= self._retry_at else None
+
+    def begin_dial(self, proof: T) -> float:
+        """Schedule the next dial, in case this one fails; return how long calls wait for it."""
+        seconds = FIRST_DIAL_SECONDS if proof != self._latest else 0.0
+        self.on_login(proof, is_accepted=False)
+        return seconds
 
     def on_login(self, proof: T, *, is_accepted: bool) -> None:
         """Record the outcome of a renewal."""

@@ -18,6 +18,7 @@ With several hosts, a search that fails reports the node that tells most, whatev
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from vaylix_client._base.logins import is_uncounted
@@ -66,7 +67,8 @@ class Search:
     """Gives a driver its steps, until it has a connection. Times are those of the clock `now`.
 
     `node_seconds` says how long the caller can wait for one attempt. The search ends after the
-    connect timeout, or at `deadline` if that is earlier.
+    connect timeout, or at `deadline` if that is earlier. It also ends after `refusals_max`
+    failures other than timeouts.
     """
 
     def __init__(
@@ -78,7 +80,9 @@ class Search:
         *,
         now: Callable[[], float],
         random: Callable[[], float],
+        refusals_max: float = inf,
     ) -> None:
+        self._refusals_left = refusals_max
         self._route = route
         self._login = login
         self._node_seconds = node_seconds
@@ -144,6 +148,9 @@ class Search:
     def on_failure(self, error: ClientError) -> None:
         """Record why an attempt has failed. Raise the error if no other attempt can help."""
         self._timeout_count += is_dial_timeout(error)
+        self._refusals_left -= not is_dial_timeout(error)
+        if self._refusals_left <= 0:
+            self._give_up(error)
         if refusals.is_login_in_doubt(error.message):
             self._doubt, self._doubt_count = self._doubt or error, self._doubt_count + 1
             self._route.logins.in_doubt.add(self._address or self._route.only.address)
