@@ -356,9 +356,7 @@ def history_command(
         history = KeyHistory(files, os.fsencode(key), progress())
         has_hinted = False
         for change in history.changes(chosen.only(chain)):
-            if sys.stderr.isatty():
-                # Erases the progress bar.
-                click.echo("\x1b[K", err=True, nl=False)
+            _erase_progress()
             _emit(_change_line(change, has_value=values))
             if change.kind in {Kind.DELETED, Kind.CLEARED} and not has_hinted:
                 has_hinted = True
@@ -383,7 +381,14 @@ def _emit(*lines: str) -> None:
     emit("\n".join(map(escape_controls, lines)).encode(errors="backslashreplace"))
 
 
+def _erase_progress() -> None:
+    """Erase a progress bar on the terminal, also that of an import in the same pipe."""
+    if sys.stderr.isatty():
+        click.echo("\r\x1b[K", err=True, nl=False)
+
+
 def _say(line: str) -> None:
+    _erase_progress()
     click.echo(escape_controls(line), err=True)
 
 
