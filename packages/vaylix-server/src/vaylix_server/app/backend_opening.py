@@ -13,7 +13,7 @@ from vaylix_server.app.backend_marker import plugin_backends, refuse_plugin_dire
 from vaylix_server.errors import StartupError, refusal
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import DirectoryLockedError, ForeignFormatError, MigrationRequiredError
-from vaylix_storage.internal import SERVER_LOCK_NAME
+from vaylix_storage.offline.internal import SERVER_LOCK_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
+from vaylix_storage._names import IDENTITY_NAME, SERVER_LOCK_NAME, WAL_NAME
 from vaylix_storage.directory._archive import files_in, list_periods, read_segment_header
 from vaylix_storage.directory._builder import NewHistory, Section
 from vaylix_storage.directory._directory import read_identity
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "IDENTITY_NAME",
+    "SERVER_LOCK_NAME",
     "NewHistory",
     "RestoreTarget",
     "Section",
