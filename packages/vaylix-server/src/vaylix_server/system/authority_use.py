@@ -35,9 +35,6 @@ class AuthorityUse:
         self._own = b""
         # The monotonic time of the last handshake with a dialed node.
         self.dialed_at = -math.inf
-
-    def observe(self, context: ssl.SSLContext) -> None:
-        """Note the handshakes of a context from now on."""
         use = self
 
         class Observed(ssl.SSLObject):
@@ -45,8 +42,13 @@ class AuthorityUse:
                 super().do_handshake()
                 use.note_handshake(self)
 
+        # One class for all reloads, since each class is a reference cycle.
+        self._observed_class = Observed
+
+    def observe(self, context: ssl.SSLContext) -> None:
+        """Note the handshakes of a context from now on."""
         if context.verify_mode != ssl.CERT_NONE:
-            context.sslobject_class = Observed
+            context.sslobject_class = self._observed_class
 
     def note_handshake(self, connection: ssl.SSLObject) -> None:
         """Note the authorities by which the other side has been verified."""

@@ -46,20 +46,24 @@ class Dialer:
         except ValueError as error:
             raise OSError(f"the address is not host:port: {error}") from None
         failure: OSError | None = None
-        for ip in await self._resolver.resolve(host):
-            try:
-                await self._connect(host, (ip, port), make_protocol)
-            except ssl.SSLCertVerificationError as error:
-                raise OSError(_describe_certificate_error(host, error, self._terms)) from None
-            except ssl.SSLError:
-                raise
-            except OSError as error:
-                # A refusal says that the machine is there and the server is not.
-                if not isinstance(failure, ConnectionRefusedError):
-                    failure = error
-            else:
-                return
-        raise failure or OSError(f"{host} has no IP address")
+        try:
+            for ip in await self._resolver.resolve(host):
+                try:
+                    await self._connect(host, (ip, port), make_protocol)
+                except ssl.SSLCertVerificationError as error:
+                    raise OSError(_describe_certificate_error(host, error, self._terms)) from None
+                except ssl.SSLError:
+                    raise
+                except OSError as error:
+                    # A refusal says that the machine is there and the server is not.
+                    if not isinstance(failure, ConnectionRefusedError):
+                        failure = error
+                else:
+                    return
+            raise failure or OSError(f"{host} has no IP address")
+        finally:
+            # Its traceback refers to this frame.
+            del failure
 
     async def _connect(
         self, host: str, target: tuple[str, int], make_protocol: Callable[[], asyncio.Protocol]

@@ -238,13 +238,11 @@ class Peers:
     async def close(self) -> None:
         """End all links and streams, for good."""
         self.is_closed = True
-        links = [link for pair in self._links.values() for link in pair]
+        tasks = [link.close() for pair in self._links.values() for link in pair]
         self._links.clear()
-        for link in links:
-            link.close()
         for stream in list(self._streams):
             stream.abort()
-        await asyncio.gather(*(link.task for link in links), return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     # For links and streams.
 
@@ -355,6 +353,7 @@ class _Receiver:
     def connection_lost(self, _error: Exception | None) -> None:
         """Unregister the stream."""
         self._transport = None
+        self._stream.close()
         if self._timer is not None:
             self._timer.cancel()
         self._peers.remove(self, was_authenticated=self._is_authenticated)

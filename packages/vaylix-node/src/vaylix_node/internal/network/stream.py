@@ -88,12 +88,12 @@ class PeerStream:
         self._dialect = dialect
         self._own_hello = hello
         self._hello = encode_frame(hello)
-        self._authorize = authorize
+        self._authorize: Callable[[Hello], bytes] | None = authorize
         self._dials = dials
         # The beginning of a frame, and the size at which its header or its body is complete.
         self._buffer = bytearray()
         self._complete_bytes = 0
-        self._expected: type[Hello | Proof] = Hello
+        self._expected: type[Hello | Proof] | None = Hello
         self._key = b""
         self._transcript = b""
         self.peer: Hello | None = None
@@ -105,6 +105,10 @@ class PeerStream:
     def uses(self, key: bytes) -> bool:
         """Return whether the handshake has chosen this key."""
         return self._key == key
+
+    def close(self) -> None:
+        """Drop the callbacks, which form a reference cycle with the owner. No handshake follows."""
+        self._authorize = self._on_proof = self._expected = None
 
     def receive(self, data: bytes) -> list[Message | Control]:
         """Return what the bytes complete; raises `StreamError`, after which nothing is read."""
@@ -172,6 +176,7 @@ class PeerStream:
                 f"protocol, this node speaks version {STREAM_VERSION}"
             )
         self.peer = hello
+        assert self._authorize is not None
         try:
             self._key = self._authorize(hello)
         except StreamError as error:
