@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import gc
+import weakref
 from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import Ok
-from vaylix_server.snapshots import snapshotter
-from vaylix_server.snapshots.gc_tuning import GcPause
+from vaylix_server.snapshots import gc_tuning, snapshotter
+from vaylix_server.snapshots.gc_tuning import GcPause, tune_gc
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Keyspace
@@ -26,6 +28,89 @@ from vaylix_storage.logical_backup import (
 
 def collects_old_ones() -> bool:
     return gc.get_threshold()[1] < 1_000_000
+
+
+class ManualLoop:
+    """Runs one timer in virtual time."""
+
+    now = 0.0
+
+    def time(self) -> float:
+        return self.now
+
+    def call_later(self, delay, callback, *arguments) -> None:
+        self._timer = self.now + delay, callback, arguments
+
+    def advance(self, seconds: float) -> None:
+        end = self.now + seconds
+        while self._timer[0] <= end:
+            self.now, callback, arguments = self._timer
+            callback(*arguments)
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.itself = self
+
+
+@pytest.fixture
+def loop(monkeypatch):
+    thresholds = gc.get_threshold()
+    monkeypatch.setattr(gc_tuning, "thread_time", lambda: 0.0)
+    yield ManualLoop()
+    gc.set_threshold(*thresholds)
+
+
+def test_an_old_cycle_is_freed_within_ten_seconds(loop) -> None:
+    tune_gc(loop)
+    cycle = Cycle()
+    loop.advance(30)
+    cycle = weakref.ref(cycle)
+    loop.advance(9)
+    assert cycle() is not None
+    loop.advance(1)
+    assert cycle() is None
+
+
+def test_a_full_collection_waits_for_the_end_of_a_pause(loop) -> None:
+    tune_gc(loop)
+    cycle = Cycle()
+    loop.advance(10)
+    with GcPause():
+        cycle = weakref.ref(cycle)
+        loop.advance(60)
+        assert cycle() is not None
+    loop.advance(1)
+    assert cycle() is None
+
+
+def test_the_survivors_of_a_slow_collection_are_not_visited_again(loop, monkeypatch) -> None:
+    tune_gc(loop)
+    survivor = Cycle()
+    loop.advance(10)
+    assert any(each is survivor for each in gc.get_objects())
+    monkeypatch.setattr(gc_tuning, "thread_time", count().__next__)
+    loop.advance(10)
+    assert not any(each is survivor for each in gc.get_objects())
+    later = weakref.ref(Cycle())
+    loop.advance(10)
+    assert later() is None
+
+
+def test_a_snapshot_during_the_start_does_not_undo_the_tuning(loop) -> None:
+    with GcPause():
+        tune_gc(loop)
+        assert not collects_old_ones()
+    assert collects_old_ones()
+    assert gc.get_threshold()[2] > 1_000_000
+
+
+async def test_an_embedded_server_keeps_the_settings_of_its_application(tmp_path: Path) -> None:
+    before, own = gc.get_threshold(), Cycle()
+    async with serve_in_memory(tmp_path) as server:
+        assert await (await server.login()).ask(vtp.Save()) == Ok()
+        assert gc.get_threshold() == before
+        assert any(each is own for each in gc.get_objects())
 
 
 def test_contexts_overlap() -> None:

@@ -139,7 +139,7 @@ async def _serve(server: Server, log: BackgroundLog, timer: threading.Timer) -> 
     manager = ServiceManager(os.environ)
     _handle_signals(server, log, manager, stopping)
     async with server:
-        tune_gc()
+        tune_gc(loop)
         manager.ready(f"listening on {server.address}")
         manager.feed_watchdog(loop)
         await stopping.wait()

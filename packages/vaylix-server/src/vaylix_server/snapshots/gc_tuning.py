@@ -5,15 +5,26 @@ it most. The entries of the keyspace are nothing to it (see `vaylix_storage`), b
 a connection holds for a while is: so the youngest generation is small, or each of its collections
 would be a stall. The older ones must not meet the containers of a snapshot or a backup, which hold
 a million items.
+
+Code breaks its own reference cycles. Full collections free those of libraries, and overlooked ones.
+They stop the event loop, so their length must not grow with the keys or the connections:
+
+1. What the start has loaded is frozen, so no collection visits it.
+2. The survivors of a slow full collection are frozen, too. So the next visits only newer objects.
+3. A full collection follows within a second when objects reach the oldest generation.
+
+A frozen object is still freed with its last reference, but never as part of a cycle.
 """
 
 from __future__ import annotations
 
 import gc
 import threading
+from time import thread_time
 from typing import TYPE_CHECKING, ClassVar, Self
 
 if TYPE_CHECKING:
+    import asyncio
     from types import TracebackType
 
 
@@ -26,17 +37,33 @@ _LARGE_YOUNG_MAX = 50
 # Young collections before the next generation is collected, and a threshold never reached.
 _YOUNG_COLLECTIONS_MAX = 25
 _NEVER = 1_000_000_000
+_POLL_SECONDS = 1.0
+# The longest time between full collections. An idle server starts no collection by allocating.
+_FULL_INTERVAL_SECONDS = 10.0
+# In CPU time, so that a busy machine freezes nothing.
+_SLOW_SECONDS = 0.01
 
 
-def tune_gc() -> None:
-    """Keep the collector away from what lives as long as the server.
+def tune_gc(loop: asyncio.AbstractEventLoop) -> None:
+    """Schedule the collections of the process, as long as the loop runs.
 
-    What was loaded is frozen, and full collections do not start by themselves; sessions break
-    their own cycles when they end, so that young collections suffice.
+    Only for a server that owns its process: an embedding application has its own settings.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(_YOUNG_MAX, _YOUNG_COLLECTIONS_MAX, _NEVER)
+    GcPause.set_usual_thresholds((_YOUNG_MAX, _YOUNG_COLLECTIONS_MAX, _NEVER))
+    _collect_when_due(loop, loop.time() + _FULL_INTERVAL_SECONDS)
+
+
+def _collect_when_due(loop: asyncio.AbstractEventLoop, due_at: float) -> None:
+    has_new_old_objects = gc.get_count()[2] > 0
+    if (has_new_old_objects or loop.time() >= due_at) and not GcPause.is_active():
+        started = thread_time()
+        gc.collect()
+        if thread_time() - started > _SLOW_SECONDS:
+            gc.freeze()
+        due_at = loop.time() + _FULL_INTERVAL_SECONDS
+    loop.call_later(_POLL_SECONDS, _collect_when_due, loop, due_at)
 
 
 class GcPause:
@@ -49,6 +76,17 @@ class GcPause:
     _lock: ClassVar = threading.RLock()
     _depth: ClassVar[int] = 0
     _thresholds: ClassVar[tuple[int, int, int]] = (0, 0, 0)
+
+    @classmethod
+    def is_active(cls) -> bool:
+        """Return whether any context is open."""
+        return cls._depth > 0
+
+    @classmethod
+    def set_usual_thresholds(cls, thresholds: tuple[int, int, int]) -> None:
+        """Set the thresholds that hold outside of the contexts, also while one is open."""
+        with cls._lock, cls():
+            cls._thresholds = thresholds
 
     def __enter__(self) -> Self:
         """Put the older generations off, and keep the youngest small."""
