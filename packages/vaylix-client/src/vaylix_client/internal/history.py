@@ -9,8 +9,8 @@ from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
 
 _PASSWORD_ROOTS: Final = frozenset(("auth", "create", "alter"))
-# With the commands that shell and console run themselves.
-_KNOWN_ROOTS: Final = ROOT_WORDS | {"holder", "keys", "report", "usage", "watch"}
+# Shell and console run these themselves, so the grammar does not know their operands.
+_OWN_ROOTS: Final = frozenset(("help", "holder", "keys", "report", "usage", "watch"))
 _LOGIN_METHODS: Final = ("certificate", "token")
 
 
@@ -18,20 +18,21 @@ def holds_secret(text: str) -> bool:
     """Whether a typed or pasted text may hold a password.
 
     Any word of a user command can be mistyped or missing. So a line that is no command counts,
-    unless it is recognizable as another command.
+    unless it is recognizable as another command. A comment counts if it begins like a user command.
     """
-    words = text.replace('"', " ").lower().split()
+    words = text.replace('"', " ").lower().lstrip("# \t").split()
     if "password" in words:
         return True
     if (has_password := _has_password(text)) is not None:
         return has_password
     if "\n" in text:
         return any(map(holds_secret, text.split("\n")))
-    if len(words) < 2:
+    if len(words) < 2 or words[0] in _OWN_ROOTS:
         return False
     if words[0] in _PASSWORD_ROOTS or words[1] == "user":
         return True
-    return words[0] not in _KNOWN_ROOTS and not _is_harmless_typo(text)
+    is_comment = text.lstrip().startswith("#")
+    return not (is_comment or words[0] in ROOT_WORDS or _is_harmless_typo(text))
 
 
 def _has_password(line: str) -> bool | None:
