@@ -37,6 +37,11 @@ def files(tmp_path, monkeypatch):
         Path(name).write_bytes(b"".join(blob.bytes().strip() for blob in blobs))
 
 
+def prepend_to_each_block(text):
+    for file in map(Path, ("cert", "key", "ca")):
+        file.write_bytes(file.read_bytes().replace(b"-----BEGIN", text + b"-----BEGIN"))
+
+
 async def round_trip(server_files=None, **client_files):
     names = {"tls_cert": "cert", "tls_key": "key", "tls_client_ca": "ca", **(server_files or {})}
     settings = Settings(
@@ -59,7 +64,9 @@ def test_the_copies_of_the_tls_module_are_equal():
     assert Path(client_copy.__file__).read_bytes() == Path(node_copy.__file__).read_bytes()
 
 
-async def test_pem_blocks_may_be_joined_without_a_newline():
+@pytest.mark.parametrize("start", [b"", b"subject=CN=ca\n"])
+async def test_pem_files_may_be_joined_without_a_newline(start):
+    prepend_to_each_block(start)
     assert await round_trip() == b"1"
 
 

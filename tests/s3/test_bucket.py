@@ -279,7 +279,8 @@ def test_a_private_ca_is_trusted_through_its_variable(
     monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
     with pytest.raises(PermanentStoreError, match=r"InvalidCertificate.*AWS_CA_BUNDLE"):
         list(open_store(url).list(""))
-    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    joined_without_newline = trustme.CA().cert_pem.bytes().strip() + authority.cert_pem.bytes()
+    (tmp_path / "ca.pem").write_bytes(joined_without_newline)
     open_store(url).put("file", [b"x"])
     assert open_store(url).has_file("file")
 

@@ -145,7 +145,8 @@ def test_a_url_without_a_password_says_that_the_default_one_was_tried():
 
 @pytest.mark.medium
 def test_tls_is_asked_for_and_comes_from_the_url(tmp_path):
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    # An intermediate CA, which is trusted without its root.
+    authority, context = trustme.CA().create_child_ca(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     with toy_server_thread(ToyServer(tls=context)) as server:

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 _BYTES_MAX: Final = 16 * 1024 * 1024
 _SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 - only the parent of a private directory
-# The result of `cat` if the first file lacks its last newline.
-_JOINED: Final = re.compile(rb"(-----END [A-Z0-9 ]+-----)[ \t\r]*(?=-----BEGIN )")
+# The result of `cat` if the first file lacks its last newline. The second may begin with text.
+_JOINED: Final = re.compile(rb"(-----END [A-Z0-9 ]+-----)[ \t\r]*(?=[!-~])")
 
 
 class PemFileError(OSError):
