@@ -7,7 +7,9 @@ import pytest
 from click.testing import CliRunner
 
 from support.local_cluster import LocalCluster
+from support.logins import Issuer
 from vaylix_client.shell import main
+from vaylix_protocol import GrantRole
 from vaylix_server import Settings, compose
 from vaylix_server.testing import free_ports
 from vaylix_tui.settings import ConsoleSettings
@@ -101,6 +103,21 @@ async def test_a_check_causes_no_denial_and_no_failed_login(tmp_path):
         warning = await warnings_of(settings, f"alter user vaylix password {PASSWORD}", typo)
         assert warning.startswith("warning: line 2: nothing was revoked")
     assert "SRV-0" not in (tmp_path / "audit.log").read_text()
+
+
+async def test_a_check_logs_in_with_the_certificate_or_token_of_the_session(tmp_path):
+    issuer = Issuer(tmp_path)
+    (tmp_path / "token").write_text(issuer.token())
+    async with issuer.serve() as server:
+        for user, option in ("web", ""), ("pod", f"&token_file={tmp_path}/token"):
+            await server.change(GrantRole("admin", user))
+            file = issuer.certificate(user)
+            url = f"vaylix://127.0.0.1:{server.port('vtp2')}?ssl=true&ca_cert={issuer.ca}"
+            url += f"&client_cert={file}&client_key={file}{option}"
+            arguments = ["--url", url, "revoke", "role", "shpo", "from", "ann"]
+            result = await asyncio.to_thread(CliRunner().invoke, main, arguments)
+            assert "warning: nothing was revoked" in result.stderr
+    assert {login["result"] for login in server.audited_logins()} == {"ok"}
 
 
 async def test_checks_do_not_use_up_the_rate_limit_of_a_script(tmp_path):

@@ -64,10 +64,17 @@ def test_a_quoted_operand_needs_only_a_few_times_its_size(unit):
 
 
 @pytest.mark.parametrize("fault", [Fault.DROP, Fault.HOLD, Fault.WRONG_ID])
-def test_a_check_that_fails_changes_nothing_and_is_not_repeated(server, fault, monkeypatch):
+def test_a_check_that_fails_is_reported_and_not_repeated(server, fault, monkeypatch):
     monkeypatch.setattr("vaylix_client.shell._preflight.TIMEOUT_SECONDS", 0.3)
     server.replies[vtp.RevokeRole] = vtp.Ok()
     server.faults[vtp.WhoAmI] = fault
     result = run(server, script="revoke role a from b\n" * 3)
-    assert (result.stdout, result.stderr) == ("OK\n" * 3, "")
+    assert result.stdout == "OK\n" * 3
+    assert result.stderr.count("the check on a second connection failed") == 3
     assert sum(isinstance(command, vtp.Auth) for command in server.received) <= 2
+
+
+@pytest.mark.parametrize("end", ["", "exit", "exec", "discard"])
+def test_a_script_that_ends_in_a_transaction_gets_a_warning(server, end):
+    result = run(server, script=f"multi\nset a 1\n{end}")
+    assert ("the transaction was not executed" in result.stderr) == (end in {"", "exit"})

@@ -358,6 +358,19 @@ async def test_a_membership_change_shows_its_effect_on_the_quorum():
         ]
 
 
+async def test_a_second_multi_keeps_the_queue():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        for text, answer in (
+            ("discard", "nothing is queued"),
+            ("multi", "MULTI"),
+            ("get a", "1 queued"),
+            ("multi", "a transaction of 1 command is open"),
+            ("get b", "2 queued"),
+        ):
+            driver.console.run_line(text)
+            await driver.see(answer)
+
+
 async def test_a_transaction_is_queued_and_runs_as_one():
     async with ToyCluster() as toys, console_on(toys) as driver:
         for text in ("multi", "incr visits", "get visits", "exec"):

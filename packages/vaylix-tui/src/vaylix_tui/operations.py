@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 _PROMOTION_SECONDS: Final = 15.0
 _QUEUE_MAX: Final = 127
+_NOTHING_QUEUED: Final = "nothing is queued; multi begins a transaction"
 _EFFECTS_MAX: Final = 8
 
 
@@ -391,25 +392,35 @@ class Operations:
             console.read("Commands", help_text(line.partition(" ")[2]))
         elif isinstance(command, vtp.Auth):
             console.log_in(command.username, command.password)
+        elif self._queue is not None:
+            self._continue_transaction(self._queue, command)
         elif isinstance(command, vtp.Multi):
             self._queue = []
             console.say("MULTI: commands are queued until exec or discard")
-        elif isinstance(command, vtp.Discard):
-            self._queue = None
-            console.say("transaction discarded")
-        elif isinstance(command, vtp.Exec):
-            queue, self._queue = self._queue or [], None
-            console.work(self._execute(queue))
-        elif self._queue is not None and len(self._queue) == _QUEUE_MAX:
-            console.say(f"NOT queued: a transaction holds at most {_QUEUE_MAX} commands", Grade.BAD)
-        elif self._queue is not None:
-            self._queue.append(command)
-            console.say(f"{len(self._queue)} queued; exec runs them, discard drops them")
+        elif isinstance(command, vtp.Exec | vtp.Discard):
+            console.say(_NOTHING_QUEUED)
         elif isinstance(command, vtp.ShowClients):
             console.open_tab_by_title("Clients")
             console.ask_anew()
         else:
             console.work(self._run_command(line, command))
+
+    def _continue_transaction(self, queue: list[vtp.Command], command: vtp.Command) -> None:
+        console = self._console
+        if isinstance(command, vtp.Multi):
+            queued = counted(len(queue), "command")
+            console.say(f"a transaction of {queued} is open; exec or discard ends it", Grade.BAD)
+        elif isinstance(command, vtp.Discard):
+            self._queue = None
+            console.say("transaction discarded")
+        elif isinstance(command, vtp.Exec):
+            self._queue = None
+            console.work(self._execute(queue))
+        elif len(queue) == _QUEUE_MAX:
+            console.say(f"NOT queued: a transaction holds at most {_QUEUE_MAX} commands", Grade.BAD)
+        else:
+            queue.append(command)
+            console.say(f"{len(queue)} queued; exec runs them, discard drops them")
 
     async def _run_command(self, line: str, command: vtp.Command) -> None:
         node = self._console.node_for(command)
@@ -465,7 +476,7 @@ class Operations:
         """Run what was queued, as one transaction."""
         console, node = self._console, self._console.leader_node
         if node is None or not commands:
-            console.say("nothing is queued; multi begins a transaction")
+            console.say(_NOTHING_QUEUED)
             return
 
         def question() -> str:

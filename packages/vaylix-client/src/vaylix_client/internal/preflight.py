@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_client._call import call_of, text_entries
 from vaylix_client._connection.steps import send
+from vaylix_client.errors import ServerError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -60,6 +61,11 @@ def operand_warning(command: vtp.Command) -> str:
         case vtp.CreateRole(name) | vtp.BackupTo(name):
             return _kept_quotes(name, "name")
     return ""
+
+
+def unchecked_warning(cause: str) -> str:
+    """Return the warning for a command whose check has failed."""
+    return f"the command may have changed nothing; the check on a second connection failed: {cause}"
 
 
 def _grant_permission(permission: str, pattern: str) -> str:
@@ -158,13 +164,18 @@ def _other_maintenance(scope: str, remedy: str) -> Steps[str]:
 
 
 def _read(query: vtp.Command) -> Steps[dict[str, str] | None]:
-    """Return the fields of a reply, or None if the user lacks the permission."""
-    if query.spec.permission is not None:
-        # A denied request would appear in the audit log as an attempt of the user.
-        user = yield from send(call_of(vtp.WhoAmI(), text_entries))
-        if {"admin", query.spec.permission}.isdisjoint(user.get("permissions", "").split(",")):
-            return None
-    return (yield from send(call_of(query, text_entries)))
+    """Return the fields of a reply, or None if this user or server can never run the query."""
+    try:
+        if (needed := query.spec.permission) is not None:
+            # A denied request would appear in the audit log as an attempt of the user.
+            user = yield from send(call_of(vtp.WhoAmI(), text_entries))
+            if {"admin", needed}.isdisjoint(user.get("permissions", "").split(",")):
+                return None
+        return (yield from send(call_of(query, text_entries)))
+    except ServerError as error:
+        if error.code != vtp.ErrorCode.UNSUPPORTED_COMMAND.code:
+            raise
+        return None
 
 
 def _nearest(name: str, names: Sequence[str]) -> str:

@@ -11,7 +11,12 @@ from vaylix_client._connection.session import Cause
 from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._driver import run_steps
 from vaylix_client.errors import AuthenticationError, ClientError, ServerError
-from vaylix_client.internal.preflight import TIMEOUT_SECONDS, operand_warning, preflight
+from vaylix_client.internal.preflight import (
+    TIMEOUT_SECONDS,
+    operand_warning,
+    preflight,
+    unchecked_warning,
+)
 from vaylix_protocol import AlterUserPassword, Auth, Ok
 
 if TYPE_CHECKING:
@@ -26,29 +31,32 @@ _BACKOFF_SECONDS: Final = 60.0
 
 
 class Preflight:
-    """Checks the commands of one session. A check that fails has no warning."""
+    """Checks the commands of one session."""
 
     def __init__(self, connection: ShellConnection) -> None:
         self._connection = connection
         self._suspended_until = 0.0
+        self._last_failure = ""
         # The password that the user has set for itself since the login.
         self._new_password: str | None = None
 
     def warning(self, command: Command) -> str:
         """Before a command is sent, return the warning for its OK; empty if there is none."""
-        steps = preflight(command)
-        if steps is None or time.monotonic() < self._suspended_until:
+        if (steps := preflight(command)) is None:
             return operand_warning(command)
+        if time.monotonic() < self._suspended_until:
+            return unchecked_warning(self._last_failure)
         settings = self._connection.client_settings()
         try:
             return _run(steps, replace(settings, password=self._new_password or settings.password))
-        except AuthenticationError:
-            # Repeated failures would lock the user out.
-            self._suspended_until = inf
         except ClientError as error:
-            if not isinstance(error, ServerError):
+            if isinstance(error, AuthenticationError):
+                # Repeated failures would lock the user out.
+                self._suspended_until = inf
+            elif not isinstance(error, ServerError):
                 self._suspended_until = time.monotonic() + _BACKOFF_SECONDS
-        return ""
+            self._last_failure = error.message
+            return unchecked_warning(self._last_failure)
 
     def on_reply(self, command: Command, reply: Reply) -> None:
         """Follow the changes of the session's login."""

@@ -10,7 +10,12 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, server_error
-from vaylix_client.internal.preflight import TIMEOUT_SECONDS, operand_warning, preflight
+from vaylix_client.internal.preflight import (
+    TIMEOUT_SECONDS,
+    operand_warning,
+    preflight,
+    unchecked_warning,
+)
 from vaylix_client.tools import run
 from vaylix_protocol import ErrorReply, Ok, Wait
 
@@ -74,8 +79,10 @@ class Runner:
                 await self._access().connect(address, call_timeout_seconds=None) as client,
             ):
                 return await run(steps, client.execute)
-        except (ClientError, TimeoutError):
-            return ""
+        except ClientError as error:
+            return unchecked_warning(error.message)
+        except TimeoutError:
+            return unchecked_warning(f"no reply within {TIMEOUT_SECONDS:g} s")
 
     async def ask(self, address: str, call: Call[T]) -> T:
         """Return the result of a call, without a timeout."""
