@@ -63,7 +63,8 @@ def api(issuer, tmp_path):
             self.end_headers()
             self.wfile.write(issuer.keys_file.read_bytes())
 
-    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    # An intermediate CA, which is trusted without its root.
+    authority, tls = trustme.CA().create_child_ca(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(tls)
     authority.cert_pem.write_to_path(tmp_path / "ca.crt")
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
@@ -78,6 +79,18 @@ def api(issuer, tmp_path):
 @pytest.mark.parametrize("check", AUTHENTICATOR_CHECKS)
 def test_the_contract_of_authenticators_holds(issuer, check):
     check(AuthenticatorUnderTest(opened(issuer.url), lambda sub, at: issuer.token(sub=sub, exp=at)))
+
+
+@pytest.mark.parametrize("start", [b"", b"# the second CA\n"])
+def test_ca_files_may_be_joined_without_a_newline(issuer, api, tmp_path, start):
+    file = tmp_path / "ca.crt"
+    file.write_bytes(trustme.CA().cert_pem.bytes().strip() + start + file.read_bytes())
+    assert opened(api.url).verify(issuer.token()).name == POD
+
+
+def test_an_endless_file_of_keys_is_refused(issuer):
+    with pytest.raises((OSError, ValueError), match="larger than 16 MiB"):
+        opened(f"jwt+file:///dev/zero?{QUERY}").verify(issuer.token())
 
 
 def test_a_token_gives_its_subject_and_expiry(issuer):
