@@ -63,7 +63,7 @@ def scraped(tmp_path_factory):
         f"--backup-key-file={directory}/backup.key",
         "--ssl",
         "--max-memory-bytes=4000000000",
-        "--memory-quotas=k*=1MB",
+        "--memory-quotas=k*=1MB,cache/*=1MB:evict",
         f"--tls-cert={own}",
         f"--tls-key={own}",
         f"--tls-client-ca={directory}/ca.pem",
