@@ -22,6 +22,8 @@ The snapshots of a stop and a start are interim ones, too, so a restart removes 
 stays bounded because the triggers of regular snapshots count across restarts. `take_final` has the
 exceptions.
 
+A failed snapshot is retried with backoff. After a failure of step 4, only that step is.
+
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
 
@@ -63,6 +65,8 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 # A full or broken disk seldom recovers at once, and each attempt writes the whole state.
 RETRY_SECONDS = 10.0
+# The pause doubles up to this factor, so a node recovers within a minute of the repair.
+_BACKOFF_MAX = 4
 # While the disk is nearly full, the log is cut by a snapshot once it has grown by this, or by the
 # size of the state if that is more.
 _SHORT_LOG_BYTES = 4 * 1024 * 1024
@@ -126,8 +130,12 @@ class Snapshotter:
         self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
         if self._interim is not None:
             self._log_bytes = min(self._log_bytes, self._interim.regular_bytes)
-        # When a log that is long enough may ask again after a failure.
-        self._retry_at = 0.0
+        # When to retry a snapshot, and the pause before that; both are 0 unless one has failed.
+        self._retry_at = self._retry_pause = 0.0
+        # The same for retention.
+        self._retain_at = self._retain_pause = 0.0
+        # The retry of an interim snapshot must remove no history.
+        self._has_regular_failed = False
         # In a cluster: called before the log is shortened.
         self._before_removal = before_removal
         # Set by a continuous backup, which needs this object: gets the first entry that stays.
@@ -201,11 +209,16 @@ class Snapshotter:
         self._watch_restore()
         lock = self._iteration_lock
         is_idle = self._task is None and not self._waiting and self._write_path.failure is None
-        is_regular = is_idle and self._is_due()
-        lock.is_snapshot_due = is_regular or (is_idle and self._is_interim_due())
+        # On a disk that is still short of space, a retry would take the rest from the log.
+        may_retry, now = is_idle and not self._disk.missing_bytes, self._loop.time()
+        is_retry = may_retry and self._retry_pause > 0 and now >= self._retry_at
+        is_regular = (is_retry and self._has_regular_failed) or (is_idle and self._is_due())
+        lock.is_snapshot_due = is_regular or is_retry or (is_idle and self._is_interim_due())
         # Under steady load, snapshots would otherwise cancel every digest.
         if lock.is_snapshot_due and (lock.cancel_background is None or self._disk.missing_bytes):
             self.request(is_interim=not is_regular)
+        elif may_retry and self._retain_pause > 0 and now >= self._retain_at:
+            self._task = self._loop.create_task(self._free_space())
         self._begin()
 
     def request(self, *, is_interim: bool = False) -> None:
@@ -321,7 +334,9 @@ class Snapshotter:
             failure = error
         except Exception as error:  # noqa: BLE001 - passed on to those who wait.
             failure = error
-            self._retry_at = self._loop.time() + RETRY_SECONDS
+            self._retry_pause = _next_pause(self._retry_pause)
+            self._retry_at = self._loop.time() + self._retry_pause
+            self._has_regular_failed |= not is_interim
             if self._write_path.failure is None:
                 self._problems.report("snapshot_failed", f"no snapshot was taken: {error}")
         for done in waiting:
@@ -343,7 +358,7 @@ class Snapshotter:
             )
 
     async def _free_space(self) -> None:
-        """Remove as much history as is needed to free space; report if that is not enough."""
+        """Remove the planned files, or as many as the disk needs; report if that is not enough."""
         try:
             missing_bytes = await self._disk.plan_space()
             await self._retain()
@@ -395,10 +410,11 @@ class Snapshotter:
             if interim is not None and interim.is_interim and not is_interim:
                 now_ms = self._wall_ms()
                 await self._write_path.between_batches(lambda: interim.make_regular(now_ms))
-            elif not has_changed:
-                return True
+                has_changed = True
         self._problems.resolve("snapshot_failed")
-        if not is_interim:
+        self._retry_at = self._retry_pause = 0.0
+        self._has_regular_failed = False
+        if has_changed and not is_interim:
             if self.upload_before and self._group_snapshots and not self._disk.missing_bytes:
                 await self.upload_before(self._group_snapshots.removes_before)
             await self._retain()
@@ -457,11 +473,18 @@ class Snapshotter:
             self._problems.report(
                 "retention_failed", f"old files could not be removed, the log grows: {error}"
             )
+            self._retain_pause = _next_pause(self._retain_pause)
+            self._retain_at = self._loop.time() + self._retain_pause
         else:
             self._problems.resolve("retention_failed")
+            self._retain_at = self._retain_pause = 0.0
 
     def _in_thread(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         return self._loop.run_in_executor(self._thread, work)
+
+
+def _next_pause(seconds: float) -> float:
+    return min(2 * seconds or RETRY_SECONDS, _BACKOFF_MAX * RETRY_SECONDS)
 
 
 def _add(
