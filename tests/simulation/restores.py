@@ -29,6 +29,14 @@ async def check_stopped_site(site):
         checkpoint = site.draw.choice(earlier)
         if target := restore_to_time(site, checkpoint):
             await directory_has(site, target, checkpoint, "backup restore --to-time")
+        if all(any(node.directory.glob("wal/1-*.wal")) for node in site.nodes.values()):
+            backup_has_no_gap(earlier[0])
+
+
+def backup_has_no_gap(checkpoint):
+    """The logs have kept all entries since the checkpoint, so an undo can go back to it."""
+    result = try_tool("backup", "export", *BACKUP_FLAGS, "--deleted-since", checkpoint.log_time)
+    require(result.exit_code == 0, "a restart leaves no gap in the backup", result.stderr)
 
 
 async def restore_keeps_writes_beside_a_copy(site, checkpoint):
@@ -82,6 +90,24 @@ def pitr_window(site, directory, key_flags):
     report = tool("pitr", "inspect", "--data-dir", directory, *key_flags, *archive_flags(site))
     fields = dict(re.findall(r"(\w+)=(\S+)", report))
     return int(fields["earliest_sequence"]), int(fields["latest_sequence"])
+
+
+def earliest_entries(site):
+    """Return the first entry that `pitr restore` can reach on each running node."""
+    found = {}
+    for node in site.running:
+        copy = site.new_path("copy")
+        tool("storage", "copy", "--data-dir", node.directory, *node.key_flags, "--target-dir", copy)
+        found[node], _ = pitr_window(site, copy, node.key_flags)
+    return found
+
+
+def restarts_keep_history(site):
+    """Return whether the settings let neither time nor a stop ask for a regular snapshot."""
+    flags = {name: str(value) for name, value in site.flags.items()}
+    drops_history = flags.get("snapshot-retain") == "1" or "wal-archive-retain-seconds" in flags
+    is_enforced = drops_history and flags.get("wal-retain-segments") == "0"
+    return not is_enforced and "snapshot-interval-seconds" not in flags
 
 
 def pitr_restore(site, directory, key_flags, *point):

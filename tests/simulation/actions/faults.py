@@ -1,10 +1,12 @@
 """Processes and machines that fail, and time that passes."""
 
 import asyncio
+from math import inf
 
-from simulation import invariants
+from simulation import invariants, restores
 from simulation.actions.partitions import can_serve_without, cut_off
 from simulation.actions.registry import action, skip_unless
+from simulation.rules import eventually, require
 from simulation.world.loop import loop
 from simulation.world.network import Fault
 from simulation.world.syslog import receiver
@@ -45,6 +47,33 @@ async def crash_during_next_command(site, node):
 async def crash_all(site, _node):
     site.kill(*site.running)
     await site.start(*site.nodes.values())
+
+
+@action(weight=1.5, needs_writes=True)
+async def restart_all_repeatedly(site, _node):
+    """Stops and a kill neither shorten the recovery window nor leave a gap in the backup."""
+    nodes = site.running
+    skip_unless(nodes == site.ready and restores.restarts_keep_history(site))
+    async with site.workload.paused():
+        await invariants.check(site)
+        # After this, the size of the log makes no snapshot due.
+        for node in nodes:
+            await eventually(site.tell, node, "save")
+        await invariants.check(site)
+        before = restores.earliest_entries(site)
+        for is_clean in site.draw.sample((True, True, False), 3):
+            await site.tell_leader(f"set probe {next(site.numbers)}")
+            if is_clean:
+                await site.stop(*nodes)
+            else:
+                site.kill(*nodes)
+            await site.start(*nodes)
+        await site.tell_leader(f"set probe {next(site.numbers)}")
+        await asyncio.sleep(int(site.flags["backup-interval-seconds"]))
+        after = restores.earliest_entries(site)
+        require(after == before, "a restart keeps the recovery window", after, "not", before)
+        if recent := restores.checkpoints_in_backup(site, inf):
+            restores.backup_has_no_gap(recent[-1])
 
 
 @action(needs_running_node=True)
