@@ -47,4 +47,4 @@ def show() -> None:
             emit(f"{name} = {text}  # {origin}")
     # Last, so that a terminal still shows them.
     for warning in warnings:
-        click.echo(f"# warning: {warning}", err=True)
+        emit(f"# warning: {warning}")
