@@ -15,6 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import trustme
 
+from support.cycles import cyclic_garbage
 from vaylix_server.interfaces import PermanentStoreError
 from vaylix_server.testing import BACKUP_STORE_CHECKS, free_ports
 
@@ -124,6 +125,18 @@ def test_an_upload_is_aborted_when_a_part_is_refused(open_store, url, proxy):
     assert (count(proxy, "partNumber=2"), count(proxy, "DELETE", "uploadId")) == (5, 1)
     assert next(source, None), "the whole source was read"
     assert list(store.list("")) == []
+
+
+@pytest.mark.parametrize(("size", "status"), [(1, 403), (12, 403), (12, 400), (16, None)])
+def test_a_failed_upload_frees_its_parts(open_store, url, proxy, monkeypatch, size, status):
+    """Status 400 causes a second attempt. The largest file fails in the calling thread."""
+    monkeypatch.setattr("vaylix_s3._store.PARTS_MAX", 3)
+    proxy.fault = lambda request: status and request.startswith("PUT") and (status, b"")
+    store = open_store(url)
+    with cyclic_garbage() as garbage, suppress(OSError):
+        store.put("file", mebibytes(size))
+    assert list(store.list("")) == []
+    assert not garbage
 
 
 def test_a_file_may_have_as_many_parts_as_s3_allows(open_store, url, monkeypatch):

@@ -131,22 +131,16 @@ class BucketStore:
 
         thread = threading.Thread(target=upload, name="vaylix-s3-upload", daemon=True)
         thread.start()
-        is_complete, size = False, 0
         try:
-            for chunk in chunks:
-                size += len(chunk)
-                if failures:
-                    break
-                if size > PART_BYTES * PARTS_MAX:
-                    raise OSError(f"S3: {name} needs more than {PARTS_MAX} parts; use a directory")
-                queue.put(chunk)
-            else:
-                is_complete = True
+            try:
+                _send(queue, name, chunks, failures)
+            finally:
+                thread.join()
+            if failures:
+                raise failures[0]
         finally:
-            queue.put(is_complete)
-            thread.join()
-        if failures:
-            raise failures[0]
+            # A traceback refers to this list, and that cycle would keep the parts in memory.
+            failures.clear()
 
     def get(self, name: str) -> Iterator[bytes]:
         """Yield the content of a file."""
@@ -207,6 +201,24 @@ def _client(bucket: str, prefix: str, config: S3Config) -> S3Store:
             roots = roots.replace(b"END CERTIFICATE-----", b"END CERTIFICATE-----\n")
             return build(cast("ClientConfig", {**options, "root_certificate": roots}))
     return build(None)
+
+
+def _send(
+    queue: Queue[bytes | bool], name: str, chunks: Iterator[bytes], failures: list[BaseException]
+) -> None:
+    """Queue the chunks until the upload fails, and then whether those were all."""
+    is_complete, size = False, 0
+    try:
+        for chunk in chunks:
+            size += len(chunk)
+            if failures:
+                return
+            if size > PART_BYTES * PARTS_MAX:
+                raise OSError(f"S3: {name} needs more than {PARTS_MAX} parts; use a directory")
+            queue.put(chunk)
+        is_complete = True
+    finally:
+        queue.put(is_complete)
 
 
 def _receive(queue: Queue[bytes | bool]) -> Iterator[bytes]:

@@ -339,13 +339,9 @@ class Snapshotter:
             self._has_regular_failed |= not is_interim
             if self._write_path.failure is None:
                 self._problems.report("snapshot_failed", f"no snapshot was taken: {error}")
-        for done in waiting:
-            if done.done():
-                continue
-            if failure is None:
-                done.set_result(None)
-            else:
-                done.set_exception(failure)
+        _answer(waiting, failure)
+        # The traceback of a failure refers to this frame; the cycle would keep the snapshot's data.
+        del waiting, failure
         self._task = None
         self._begin()
 
@@ -496,3 +492,13 @@ def _add(
         writer.add(plain, count)
 
     return add
+
+
+def _answer(waiting: list[asyncio.Future[None]], failure: Exception | None) -> None:
+    for done in waiting:
+        if done.done():
+            continue
+        if failure is None:
+            done.set_result(None)
+        else:
+            done.set_exception(failure)
