@@ -1,11 +1,14 @@
-"""Keep a server busy for some minutes, and check its contents, memory and latency.
+"""Keep a server busy for some minutes, then a cluster, and check contents, memory and latency.
 
-    python scripts/soak.py --minutes N
+    python scripts/soak.py --minutes N [--only server|cluster]
 
-`vaylix-bench` puts mixed load on it and connects anew every few seconds, snapshots are taken and
-keys expire. Meanwhile one client keeps a copy of what it writes. At the end the contents are exact,
-also after a restart; memory and descriptors have not grown; and no request has waited for more than
-100 ms, unless for the disk or because other processes had the processor.
+`vaylix-bench` puts mixed load on the server and connects anew every few seconds, snapshots are
+taken and keys expire. Meanwhile one client keeps a copy of what it writes. At the end the contents
+are exact, also after a restart; memory and descriptors have not grown; and no request has waited
+for more than 100 ms, unless for the disk or because other processes had the processor.
+
+The cluster of `soak_cluster.py` then runs for the same time. At its end a counter is exact, the
+backup verifies, and memory and descriptors of each node have not grown.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ import urllib.request
 from contextlib import suppress
 from pathlib import Path
 
+from soak_cluster import ProductionCluster
+
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, SocketClient
 
@@ -33,6 +38,8 @@ WAIT_SECONDS_MAX = 0.1
 QUICK_SYNCS_MIN = 128
 # Memory of an allocator goes up and down by so much.
 MEMORY_SHARE_MAX, MEMORY_BYTES_MAX = 0.1, 16 * 1024 * 1024
+# A node opens some on demand: for its script worker, and for segments that it reads.
+DESCRIPTOR_NOISE_MAX = 8
 LOAD = ("--workload=mixed", "--connections=8", "--rate=1000", "--duration-seconds=5")
 FLAGS = ("--snapshot-interval-seconds=5", "--wal-retain-segments=2", "--http-bind=127.0.0.1:0")
 
@@ -203,7 +210,23 @@ def differences(client: SocketClient, contents: dict[bytes, bytes]) -> list[str]
     return wrong
 
 
-def soak(directory: Path, seconds: float) -> list[str]:
+def quarters(samples: list[int]) -> list[float]:
+    """Return the median of each quarter of a run."""
+    starts = [len(samples) * number // 4 for number in range(5)]
+    spans = itertools.pairwise(starts)
+    return [statistics.median(samples[start : max(end, start + 1)]) for start, end in spans]
+
+
+def memory_growth(name: str, samples: list[int]) -> list[str]:
+    """Print the memory in each quarter; return a problem if it has grown since the second."""
+    _, before, _, after = medians = quarters(samples)
+    print(f"memory of {name}:", ", ".join(f"{each / 2**20:.1f}" for each in medians), "MiB")
+    if after - before > max(MEMORY_SHARE_MAX * before, MEMORY_BYTES_MAX):
+        return [f"the memory of {name} has grown from {before:.0f} to {after:.0f} bytes"]
+    return []
+
+
+def soak_server(directory: Path, seconds: float) -> list[str]:
     """Run the load; return what is wrong."""
     bench = Path(sys.executable).with_name("vaylix-bench")
     with ServerProcess(directory, *FLAGS) as server:
@@ -231,14 +254,8 @@ def soak(directory: Path, seconds: float) -> list[str]:
         grown = watch.descriptors_beyond(descriptors)
         if grown > 0:
             problems.append(f"{grown} descriptors more are open than at the beginning")
-        quarter = len(memory) // 4
-        before = statistics.median(memory[quarter : 2 * quarter])
-        after = statistics.median(memory[-quarter:])
-        if after - before > max(MEMORY_SHARE_MAX * before, MEMORY_BYTES_MAX):
-            problems.append(f"memory has grown from {before:.0f} to {after:.0f} bytes")
-        print(
-            f"{keeper.requests} checked requests, {after / 1e6:.0f} MB, {descriptors} descriptors"
-        )
+        problems += memory_growth("the server", memory)
+        print(f"{keeper.requests} checked requests, {descriptors} descriptors")
         keeper.close()
         with server.admin() as client:
             problems += differences(client, keeper.contents)
@@ -249,13 +266,39 @@ def soak(directory: Path, seconds: float) -> list[str]:
     return problems
 
 
+def soak_cluster(directory: Path, seconds: float) -> list[str]:
+    """Run the load of the production setup; return what is wrong."""
+    cluster = ProductionCluster(directory)
+    with cluster.running() as nodes:
+        watches = {name: Watch(node) for name, node in nodes.items()}
+        memory = {name: list[int]() for name in nodes}
+        descriptors = {name: list[int]() for name in nodes}
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
+            cluster.work()
+            for name, watch in watches.items():
+                memory[name].append(watch.memory())
+                descriptors[name].append(watch.descriptors())
+        problems = cluster.check_counter()
+    for name in watches:
+        problems += memory_growth(name, memory[name])
+        _, before, _, after = quarters(descriptors[name])
+        if after - before > DESCRIPTOR_NOISE_MAX:
+            problems.append(f"the descriptors of {name} have grown from {before} to {after}")
+    print(f"{cluster.rounds} rounds on all ports")
+    return problems + cluster.verify_backup()
+
+
 def main() -> None:
     """Print what is wrong, and end with 1 if anything is."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--minutes", type=float, default=1.0)
-    minutes = parser.parse_args().minutes
-    with tempfile.TemporaryDirectory() as directory:
-        problems = soak(Path(directory) / "data", 60 * minutes)
+    setups = {"server": soak_server, "cluster": soak_cluster}
+    parser.add_argument("--only", choices=setups)
+    arguments, problems = parser.parse_args(), []
+    for name in [arguments.only] if arguments.only else setups:
+        with tempfile.TemporaryDirectory() as directory:
+            problems += setups[name](Path(directory) / name, 60 * arguments.minutes)
     for problem in problems[:20]:
         print(problem)
     sys.exit(f"{len(problems)} problems" if problems else 0)
