@@ -26,8 +26,7 @@ from _load import (
     workplace,
 )
 
-import vaylix_protocol as vtp
-from vaylix_server.testing import ClusterProcesses, ServerProcess
+from vaylix_server.testing import ClusterProcesses
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -93,17 +92,11 @@ def compare_hit_rates(directory: Path) -> None:
     quota = f"--memory-quotas=bench:*={key_count * (len(keys[0]) + len(VALUE) + 128)}:evict"
     with ClusterProcesses(directory, "--disable-auth", quota, "--listen=resp=127.0.0.1:0") as three:
         leader_name = three.wait_for_leader()
-        clients = {name: connect(redis_port(node)) for name, node in three.nodes.items()}
+        clients = {name: connect(node.address_of("resp")[1]) for name, node in three.nodes.items()}
         leader = clients.pop(leader_name)
         print_hit_rate("the leader", keys, [leader])
         print_hit_rate("all three nodes", keys, [leader, *clients.values()])
         print_hit_rate("the followers", keys, [*clients.values()])
-
-
-def redis_port(node: ServerProcess) -> str:
-    with node.client() as client:
-        listeners = dict(client.ask(vtp.Info()).pairs)[b"transport.listen"]
-    return listeners.decode().rpartition(":")[2]
 
 
 def set_new_keys(binary: Path, target: Target, seconds: float) -> Figures:

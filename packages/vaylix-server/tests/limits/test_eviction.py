@@ -14,6 +14,8 @@ from vaylix_protocol.refusals import is_memory_quota
 from vaylix_server.app import composition, eviction
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
+from vaylix_server.state.evictions import encode_evictions, eviction_of
+from vaylix_server.state.keyspace_payload import encode_items
 from vaylix_server.testing import serve_in_memory
 
 SIZE = 10_000
@@ -124,6 +126,27 @@ async def test_a_value_above_the_whole_cache_is_refused_and_evicts_nothing(tmp_p
         await client.ask_all("MULTI", ["SET", "c/k", large], "EXEC")
         assert await client.ask_all("EXISTS c/k half", "DEL c/old") == [0, 1]
         assert await client.ask(["SET", "c/k", fitting]) == "OK"
+
+
+@pytest.mark.parametrize(
+    "writes", [("APPEND c/k", "APPEND c/k"), ("HSET c/k a", "HSET c/k b")], ids=["append", "hash"]
+)
+async def test_a_value_that_outgrows_its_cache_in_steps_is_evicted(tmp_path, writes):
+    async with serve_resp(tmp_path, memory_quotas=QUOTAS) as server:
+        client = await server.login()
+        for write in writes:
+            assert await client.ask([*write.split(), PAGE * 6]) > 0
+
+        async def is_evicted():
+            return await client.ask("DBSIZE") == 0
+
+        await until(is_evicted)
+
+
+def test_the_template_encodes_keys_and_revisions_of_every_width():
+    revisions = {b"key": 1, b"k" * 255: 128, b"k" * 256: 2**16, b"k" * 2**16: 2**63}
+    commands = [eviction_of(key, revision) for key, revision in revisions.items()]
+    assert encode_evictions(revisions) == encode_items(commands)
 
 
 async def test_a_writer_that_outruns_eviction_is_refused(tmp_path, monkeypatch, held_runs):

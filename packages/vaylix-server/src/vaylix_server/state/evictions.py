@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_server.state.keyspace_payload import decode_payload
 from vaylix_storage import BatchKind
 from vaylix_storage.commands import Atomic, Bounded, Command, RevisionGuard, Set, SetOptions
@@ -23,12 +25,27 @@ _MARK: Final = "␛evicted".encode()
 # A failed guard returns the value, which nobody reads. This bound spares the copy of a large one.
 _REPLY_BYTES_MAX: Final = 16_384
 _NO_LIFETIME: Final = SetOptions(ttl_ms=0)
+_ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
 def eviction_of(key: bytes, revision: int) -> Command:
     """Return the command that evicts a key if it still has this revision."""
     delete = Set(key, _MARK, _NO_LIFETIME)
     return Bounded(Atomic((RevisionGuard(key, revision),), (delete,)), _REPLY_BYTES_MAX)
+
+
+def encode_evictions(revisions: dict[bytes, int]) -> bytes:
+    """Return the encoded evictions of keys with these revisions, one behind the other.
+
+    One encoded command is the template for all, since building each costs several times as much.
+    """
+    key, revision = _ENCODE(b"key"), _ENCODE(1)
+    start, rest = _ENCODE(eviction_of(b"key", 1)).split(key + revision)
+    middle, end = rest.split(key)
+    parts = [start, key, revision, middle, key, end] * len(revisions)
+    parts[1::6] = parts[4::6] = list(map(_ENCODE, revisions))
+    parts[2::6] = map(_ENCODE, revisions.values())
+    return b"".join(parts)
 
 
 def is_eviction(command: Command) -> bool:
