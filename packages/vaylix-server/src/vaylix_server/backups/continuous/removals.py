@@ -35,14 +35,15 @@ class Removals:
     def __iter__(self) -> Iterator[bytes]:
         if not self._table.entry_count:
             return
-        keys: list[bytes] = []
         shard = -1
         while (shard := self._table.next_filled(shard + 1)) < SHARD_COUNT:
-            keys += self._table.keys_in(shard)
-            if len(keys) >= _SORTED_KEYS:
-                yield from sorted(keys)
-                keys = []
-        yield from sorted(keys)
+            yield from self._table.keys_in(shard)
+
+    def by_time(self) -> Iterable[bytes]:
+        """Return the keys in the order of their removals, unless they are too many to sort."""
+        if self._table.entry_count > _SORTED_KEYS:
+            return self
+        return sorted(self, key=lambda key: (self[key][0], key))
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._table
