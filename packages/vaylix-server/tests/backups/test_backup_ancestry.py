@@ -105,12 +105,14 @@ async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site
         async with site.server("drill", backup_window_seconds=1):
             await pruned(site, drill_chains)
     await serve(site, "drill", b"health check")
-    refused, verified = site.restore(), site.tool("verify")
+    refused = site.restore()
     assert refused.exit_code == 1
     for label in ("restorable from", "nodes:", "last write:", "size:"):
         assert refused.stderr.count(f"\n  {label}") >= 2
-    assert verified.exit_code == 0
-    assert re.search(f"warning: .*{first_chain.parent.name}.*--database", verified.stderr)
+    # The applications may have moved to the copy, so scheduled jobs go on.
+    for done in (site.tool("verify"), site.tool("export"), site.tool("history", "k")):
+        assert done.exit_code == 0
+        assert re.search(f"warning: .*{first_chain.parent.name}.*--database", done.stderr)
     assert await site.restored_value("--database", first_chain.parent.name) == b"order"
 
 

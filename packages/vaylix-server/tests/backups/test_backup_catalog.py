@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import tracemalloc
+from dataclasses import replace
 
+import msgspec
 import pytest
 
 from vaylix_server.backups.continuous.catalog import databases_in
@@ -11,6 +13,7 @@ from vaylix_server.backups.continuous.choice import candidates, likeliest
 from vaylix_server.backups.continuous.files import Origin, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
 from vaylix_server.interfaces import StoredFile
+from vaylix_server.state.ancestry import Ancestry
 
 KEY, CHAIN, MINUTE = BackupKey(bytes(32)), f"000001-{0:016}", 60_000
 
@@ -41,6 +44,8 @@ CASES = {
     "a copy runs with a clock behind": (160, 200, COPY | {"skew": -60}, "px", "p"),
     "a copy was forgotten": (120, 300, COPY | {"wrote": 125}, "px", "px"),
     "a forgotten copy takes writes": (140, 300, COPY | {"wrote": 300}, "px", "x"),
+    "a forgotten copy has a clock ahead": (140, 300, COPY | {"wrote": 300, "skew": 90}, "px", "x"),
+    "the new copy has a clock ahead": (160, 300, COPY | {"wrote": 250, "skew": 90}, "x", "x"),
     "a successor has a clock behind": (210, 400, SUCCESSOR | {"wrote": 400, "skew": -90}, "x", "x"),
     "the applications moved to a copy": (160, 300, COPY | {"wrote": 250}, "x", "x"),
     "all entries were restored": (210, 220, SUCCESSOR | {"index": 150}, "x", "x"),
@@ -97,6 +102,24 @@ def test_a_drill_does_not_supersede_production_by_becoming_another_database() ->
     drill = database("x", 140, 220, wrote=220, **COPY)
     grown = database("y", 230, 400, wrote=400, directory="x")
     assert candidates({each.name: each for each in (P, drill, grown)}) == [P.name, grown.name]
+
+
+def test_a_clock_ahead_does_not_date_a_copied_directory_after_the_end_of_its_source() -> None:
+    drill = database("x", 140, 300, wrote=300, skew=90)
+    ancestry = Ancestry(made_ms=229 * MINUTE, sources={"p": 139})
+    head = msgspec.structs.replace(
+        drill.heads[CHAIN], origin=Origin("x", 140, {}, ancestry=ancestry)
+    )
+    databases = {P.name: P, drill.name: drill.with_heads({CHAIN: head})}
+    assert (candidates(databases), likeliest(databases)) == ([P.name, drill.name], [drill.name])
+
+
+def test_the_file_times_of_a_store_that_was_copied_cause_no_conflict() -> None:
+    source = database("p", 100, 200, wrote=200, stopped=True)
+    successor = database("x", 210, 400, wrote=400, source=source)
+    times = {"modified_ms": 500 * MINUTE, "first_modified_ms": 500 * MINUTE}
+    databases = {each.name: replace(each, **times) for each in (source, successor)}
+    assert candidates(databases) == [successor.name]
 
 
 def test_a_drill_from_the_predecessor_of_production_does_not_supersede_production() -> None:

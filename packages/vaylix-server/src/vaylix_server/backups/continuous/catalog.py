@@ -185,8 +185,9 @@ class Database:
     chains: dict[str, Chain]
     # The name, and a number that changes with each upload.
     version: str
-    # The newest file, by the store's clock.
+    # The newest and the oldest file, by the store's clock.
     modified_ms: int
+    first_modified_ms: int = 0
     # The head of the last readable piece of each chain; see `with_heads`.
     heads: Mapping[str, PieceHead] = field(default_factory=dict)
 
@@ -339,6 +340,7 @@ def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Dat
     folders: defaultdict[str, dict[str, Chain]] = defaultdict(dict)
     uptime_ms: defaultdict[str, int] = defaultdict(int)
     modified_ms: defaultdict[str, int] = defaultdict(int)
+    first_ms: defaultdict[str, int] = defaultdict(int)
     for stored in listing:
         if (file := key.parse(stored.name)) is not None:
             name = file.database
@@ -347,10 +349,17 @@ def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Dat
             folders[name][file.chain].add(file, stored.size_bytes)
             uptime_ms[name] = max(uptime_ms[name], file.uptime_ms)
             modified_ms[name] = max(modified_ms[name], stored.modified_ms)
+            first_ms[name] = min(first_ms.get(name, stored.modified_ms), stored.modified_ms)
         elif (folder := database_of(stored.name)) is not None and not key.opens(folder):
             folders[folder] = {}
     return {
-        name: Database(name, _sorted(folders[name]), f"{name}@{uptime_ms[name]}", modified_ms[name])
+        name: Database(
+            name,
+            _sorted(folders[name]),
+            f"{name}@{uptime_ms[name]}",
+            modified_ms[name],
+            first_ms[name],
+        )
         for name in sorted(folders)
     }
 

@@ -12,7 +12,7 @@ Unless the other is empty, the two must be related: the winner is an ancestor of
 younger and shares an ancestor with it, or both were restored from the same last upload.
 
 A copy *conflicts* with a related database that took writes after the copy's first upload. Nothing
-in the store shows which of the two the applications used, so both stay candidates.
+in the store shows which of the two the applications used, so a restore takes neither.
 
 So the loss of production does not make an empty replacement, a forgotten copy or a staging server
 the default.
@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from functools import reduce
 from itertools import combinations, takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
@@ -30,11 +30,13 @@ from vaylix_server.backups.continuous.files import Origin
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from vaylix_server.backups.continuous.catalog import Chain, Database
 
 
+# Names the databases that a command may take without `--database`.
+Selector: TypeAlias = "Callable[[Mapping[str, Database]], list[str]]"
 # The resolution of the timestamps of S3.
 _STORE_TICK_MS: Final = 1000
 # A look at a copy, or the move of applications to it, takes at most this long.
@@ -58,6 +60,8 @@ class Lifetime:
         self.source = (self.origin.restored_from or "").partition("@")[0]
         self.uploaded_ms = max(head.created_at_ms for head in heads.values())
         self.due_ms = max(head.created_at_ms + head.next_within_ms for head in heads.values())
+        # How far the clock of its nodes is ahead of the store's.
+        self.ahead_ms = self.uploaded_ms - database.modified_ms
         self.is_stopped = self.due_ms == self.uploaded_ms
         # Retention removes the first files, but the uptime goes on.
         self.begun_ms = min(
@@ -99,13 +103,20 @@ class Lifetime:
                 self.source, self.is_empty = source.database.name, False
                 self.ancestry.add(self.source)
                 # Only a source that had ended by then was restored from its last upload.
-                has_ended = source.uploaded_ms <= ancestry.made_ms
+                made_ms = min(ancestry.made_ms, self.first_upload_for(source))
+                has_ended = source.uploaded_ms <= made_ms
                 other_version = f"{self.source}@{ancestry.made_ms}"
                 version = source.database.version if has_ended else other_version
                 self.origin = msgspec.structs.replace(
                     self.origin, restored_from=version, restored_index=index, restored_time=None
                 )
                 return
+
+    def first_upload_for(self, other: Lifetime) -> int:
+        """Return its first upload by the other's clock, if the store shows that to be earlier."""
+        # In a store that was copied, all files have about one time, which says nothing of clocks.
+        stored_ms = max(self.first_upload_ms - self.ahead_ms, self.database.first_modified_ms)
+        return min(self.first_upload_ms, stored_ms + other.ahead_ms + _STORE_TICK_MS)
 
     def is_related(self, other: Lifetime) -> bool:
         """Return whether the data of both come from one database."""
@@ -161,7 +172,7 @@ class Lifetime:
             self.source == other.database.name and self.origin.restored_index == other.last_index
         ):
             return False
-        return max(other.written_ms, other.last_entry_ms) >= self.first_upload_ms
+        return max(other.written_ms, other.last_entry_ms) >= self.first_upload_for(other)
 
     def resumes(self, other: Lifetime) -> bool:
         """Return whether it was restored from the other, which has uploaded nothing since."""
@@ -210,16 +221,23 @@ def candidates(databases: Mapping[str, Database]) -> list[str]:
     return [name for name in databases if name not in ended]
 
 
-def likeliest(databases: Mapping[str, Database]) -> list[str]:
-    """Narrow the candidates by a guess, which only a check may use.
+def survivors(databases: Mapping[str, Database]) -> list[str]:
+    """Return the databases that no other supersedes, even with a conflict.
 
-    A database yields to one that follows it, and a copy to its original while both upload. One that
-    was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
-    Neither does a conflict.
+    An export takes these, since a scheduled one must go on after applications have moved to a copy.
     """
     lives = lifetimes(databases)
     ended = {name for name in lives if any(each.supersedes(lives[name]) for each in lives.values())}
-    names = [name for name in databases if name not in ended]
+    return [name for name in databases if name not in ended]
+
+
+def likeliest(databases: Mapping[str, Database]) -> list[str]:
+    """Narrow the survivors by a guess, which only a check may use.
+
+    A database yields to one that follows it, and a copy to its original while both upload. One that
+    was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
+    """
+    lives, names = lifetimes(databases), survivors(databases)
     ended = {
         name
         for name, life in lives.items()
@@ -244,15 +262,13 @@ def reaching(databases: Mapping[str, Database], time_ms: int, *, other_than: str
     return [name for name in names if own and own.is_related(lives[name])] or names
 
 
-def choose(
-    databases: Mapping[str, Database], name: str | None, *, may_guess: bool = False
-) -> Database:
-    """Return the named database, or the one that supersedes all others; RestorePointError."""
+def choose(databases: Mapping[str, Database], name: str | None, select: Selector) -> Database:
+    """Return the named database, or the only selected one; raises RestorePointError."""
     if name is not None and name not in databases:
         raise RestorePointError(
             f"this URL has no database {name}", remedy=f"name one of {', '.join(databases)}"
         )
-    names = [name] if name else (likeliest if may_guess else candidates)(databases)
+    names = [name] if name else select(databases)
     if len(names) != 1:
         raise RestorePointError(
             f"this URL has the databases {', '.join(names)}, and each may be the one in use",

@@ -19,7 +19,7 @@ from vaylix_protocol.exports import encode_line, value_field
 from vaylix_protocol.grammar import escape_controls
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import candidates, choose
+from vaylix_server.backups.continuous.choice import candidates, choose, likeliest, survivors
 from vaylix_server.backups.continuous.deletions import Deletions
 from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
 from vaylix_server.backups.continuous.fetching import RetryingFiles
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.choice import Selector
     from vaylix_server.backups.continuous.deletions import Deletion
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.key_history import Change
@@ -128,7 +129,7 @@ def verify_command(
     with errors_reported():
         files = _open(backup_url, backup_key_file)
         listed_ms = now_ms()
-        chosen = _choose(files, _databases(files), database, may_guess=True)
+        chosen = _choose(files, _databases(files), database, likeliest)
         restored = rebuild(
             files, chosen, time_ms=None, chain=chain, wall_ms=now_ms, progress=progress()
         )
@@ -187,7 +188,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
         deletions = Deletions(b"", until_ms=time_ms)
-        restored = _rebuild(files, database, chain, time_ms, deletions.apply)
+        restored = _rebuild(files, database, candidates, chain, time_ms, deletions.apply)
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
@@ -237,11 +238,11 @@ def export_command(
         files = _open(backup_url, backup_key_file)
         if since_ms is not None:
             removed = RemovedKeys(os.fsencode(prefix), since_ms)
-            restored = _rebuild(files, database, chain, time_ms, removed.apply, since_ms)
+            restored = _rebuild(files, database, survivors, chain, time_ms, removed.apply, since_ms)
             _export_removed(removed, restored, since_ms, with_holders=with_holders)
             return
         deletions = Deletions(os.fsencode(prefix), until_ms=time_ms)
-        restored = _rebuild(files, database, chain, time_ms, deletions.apply)
+        restored = _rebuild(files, database, survivors, chain, time_ms, deletions.apply)
     _note_damage(restored)
     _warn_if_suspect(restored)
     keyspace, at_ms = restored.machine.keyspace, restored.time_ms
@@ -351,7 +352,7 @@ def history_command(
     """
     with errors_reported():
         files = _open(backup_url, backup_key_file)
-        chosen = _choose(files, _databases(files), database)
+        chosen = _choose(files, _databases(files), database, survivors)
         _note(f"the backup ends at {time_text(end_ms(chosen.only(chain)))}")
         history = KeyHistory(files, os.fsencode(key), progress())
         has_hinted = False
@@ -464,14 +465,10 @@ def _check_key(files: BackupFiles, *databases: str) -> None:
 
 
 def _choose(
-    files: BackupFiles,
-    databases: Mapping[str, Database],
-    name: str | None,
-    *,
-    may_guess: bool = False,
+    files: BackupFiles, databases: Mapping[str, Database], name: str | None, select: Selector
 ) -> Database:
     try:
-        chosen = choose(databases, name, may_guess=may_guess)
+        chosen = choose(databases, name, select)
     except RestorePointError:
         for line in describe(databases, files.key, with_chains=False):
             _say(line)
@@ -492,13 +489,14 @@ def _choose(
 def _rebuild(
     files: BackupFiles,
     name: str | None,
+    select: Selector,
     chain: str | None,
     time_ms: int | None,
     apply: Callable[[StateMachine, Batch], None],
     since_ms: int | None = None,
 ) -> Restored:
     begun_ms, databases = now_ms(), _databases(files)
-    chosen, is_complete = _choose(files, databases, name), True
+    chosen, is_complete = _choose(files, databases, name, select), True
     try:
         if since_ms is not None and time_ms is None:
             chosen, is_complete = await_upload(files, chosen, chain, begun_ms, _note)
