@@ -496,9 +496,10 @@ def _rebuild(
     since_ms: int | None = None,
 ) -> Restored:
     begun_ms, databases = now_ms(), _databases(files)
-    chosen, is_complete = _choose(files, databases, name, select), True
+    chosen, is_complete = _choose(files, databases, name, select), False
+    waits = since_ms is not None and time_ms is None
     try:
-        if since_ms is not None and time_ms is None:
+        if waits:
             chosen, is_complete = await_upload(files, chosen, chain, begun_ms, _note)
         restored = rebuild(
             files,
@@ -514,7 +515,10 @@ def _rebuild(
     except LateBeginningError as error:
         error.remedy = f"replace the export with this one:\n  {_export_line(error.first_ms)}"
         raise
-    if not is_complete:
+    if is_complete:
+        # The chain that was read has all entries, but its node may have uploaded earlier.
+        restored.time_ms = max(restored.time_ms, begun_ms)
+    elif waits:
         _say(
             f"warning: the backup ends at {time_text(restored.time_ms)}, and no further upload has "
             "come, so later deletions are missing; if a node runs, see its HEALTH and its clock, "
