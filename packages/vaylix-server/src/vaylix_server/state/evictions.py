@@ -37,15 +37,12 @@ def eviction_of(key: bytes, revision: int) -> Command:
 def encode_evictions(revisions: dict[bytes, int]) -> bytes:
     """Return the encoded evictions of keys with these revisions, one behind the other.
 
-    One encoded command is the template for all, since building each costs several times as much.
+    One encoded command is the template for all, since building each costs over twice as much.
     """
-    key, revision = _ENCODE(b"key"), _ENCODE(1)
-    start, rest = _ENCODE(eviction_of(b"key", 1)).split(key + revision)
-    middle, end = rest.split(key)
-    parts = [start, key, revision, middle, key, end] * len(revisions)
-    parts[1::6] = parts[4::6] = list(map(_ENCODE, revisions))
-    parts[2::6] = map(_ENCODE, revisions.values())
-    return b"".join(parts)
+    start, rest = _ENCODE(eviction_of(b"key", 1)).split(_ENCODE(b"key") + _ENCODE(1))
+    middle, end = rest.split(_ENCODE(b"key"))
+    pairs = zip(map(_ENCODE, revisions), map(_ENCODE, revisions.values()), strict=True)
+    return b"".join([b"".join((start, key, revision, middle, key, end)) for key, revision in pairs])
 
 
 def is_eviction(command: Command) -> bool:
