@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from vaylix_client import InvalidCallError, blocking, connect
-from vaylix_client.testing import ToyServer, toy_server_thread
+from vaylix_client import InvalidCallError, NotSentError, blocking, connect
+from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import (
     Entries,
     ErrorCode,
@@ -91,3 +91,37 @@ def test_an_older_server_is_not_tried_out():
         with pytest.raises(InvalidCallError):
             client.maintenance_on("a new disk")
         assert client.incr("n") == 1
+
+
+@pytest.mark.parametrize("in_pipeline", [False, True])
+async def test_no_call_overtakes_one_that_waits_for_the_limit(in_pipeline):
+    async def write(value):
+        if in_pipeline:
+            async with client.pipeline() as pipe:
+                pipe.set("k", value)
+        else:
+            await client.set("k", value)
+
+    async with ToyServer() as server, await connect(server.url) as client:
+        server.replies |= {Info: TELLS, Health: Entries(())}
+        sizes = [LIMIT // 2]
+        calls = [asyncio.create_task(write("x" * sizes[0]))]
+        while not calls[0].done():
+            sizes.append(len(sizes))
+            calls.append(asyncio.create_task(write("x" * sizes[-1])))
+            await asyncio.sleep(0)
+        await asyncio.gather(*calls)
+        assert [len(each.value) for each in server.received if type(each) is Set] == sizes
+
+
+async def test_the_wait_behind_such_a_call_counts_towards_the_timeout():
+    async with (
+        ToyServer() as server,
+        await connect(server.url, call_timeout_seconds=0.05) as client,
+    ):
+        server.faults[Info] = Fault.HOLD
+        _, later = await asyncio.gather(
+            client.set("k", "x" * (LIMIT // 2)), client.incr("n"), return_exceptions=True
+        )
+        assert isinstance(later, NotSentError)
+        assert "no reply within 0.05 s" in str(later)
