@@ -10,9 +10,10 @@ from support.nodes import until
 from vaylix_node.internal.system.log_thread import LogThread
 from vaylix_server import hookimpl
 from vaylix_server.builtin.backup_directory import DirectoryStore
-from vaylix_server.interfaces import AuditScheme, DataEngine
+from vaylix_server.interfaces import AuditScheme, DataEngine, StorageBackend
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
+from vaylix_storage.backend import memory_storage
 
 
 class Panic(BaseException):
@@ -26,6 +27,10 @@ class Plugin:
     @hookimpl
     def vaylix_audit_sinks(self):
         return [AuditScheme(name="own", open=lambda _: self.part)]
+
+    @hookimpl
+    def vaylix_storage_backends(self):
+        return [StorageBackend(name="own", open=lambda _: self.part)]
 
     @hookimpl
     def vaylix_data_engines(self):
@@ -98,3 +103,17 @@ async def test_the_backup_reports_a_panic_of_its_store_and_goes_on(tmp_path, mon
         assert b"invalid header" in health[b"reason"]
         monkeypatch.setattr(DirectoryStore, "put", put)
         await until(lambda: "backup_failed: resolved" in server.output.getvalue())
+
+
+async def test_the_end_of_a_retried_retention_is_reported_and_save_fails(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.snapshots.snapshotter.RETRY_SECONDS", 0.01)
+    storage = memory_storage()
+    failures = Mock(side_effect=[OSError, RuntimeError])
+    monkeypatch.setattr(type(storage.snapshots), "archive", failures)
+    async with serve_in_memory(
+        tmp_path, Settings(storage_backend="own"), extra_plugins=[Plugin(storage)]
+    ) as server:
+        client = await server.login()
+        await client.ask_all([vtp.Set(b"k", b"v"), vtp.Save()])
+        await reported(server, client, "task_failed_snapshot")
+        assert "restart the server" in (await client.ask(vtp.Save())).message

@@ -52,7 +52,7 @@ from vaylix_storage.backend import InterimSnapshotPort
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.iteration_lock import IterationLock
@@ -218,7 +218,7 @@ class Snapshotter:
         if lock.is_snapshot_due and (lock.cancel_background is None or self._disk.missing_bytes):
             self.request(is_interim=not is_regular)
         elif may_retry and self._retain_pause > 0 and now >= self._retain_at:
-            self._task = self._loop.create_task(self._free_space())
+            self._start(self._free_space())
         self._begin()
 
     def request(self, *, is_interim: bool = False) -> None:
@@ -294,13 +294,17 @@ class Snapshotter:
         """The size of the log, as if no append had shortened it."""
         return self._storage_log.size_bytes + self._disk.freed_bytes
 
+    def _start(self, work: Coroutine[None, None, None]) -> None:
+        self._task = start_task(work, task_failure_reporter(self._problems, "snapshot"))
+
     def _begin(self) -> None:
+        # A task that ends normally has cleared `_task`.
+        if self._task is not None and self._task.done():
+            self._refuse_waiting("the task that takes snapshots has ended; restart the server")
         if not self._waiting or self._task is not None:
             return
         if not self._machine.keyspace.is_being_restored:
-            self._task = start_task(
-                self._serve_waiting(), task_failure_reporter(self._problems, "snapshot")
-            )
+            self._start(self._serve_waiting())
         elif self._is_stopping:
             self._refuse_waiting(_STOPPING)
 
@@ -349,9 +353,7 @@ class Snapshotter:
         if not self._disk.missing_bytes:
             self._problems.resolve("disk_nearly_full")
         elif self._task is None:
-            self._task = start_task(
-                self._free_space(), task_failure_reporter(self._problems, "snapshot")
-            )
+            self._start(self._free_space())
 
     async def _free_space(self) -> None:
         """Remove the planned files, or as many as the disk needs; report if that is not enough."""
