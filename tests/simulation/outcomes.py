@@ -44,6 +44,9 @@ class RecoverableWrite:
         require(is_found, "a recovery of outcomes denies no applied write", node, entries)
         reach(State.OUTCOME_RECOVERED)
 
+    def close(self):
+        self._client.close()
+
     async def require_closed(self):
         """After a recovery, a request that arrives late on the old connection is not applied."""
         with suppress(RefusedError):

@@ -14,7 +14,7 @@ class State(StrEnum):
     LEADER_AFTER_SNAPSHOT = "node leads after it has installed a snapshot"
     OUTCOME_RECOVERED = "outcome of a write recovered"
     OUTCOME_BEHIND_SNAPSHOT = "outcome asked for at a node that got the write in a snapshot"
-    READ_AT_DEPOSED_LEADER = "read refused by a deposed leader"
+    READ_AT_DEPOSED_LEADER = "read sent to a deposed leader"
     READ_AT_LAGGING_FOLLOWER = "read waits at a lagging follower"
     OUTDATED_CANDIDATE = "candidate asks a voter whose log is longer"
     LOG_TRUNCATED = "uncommitted entries removed from a log"
@@ -26,6 +26,7 @@ class State(StrEnum):
     NO_SPACE = "write to a full volume"
     LEADER_WITH_WRONG_CLOCK = "leader has a wrong clock"
     KEY_EXPIRED = "key read after its expiry"
+    KEY_EVICTED = "key evicted from a cache"
     WRITE_DURING_RESTORE = "write acknowledged during a restore"
     HTTP_LOCK_CONTENDED = "lock of the HTTP port refused to a second session"
 

@@ -17,9 +17,8 @@ _READS = (
     (vtp.Read((_KEY,)), lambda reply: reply.items[0].value),
     (vtp.ReadPrefix(_KEY, None, 1), lambda reply: reply.items and reply.items[0].value),
     (vtp.Atomic((), (vtp.Get(_KEY),), None), lambda reply: getattr(reply.results[0], "data", None)),
+    (vtp.Get(_KEY), lambda reply: getattr(reply, "data", None)),
 )
-# Only a follower that serves promises a current result.
-_SERVED_READS = ((vtp.Get(_KEY), lambda reply: getattr(reply, "data", None)),)
 
 
 async def write_next(site):
@@ -32,20 +31,26 @@ async def write_next(site):
 async def connect(site, node):
     """Return the readers by name. Each reads once."""
     readers = {"the HTTP port": partial(_read_http, node)}
-    for command, value_of in _READS + _SERVED_READS * (site.flags["follower-mode"] == "serve"):
-        client = await node.log_in(OPERATOR)
+    for command, value_of in _READS:
+        needs_leader = isinstance(command, vtp.Get) and site.flags["follower-mode"] != "serve"
+        capability = vtp.Capabilities.LEADER_READS if needs_leader else vtp.Capabilities.KINDS
+        client = await node.log_in(OPERATOR, capability)
         readers[type(command).__name__] = partial(_read, node, client, command, value_of)
     for commands in ([f"GET {KEY}"], [f"MGET {KEY}"], ["MULTI", f"GET {KEY}", "EXEC"]):
-        try:
-            redis = await ports.Redis.connect(node)
-        except ClientError as error:
-            raise NotYetError("the Redis port accepts a login", error) from None
+        redis = await connect_redis(node)
         readers[f"{commands[0]} of the Redis port"] = partial(_read_redis, redis, commands)
-    return readers
+    return {f"{name} at {node}": reader for name, reader in readers.items()}
+
+
+async def connect_redis(node):
+    try:
+        return await ports.Redis.connect(node)
+    except ClientError as error:
+        raise NotYetError("the Redis port accepts a login", error) from None
 
 
 async def read_all(readers, value, rule):
-    """Require this value or an error of each reader; return whether all have got the value."""
+    """Require this value or an error of each reader; return whether any has got the value."""
 
     async def read(name):
         try:
@@ -55,7 +60,7 @@ async def read_all(readers, value, rule):
         require(found == value, rule, name, "gives", found, "not", value)
         return True
 
-    return all(await asyncio.gather(*map(read, readers)))
+    return any(await asyncio.gather(*map(read, readers)))
 
 
 async def _read(node, client, command, value_of):

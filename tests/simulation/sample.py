@@ -1,5 +1,6 @@
 """Keys, users and grants that the operator changes in each way, and then looks for at a node."""
 
+import asyncio
 from contextlib import closing
 
 import vaylix_protocol as vtp
@@ -54,6 +55,8 @@ class Sample:
 
     async def open_sessions(self, node):
         """Log in and read before the change, so that the node has cached passwords and rights."""
+        # A node that does not know the users yet would count failed logins.
+        await node.ask(self._read("old"))
         for user in _USERS:
             client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
             await node.exchange(client, self._read("old"))
@@ -76,9 +79,18 @@ class Sample:
             await self._has_only_the_new_grant(node, client)
         if (client := self._sessions.pop((node, "kept"), None)) and not client.closed.is_set():
             await self._has_only_the_new_grant(node, client)
-        for user in ("demoted", "dropped", "replaced"):
-            if client := self._sessions.pop((node, user), None):
-                await self._refusal(node, client, "new")
+        await self.verify_revocations(node)
+
+    async def verify_revocations(self, node):
+        """The open connections of users that have lost their rights read nothing."""
+        folders = {"kept": "old", "demoted": "new", "dropped": "old", "replaced": "new"}
+        await asyncio.gather(
+            *(
+                self._refusal(node, self._sessions.pop((node, user)), folder)
+                for user, folder in folders.items()
+                if (node, user) in self._sessions
+            )
+        )
 
     async def _has_only_the_new_grant(self, node, client):
         await node.exchange(client, self._read("new"))

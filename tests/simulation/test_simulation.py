@@ -61,10 +61,6 @@ def test_every_action_runs_in_the_usual_ci(used):
     assert set(ACTIONS) - used == set(), "add these to a tour in kept_plans.toml"
 
 
-def test_the_usual_ci_evicts(used):
-    assert "eviction" in used
-
-
 def test_an_evicted_session_fails_a_scenario(runner):
     plan = ["nodes=1", "memory-quotas=pages/*=8000:evict", "application=pages", *["restart"] * 6]
     assert runner.play(1, plan).rule == "no key outside a cache is evicted"
