@@ -12,7 +12,7 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_server.cli.tools import pitr
 from vaylix_server.settings import Settings
-from vaylix_server.snapshots import snapshotter
+from vaylix_server.snapshots import disk_watch, snapshotter
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import DiskSpace, RealVfs
 from vaylix_storage.directory import _interim
@@ -143,6 +143,29 @@ async def test_many_segments_of_restarts_go_unless_they_are_recent(tmp_path, mon
     async with running(tmp_path, wal_retain_segments=1):
         pass
     assert len([*tmp_path.rglob("[0-9]*.wal")]) == 1 + 4
+
+
+@pytest.mark.parametrize("saves", [0, 1])
+async def test_the_window_grows_again_after_a_full_disk(tmp_path, monkeypatch, saves) -> None:
+    async with running(tmp_path) as client:
+        await save(client)
+        await write(client)
+        await write(client)
+    interim = snapshots(tmp_path)[-1]
+
+    async def is_history_removed() -> bool:
+        return not any(tmp_path.glob(f"data/wal/[0-9]*-{interim}.wal"))
+
+    assert not await is_history_removed()
+    monkeypatch.setattr(disk_watch, "INTERVAL_SECONDS", 0.0)
+    async with running(tmp_path) as client:
+        with monkeypatch.context() as full:
+            full.setattr(RealVfs, "disk_space", lambda *_: DiskSpace(10**9, 10**7))
+            await until(is_history_removed)
+        await save(client, saves)
+    await restart(tmp_path, 3)
+    assert earliest(tmp_path / "data") == interim
+    assert len(snapshots(tmp_path)) == 3
 
 
 async def test_a_stop_leaves_no_extra_snapshot_on_a_nearly_full_disk(tmp_path, monkeypatch) -> None:

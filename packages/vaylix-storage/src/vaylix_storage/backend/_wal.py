@@ -132,6 +132,11 @@ class _Snapshots:
     def _commit(self, *, is_interim: bool) -> None:
         assert self._writer is not None, "no snapshot was begun"
         assert self._writer.info is not None, "the snapshot has not been finished"
+        current = self.current
+        if current is not None and self._regular_index < self._engine.log.first_index - 1:
+            # A full disk has removed the log after the last regular snapshot. So an interim
+            # snapshot is the only base for a recovery to the remaining entries, and must stay.
+            self._engine.mark_snapshot(current.index, is_interim=False)
         self._engine.mark_snapshot(self._writer.info.meta.index, is_interim=is_interim)
         self._engine.commit_snapshot(self._writer.info)
         self._on_snapshot()
