@@ -6,7 +6,6 @@ from pathlib import Path
 
 from simulation.node import tool, try_tool
 from simulation.rules import require
-from simulation.site import BACKUP_FLAGS
 from simulation.world.loop import unix_time
 from simulation.world.syslog import receiver
 
@@ -21,28 +20,30 @@ async def check_stopped_site(site):
         tool("storage", "verify", "--data-dir", node.directory, *node.key_flags)
         log_reaches_its_window(site, node)
     await pitr_gives_a_checkpoint(site, site.draw.choice([*site.nodes.values()]))
-    tool("backup", "verify", *BACKUP_FLAGS)
+    tool("backup", "verify", *site.backup_flags)
     target = site.new_path("restored")
-    tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", target)
+    tool("backup", "restore", *site.backup_flags, "--target-dir", target)
     await directory_has(site, target, site.checkpoints[-1], "backup restore")
     if earlier := checkpoints_in_backup(site, unix_time() - UPLOAD_SECONDS):
         checkpoint = site.draw.choice(earlier)
         if target := restore_to_time(site, checkpoint):
             await directory_has(site, target, checkpoint, "backup restore --to-time")
         if all(any(node.directory.glob("wal/1-*.wal")) for node in site.nodes.values()):
-            backup_has_no_gap(earlier[0])
+            backup_has_no_gap(site, earlier[0])
 
 
-def backup_has_no_gap(checkpoint):
+def backup_has_no_gap(site, checkpoint):
     """The logs have kept all entries since the checkpoint, so an undo can go back to it."""
-    result = try_tool("backup", "export", *BACKUP_FLAGS, "--deleted-since", checkpoint.log_time)
+    result = try_tool(
+        "backup", "export", *site.backup_flags, "--deleted-since", checkpoint.log_time
+    )
     require(result.exit_code == 0, "a restart leaves no gap in the backup", result.stderr)
 
 
 async def restore_keeps_writes_beside_a_copy(site, checkpoint):
     """The source has acknowledged and uploaded a checkpoint after the first upload of a copy."""
     target = site.new_path("restored")
-    words = ("backup", "restore", *BACKUP_FLAGS, "--target-dir", target)
+    words = ("backup", "restore", *site.backup_flags, "--target-dir", target)
     result = try_tool(*words)
     if result.exit_code == 0:
         await directory_has(site, target, checkpoint, "a restore beside a copy")
@@ -70,7 +71,7 @@ def checkpoints_in_backup(site, until):
 def restore_to_time(site, checkpoint):
     """Return the restored directory, or None if an outage has put the time out of reach."""
     target = site.new_path("restored")
-    words = ("backup", "restore", *BACKUP_FLAGS, "--target-dir", target)
+    words = ("backup", "restore", *site.backup_flags, "--target-dir", target)
     result = try_tool(*words, "--to-time", checkpoint.log_time)
     if result.exit_code == 0:
         return target

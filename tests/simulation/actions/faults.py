@@ -73,7 +73,7 @@ async def restart_all_repeatedly(site, _node):
         after = restores.earliest_entries(site)
         require(after == before, "a restart keeps the recovery window", after, "not", before)
         if recent := restores.checkpoints_in_backup(site, inf):
-            restores.backup_has_no_gap(recent[-1])
+            restores.backup_has_no_gap(site, recent[-1])
 
 
 @action(needs_running_node=True)
