@@ -62,7 +62,9 @@ def test_every_action_runs_in_the_usual_ci(used):
 
 
 def test_an_evicted_session_fails_a_scenario(runner):
-    plan = ["nodes=1", "memory-quotas=pages/*=8000:evict", "application=pages", *["restart"] * 6]
+    plan = ["nodes=1", "memory-quotas=pages/*=8000:evict", "application=pages"]
+    # A session is written by chance. The scenario ends at the first check after its eviction.
+    plan += ["restart", "check"] * 30
     assert runner.play(1, plan).rule == "no key outside a cache is evicted"
 
 
