@@ -116,7 +116,7 @@ def test_the_files_have_their_names_and_are_private(stopped):
         *("keyring.bin", "manifest.bin", "wal", "maintenance.mode", "audit.log", "backups"),
         "snapshot.bin",
         # Those that 0.9 did not have.
-        *("LOCK", "node.json", "storage.key", "snapshots", "wal.begun"),
+        *("LOCK", "node.json", "storage.key", "snapshots", "wal.begun", "interim.json"),
         *("audit.key", "audit.checkpoints"),
     }
     assert "wal/1-2.wal" in files
