@@ -34,11 +34,23 @@ async def test_a_backend_in_use_is_not_opened(tmp_path):
     plugin = Plugin()
     for expected in ([False], [False, True]):
         async with plugin.serve(tmp_path):
+            (tmp_path / "data" / "journal").touch()
             for audit_log in (None, tmp_path / "other.log"):
                 with pytest.raises(StartupError, match="another server has this data directory"):
                     async with plugin.serve(tmp_path, audit_log_path=audit_log):
                         pass
             assert plugin.calls == expected
+
+
+async def test_servers_with_their_own_audit_logs_share_a_directory_without_data(tmp_path):
+    plugin = Plugin()
+    async with plugin.serve(tmp_path):
+        with pytest.raises(StartupError, match="another server has this data directory"):
+            async with plugin.serve(tmp_path):
+                pass
+        assert len(plugin.calls) == 1
+        async with plugin.serve(tmp_path, audit_log_path=tmp_path / "other.log") as second:
+            assert second.server.is_started
 
 
 async def test_a_backend_may_lock_the_directory_itself(tmp_path):

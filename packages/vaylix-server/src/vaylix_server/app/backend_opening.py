@@ -3,13 +3,17 @@
 The `open` of a plugin may repair or compact its log, which would destroy the writes of a running
 server. So the server holds a lock file. That is neither `LOCK` nor the directory, since the backend
 may lock these itself, as `wal` does.
+
+Servers with separate audit logs may share a directory in which the backend keeps nothing.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import fcntl
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.app.backend_marker import plugin_backends, refuse_plugin_directory
+from vaylix_server.audit.opening import LOG_NAME
 from vaylix_server.errors import StartupError, refusal
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import DirectoryLockedError, ForeignFormatError, MigrationRequiredError
@@ -23,18 +27,24 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import StorageBackend, StorageRequest
     from vaylix_storage.backend import Storage
 
+# How the names of the server's own files begin. Any other file may belong to the backend.
+_OWN_PREFIXES: Final = (
+    *("audit", "backups", "lost+found", "maintenance.mode", "storage-backend"),
+    *(SERVER_LOCK_NAME, "server.sock"),
+)
+
 
 def open_backend(backend: StorageBackend, request: StorageRequest, locks: ExitStack) -> Storage:
     """Open the storage; raises `StartupError`. Close `locks` after the storage."""
     if backend.name == "wal" or not backend.is_durable:
         return _open(backend, request)
     if _has_files(request.directory):
-        locks.callback(_lock(request.directory))
+        locks.callback(_lock(request))
         return _open(backend, request)
     # No server runs here, and a backend may recognize its first start by the untouched directory.
     storage = _open(backend, request)
     try:
-        locks.callback(_lock(request.directory))
+        locks.callback(_lock(request))
     except StartupError:
         storage.abandon()
         raise
@@ -48,12 +58,14 @@ def _has_files(directory: Path) -> bool:
         raise refusal(error) from error
 
 
-def _lock(directory: Path) -> Callable[[], None]:
-    vfs = RealVfs()
+def _lock(request: StorageRequest) -> Callable[[], None]:
+    directory, vfs = request.directory, RealVfs()
     try:
         vfs.make_directory(directory)
         return vfs.hold_lock_file(directory / SERVER_LOCK_NAME)
     except BlockingIOError as error:
+        if _may_share(directory, request.settings.audit_log_path or directory / LOG_NAME):
+            return lambda: None
         in_use = DirectoryLockedError(
             "another server has this data directory open",
             path=directory,
@@ -62,6 +74,19 @@ def _lock(directory: Path) -> Callable[[], None]:
         raise refusal(in_use) from error
     except OSError as error:
         raise refusal(error) from error
+
+
+def _may_share(directory: Path, audit_log: Path) -> bool:
+    """Return whether the directory has no file of a backend, and no server uses this audit log."""
+    try:
+        if not all(path.name.startswith(_OWN_PREFIXES) for path in directory.iterdir()):
+            return False
+        if audit_log.exists():
+            with audit_log.open("rb") as file:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
 
 
 def _open(backend: StorageBackend, request: StorageRequest) -> Storage:
