@@ -62,7 +62,7 @@ def _ignoring_the_time(files, needed, _time_ms, progress, replay=restore._replay
 
 # What is replaced, by what, the first seed to try, and the rule that it breaks.
 BUGS = {
-    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 20, "was removed"),
+    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 4, "was removed"),
     "wall clock": (writer.BackupWriter, "_uptime_ms", _uptime_by_the_wall_clock, 1, "was removed"),
     "no retention": (retention, "_remove_before", lambda *_: None, 1, "too much is kept"),
     "stale member": (source.NodeSource, "position", _never_stale, 0, "differs"),
