@@ -205,6 +205,7 @@ async def test_the_read_index_lag_counts_the_entries_that_wait_to_be_applied(tmp
 
 def test_the_page_lists_exactly_the_reasons_of_health():
     def with_literals(text):
+        text = text.replace("task_failed_{task}", "task_failed_NAME")
         return re.sub(r"\breasons\.([A-Z_]+)", lambda name: f'"{getattr(reasons, name[1])}"', text)
 
     sources = {
