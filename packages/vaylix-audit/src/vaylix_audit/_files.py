@@ -231,4 +231,7 @@ class _RealFile:
         sync_to_disk(self._descriptor)
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        # Another file gets this number, so no later call may use it.
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)

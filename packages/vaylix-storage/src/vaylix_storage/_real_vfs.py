@@ -278,7 +278,10 @@ class _RealFile:
         return status is not None and os.path.samestat(status, os.fstat(self._descriptor))
 
     def close(self) -> None:
-        os.close(self._descriptor)
+        # Another file gets this number, so no later call may use it.
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
 
 
 def _stat(path: Path) -> os.stat_result | None:
