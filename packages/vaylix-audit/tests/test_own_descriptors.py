@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from vaylix_audit import AuditEvent, AuditLog, RealFileSystem
+from vaylix_audit import AuditEvent, AuditLog, HmacSigner, RealFileSystem
 from vaylix_audit.errors import AuditLogFailedError
 
 
@@ -18,7 +18,7 @@ def test_a_close_after_a_failed_rotation_leaves_other_files_open(tmp_path, monke
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return open_locked(file_system, name)
 
-    log = AuditLog.open(path)
+    log = AuditLog.open(path, signer=HmacSigner(bytes(32)))
     log.append([AuditEvent(event_type="login", timestamp_ms=1)])
     monkeypatch.setattr(RealFileSystem, "open_locked", refuse_new_log)
     with pytest.raises(AuditLogFailedError):
