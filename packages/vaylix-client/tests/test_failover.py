@@ -220,3 +220,15 @@ async def test_other_nodes_are_asked_with_the_latest_login(kind):
 async def test_the_leader_is_found_through_one_follower():
     async with cluster() as (a, b, _):
         assert await find_leader(url(b)) == ("127.0.0.1", a.port)
+
+
+@kinds
+async def test_only_the_first_client_of_a_process_searches_for_the_new_leader(kind):
+    async with cluster() as (a, b, c), AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connected(kind, url(a, b, c))) for _ in "123"]
+        elect(c, (a, b, c), 2)
+        a.replies[Set] = ErrorReply("SRV-037", "Follower Write Rejected", "refused")
+        for client in clients:
+            await call(client.set, "k", "v")
+        assert sum(isinstance(each, Set) for each in c.received) == 3
+        assert sum(isinstance(each, Auth) for each in b.received) == 1

@@ -64,3 +64,37 @@ def test_a_node_accepts_writes_unless_it_says_otherwise():
     assert NodeStatus.of(Entries(((b"status", b"ready"),))).accepts_writes
     for role, expected in (("leader", True), ("standalone", True), ("follower", False)):
         assert NodeStatus.of(Entries(((b"role", role.encode()),))).accepts_writes is expected
+
+
+def find(url, address, role="leader"):
+    """Let another client of the process connect to a node."""
+    other = Route(resolve(url, {}))
+    other.note_leader(address)
+    node = next(node for node in other.candidates() if node.address == address)
+    assert other.accepts(node, NodeStatus(role, 2, None))
+
+
+@pytest.mark.parametrize(
+    ("url", "found", "role", "left", "order"),
+    [
+        pytest.param("a,b,c", "c:9173", "leader", "a:9173", "cba", id="a failover"),
+        pytest.param("a,b,c", "c:9173", "leader", None, "abc", id="a first connection"),
+        pytest.param("a,b,c", "a:9173", "leader", "a:9173", "bca", id="the lost node"),
+        pytest.param("a,b,c", "c:9173", "standalone", "a:9173", "bca", id="standalone servers"),
+        pytest.param("a,b,c", "d:9173", "leader", "a:9173", "bca", id="outside the URL"),
+        pytest.param("a,c", "c:9173", "leader", "a:9173", "bca", id="other hosts"),
+    ],
+)
+def test_the_leader_of_another_client_only_reorders_a_failover(url, found, role, left, order):
+    route = Route(resolve("vaylix://a,b,c?ssl=true", {}))
+    find(f"vaylix://{url}", found, role)
+    nodes = list(route.candidates(left))
+    assert "".join(node.host for node in nodes) == order
+    assert all(node.tls is not None for node in nodes)
+
+
+def test_a_search_that_is_under_way_learns_of_the_leader():
+    search = Route(resolve("vaylix://a,b,c,d", {})).candidates("a:9173")
+    assert next(search).host == "b"
+    find("vaylix://a,b,c,d", "d:9173")
+    assert [node.host for node in search] == ["d", "c", "a"]

@@ -61,6 +61,8 @@ class Findings:
     def __init__(self) -> None:
         # As the latest connection has heard them; older and standalone servers state none.
         self.timeouts: ElectionTimeouts | None = None
+        # The address of the latest connection, if its node had the role `leader`.
+        self.leader_address: str | None = None
         # How long the latest connection took.
         self.dial_seconds = 0.0
         self._nodes: WeakValueDictionary[str, NodeFindings] = WeakValueDictionary()
