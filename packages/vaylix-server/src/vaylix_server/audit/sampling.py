@@ -1,7 +1,9 @@
-"""Bounds the records of refused and failed commands, so that a loop cannot fill the disk.
+"""Bounds the records of refused, failed and slow commands, so that a loop cannot fill the disk.
 
-Records are counted by user, command and error. The first of each kind in a period always passes,
+Errors are counted by user, command and error. The first of each kind in a period always passes,
 so a flood does not hide another user or command.
+
+Slow commands share one bound. In an overload every request is slow, and records add to the load.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ Kind: TypeAlias = tuple[str, str, str]
 RECORDS_PER_KIND_MAX: Final = 60
 RECORDS_MAX: Final = 600
 KINDS_MAX: Final = 1024
+SLOW_RECORDS_MAX: Final = 128
 _OTHERS: Final[Kind] = ("*", "*", "*")
 
 
@@ -36,3 +39,32 @@ class Sampler:
             return True
         self.suppressed[kind] = self.suppressed.get(kind, 0) + 1
         return False
+
+
+class SlowSampler:
+    """The slow commands of one period."""
+
+    def __init__(self) -> None:
+        self._event_count = 0
+        # These two cover only the events without a record.
+        self._command_count = 0
+        self._seconds_max = 0.0
+
+    def admit(self, seconds: float, command_count: int) -> bool:
+        """Count an event, and return whether it gets a record."""
+        self._event_count += 1
+        if self._event_count <= SLOW_RECORDS_MAX:
+            return True
+        self._command_count += command_count
+        self._seconds_max = max(self._seconds_max, seconds)
+        return False
+
+    def summary(self) -> dict[str, str] | None:
+        """Return the details that describe the events without a record, if there are any."""
+        if self._event_count <= SLOW_RECORDS_MAX:
+            return None
+        return {
+            "count": str(self._event_count - SLOW_RECORDS_MAX),
+            "commands": str(self._command_count),
+            "latency_max_ms": str(round(self._seconds_max * 1000)),
+        }
