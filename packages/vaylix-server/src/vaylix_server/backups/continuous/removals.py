@@ -1,18 +1,19 @@
-"""A map from keys to their removals that takes about the memory of these keys in a server.
+"""An ordered map from keys to their removals, in little more memory than the keys take in a server.
 
 As Python objects they would take three times as much. A native table also reuses the blocks that
-the keys have left in the replayed state, but only for entries of the same size. So the time and the
-flag of a removal take the place of the entry's version, which no export prints.
+the keys have left in the replayed state, but only for entries of the same size. So the order, the
+time and the flag of each removal are kept in a journal beside the table. The position in that
+journal takes the place of the entry's version, which no export prints.
 """
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec.structs import replace
 
 from vaylix_storage import Keyspace
-from vaylix_storage.internal import SHARD_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -22,28 +23,26 @@ if TYPE_CHECKING:
 
 # When a key was removed, its entry until then, and whether that belonged to a lock.
 Removal: TypeAlias = "tuple[int, Entry, bool]"
-# An export that a person reads is in order. To sort a large one would take a copy of all keys.
-_SORTED_KEYS: Final = 10_000
+# A record of the journal: whether it is current, the flag, the time, and the size of the key,
+# which follows.
+_HEADER: Final = Struct("<??QI")
 
 
 class Removals:
-    """The last removal of each key. An iteration may pop the key that it has reached."""
+    """The last removal of each key, oldest first. An iteration may pop keys, but add none."""
 
     def __init__(self) -> None:
         self._table = Keyspace().table
+        self._journal = bytearray()
+        self._outdated_bytes = 0
 
     def __iter__(self) -> Iterator[bytes]:
-        if not self._table.entry_count:
-            return
-        shard = -1
-        while (shard := self._table.next_filled(shard + 1)) < SHARD_COUNT:
-            yield from self._table.keys_in(shard)
-
-    def by_time(self) -> Iterable[bytes]:
-        """Return the keys in the order of their removals, unless they are too many to sort."""
-        if self._table.entry_count > _SORTED_KEYS:
-            return self
-        return sorted(self, key=lambda key: (self[key][0], key))
+        journal, offset = self._journal, 0
+        while offset < len(journal):
+            is_current, _, _, size = _HEADER.unpack_from(journal, offset)
+            offset += _HEADER.size + size
+            if is_current:
+                yield bytes(journal[offset - size : offset])
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._table
@@ -51,19 +50,35 @@ class Removals:
     def __getitem__(self, key: bytes) -> Removal:
         if (entry := self._table.find(key, 0)) is None:
             raise KeyError(key)
-        time_ms, is_held = divmod(entry.version - 1, 2)
-        return time_ms, entry, bool(is_held)
+        _, is_held, time_ms, _ = _HEADER.unpack_from(self._journal, entry.version - 1)
+        return time_ms, entry, is_held
 
     def __setitem__(self, key: bytes, removal: Removal) -> None:
-        time_ms, entry, is_held = removal
-        self._table.put(key, replace(entry, version=1 + 2 * time_ms + is_held))
+        if key in self._table:
+            self.pop(key)
+        # A lock can be removed and written again millions of times.
+        if 2 * self._outdated_bytes > len(self._journal):
+            compacted = bytearray()
+            for current in self:
+                self._append(compacted, current, self[current])
+            self._journal, self._outdated_bytes = compacted, 0
+        self._append(self._journal, key, removal)
 
     def pop(self, key: bytes) -> Removal:
         """Remove a key, and return its removal; raises KeyError."""
-        removal = self[key]
+        _, entry, _ = removal = self[key]
         self._table.drop(key)
+        self._journal[entry.version - 1] = False
+        self._outdated_bytes += _HEADER.size + len(key)
+        if not self._table.entry_count:
+            self._journal, self._outdated_bytes = bytearray(), 0
         return removal
 
     def among(self, keys: Iterable[bytes]) -> Iterator[bytes]:
         """Yield those of the keys that it has."""
         return filter(self._table.__contains__, keys)
+
+    def _append(self, journal: bytearray, key: bytes, removal: Removal) -> None:
+        time_ms, entry, is_held = removal
+        self._table.put(key, replace(entry, version=len(journal) + 1))
+        journal += _HEADER.pack(1, is_held, time_ms, len(key)) + key
