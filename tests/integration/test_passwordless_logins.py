@@ -361,6 +361,37 @@ async def test_the_queue_of_a_slow_verifier_is_bounded_and_delays_no_password(is
 
 
 @pytest.mark.medium
+async def test_tokens_that_may_wait_have_a_bounded_pool_of_their_own(issuer, monkeypatch):
+    monkeypatch.setattr(tokens, "QUEUED_MAX", 3)
+    monkeypatch.setattr(tokens, "DEADLINE_SECONDS", 60)
+    slow, verify, is_fetched = issuer.token(), issuer.verify, threading.Event()
+    classified = asyncio.Queue()
+    loop = asyncio.get_running_loop()
+
+    def may_wait(token):
+        loop.call_soon_threadsafe(classified.put_nowait, token)
+        return token == slow
+
+    def verify_after_the_fetch(token):
+        if token == slow:
+            is_fetched.wait()
+        return verify(token)
+
+    issuer.vaylix_may_wait, issuer.verify = may_wait, verify_after_the_fetch
+    async with issuer.serve() as server:
+        started = []
+        for _ in range(tokens.THREADS_MAX + 4):
+            client = await server.connect("vtp2")
+            started.append(asyncio.create_task(client.ask(vtp.Auth("pod", slow))))
+            await classified.get()
+        logins = asyncio.as_completed(started)
+        assert (await next(logins)).code == "SRV-003"
+        await server.login("pod", issuer.token())
+        is_fetched.set()
+        assert [await login for login in logins] == [OK] * (tokens.THREADS_MAX + 3)
+
+
+@pytest.mark.medium
 async def test_a_verifier_that_hangs_times_out_and_delays_no_stop(issuer, monkeypatch):
     monkeypatch.setattr(tokens, "DEADLINE_SECONDS", 0.01)
     issuer.is_open.clear()

@@ -312,26 +312,18 @@ def test_in_an_outage_no_login_waits_for_a_fetch_that_hangs(issuer, api, clock):
         assert fetch.result() is None
 
 
-def test_after_a_slow_failure_logins_wait_only_briefly(issuer, api, clock, monkeypatch):
-    def fail_slowly():
-        clock.now += 1
-
-    def log_in_before_the_reply():
-        clock.now += 0.5
-        logins.append(threads.submit(verifier.verify, token))
-        wait(logins)
-
-    monkeypatch.setattr("vaylix_jwt._keys._AFTER_FAILURE_SECONDS", 60)
-    verifier, logins = opened(api.url), []
+@pytest.mark.parametrize("key_id", ["first", "second"])
+def test_only_a_token_of_an_unknown_key_may_wait_in_an_outage(issuer, api, clock, key_id):
+    verifier, tokens = opened(api.url), [issuer.token(), issuer.token(exp=1), "no token"]
     verifier.vaylix_refresh()
-    api.status, api.before_reply, clock.now = 504, fail_slowly, 300
-    with pytest.raises(OSError, match="504"):
+    issuer.use_key(key_id)
+    tokens.append(issuer.token())
+    assert not any(map(verifier.vaylix_may_wait, tokens))
+    api.status, clock.now = 503, 300
+    with pytest.raises(OSError, match="503"):
         verifier.vaylix_refresh()
-    issuer.use_key("second")
-    token, api.status, api.before_reply = issuer.token(), 200, log_in_before_the_reply
-    with ThreadPoolExecutor() as threads:
-        verifier.vaylix_refresh()
-    assert "504" in str(logins[0].exception())
+    assert [*map(verifier.vaylix_may_wait, tokens)] == [False, False, False, True]
+    assert api.count == 2
 
 
 def test_rotations_of_key_and_bearer_token_are_followed(issuer, api, clock):
