@@ -111,6 +111,12 @@ def restarts_keep_history(site):
     return not is_enforced and "snapshot-interval-seconds" not in flags
 
 
+def age_limit(site):
+    """Return the age in seconds from which the settings let a stop remove history."""
+    names = ("wal-retain-seconds", "snapshot-retain-seconds", "wal-archive-retain-seconds")
+    return min(float(site.flags.get(name, inf)) for name in names)
+
+
 def pitr_restore(site, directory, key_flags, *point):
     """Return the restored directory, which has its own key file."""
     target = site.new_path("restored")

@@ -56,6 +56,7 @@ async def restart_all_repeatedly(site, _node):
     skip_unless(nodes == site.ready and restores.restarts_keep_history(site))
     async with site.workload.paused():
         await invariants.check(site)
+        began = asyncio.get_running_loop().time()
         # After this, the size of the log makes no snapshot due.
         for node in nodes:
             await eventually(site.tell, node, "save")
@@ -71,7 +72,12 @@ async def restart_all_repeatedly(site, _node):
         await site.tell_leader(f"set probe {next(site.numbers)}")
         await asyncio.sleep(int(site.flags["backup-interval-seconds"]))
         after = restores.earliest_entries(site)
-        require(after == before, "a restart keeps the recovery window", after, "not", before)
+        rule, age_limit = "a restart keeps the recovery window", restores.age_limit(site)
+        if age_limit == inf:
+            require(after == before, rule, after, "not", before)
+        elif asyncio.get_running_loop().time() - began < age_limit:
+            # The snapshots of the SAVE are younger than the limit.
+            require(max(after.values()) <= site.checkpoints[-1].index, rule, after)
         if recent := restores.checkpoints_in_backup(site, inf):
             restores.backup_has_no_gap(site, recent[-1])
 

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -60,18 +61,22 @@ def snapshots(path) -> list[int]:
     return sorted(int(file.stem) for file in path.rglob("*.snapshot"))
 
 
-@pytest.mark.parametrize("setup", ["default", "archive", "backup", "no trigger", "interval"])
+@pytest.mark.parametrize(
+    "setup", ["default", "archive", "ages", "backup", "no trigger", "interval"]
+)
 async def test_restarts_keep_the_recovery_window(site, setup) -> None:
     data, archive = site.path / "data", site.path / "archive"
     settings = {
         "default": {},
-        "archive": {"wal_archive_dir": archive, "wal_archive_retain_seconds": 0},
+        "archive": {"wal_archive_dir": archive, "wal_archive_retain_seconds": 3600},
+        "ages": {"wal_retain_seconds": 3600, "snapshot_retain_seconds": 3600},
         "backup": site.settings,
         "no trigger": {"snapshot_wal_bytes": 0},
         "interval": {"snapshot_interval_seconds": 3600},
     }[setup] | {"wal_retain_segments": 2}
     flags = [f"--wal-archive-dir={archive}"] if setup == "archive" else []
-    async with running(site.path, **settings) as client:
+    # The window must not reach back to the first entry, with which any snapshot could go.
+    async with running(site.path, **settings | {"wal_archive_retain_seconds": 0}) as client:
         await save(client, 5)
     before, regular = earliest(data, *flags), snapshots(data)
     await restart(site.path, 5, **settings)
@@ -122,6 +127,48 @@ async def test_stops_move_a_log_without_retention_to_the_archive(tmp_path) -> No
     await restart(tmp_path, 3, wal_archive_dir=archive, wal_retain_segments=0)
     assert len([*archive.rglob("*.wal")]) == 3
     assert earliest(tmp_path / "data", f"--wal-archive-dir={archive}") <= 1
+
+
+@pytest.fixture
+def pass_hours(monkeypatch):
+    """Return a function that advances the wall clock."""
+
+    def advance(hours) -> None:
+        time_ns = time.time_ns
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + hours * 3600 * 10**9)
+
+    return advance
+
+
+async def test_stops_alone_keep_the_log_near_its_age_limit(tmp_path, pass_hours) -> None:
+    for _ in range(12):
+        await restart(tmp_path, 1, wal_retain_seconds=int(2.5 * 3600))
+        # One write in each hour: the whole window can be restored, and little before it.
+        latest = snapshots(tmp_path)[-1]
+        assert latest - 7 < earliest(tmp_path / "data") <= max(1, latest - 3)
+        assert len([*tmp_path.rglob("[0-9]*.wal")]) <= 6
+        pass_hours(1)
+
+
+async def test_a_stop_removes_only_the_snapshots_beyond_the_age_limit(tmp_path, pass_hours) -> None:
+    for _ in range(2):
+        async with running(tmp_path) as client:
+            await save(client)
+        pass_hours(2)
+    _, recent = snapshots(tmp_path)
+    await restart(tmp_path, 3, snapshot_retain_seconds=3 * 3600)
+    assert snapshots(tmp_path) == [recent, recent + 3]
+
+
+async def test_a_stop_prunes_the_archive_by_age(tmp_path, pass_hours) -> None:
+    archive = tmp_path / "archive"
+    settings = {"wal_archive_dir": archive, "wal_archive_retain_seconds": 3600}
+    async with running(tmp_path, **settings) as client:
+        await save(client, 5)
+    _, _, base = snapshots(archive)
+    pass_hours(2)
+    await restart(tmp_path, 1, **settings)
+    assert snapshots(archive) == [base]
 
 
 async def test_the_interval_counts_across_restarts(tmp_path, monkeypatch) -> None:

@@ -45,6 +45,7 @@ from weakref import WeakSet
 from vaylix_node.internal.system.background import start_task
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
+from vaylix_server.snapshots.stop_retention import must_bound_size, shortest_age_limit
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 from vaylix_server.write.write_path import errno_of
@@ -106,7 +107,7 @@ class Snapshotter:
         self._snapshots = storage.snapshots
         snapshots = storage.snapshots
         self._interim = snapshots if isinstance(snapshots, InterimSnapshotPort) else None
-        self._storage_log = storage.log
+        self._storage, self._storage_log = storage, storage.log
         self._machine = machine
         self._write_path = write_path
         self._iteration_lock = iteration_lock
@@ -136,6 +137,8 @@ class Snapshotter:
         self._retain_at = self._retain_pause = 0.0
         # The retry of an interim snapshot must remove no history.
         self._has_regular_failed = False
+        # Set at a stop: plans what is removed after its interim snapshot.
+        self._plan_by_age: Callable[[int], None] | None = None
         # In a cluster: called before the log is shortened.
         self._before_removal = before_removal
         # Set by a continuous backup, which needs this object: gets the first entry that stays.
@@ -161,21 +164,14 @@ class Snapshotter:
     async def take_final(self, *, is_log_needed: bool) -> None:
         """Take the snapshot of a stop. `is_log_needed` says that the backup lacks entries.
 
-        It is a regular one only if the log since the last one exceeds the retention limits by
-        itself, and the settings give a reason to enforce them now.
+        A quiet server may take no other snapshot, so a stop applies the age limits of retention.
         """
-        settings = self._settings
-        kept_bytes = settings.wal_retain_segments * settings.wal_segment_size_bytes
-        if settings.wal_retain_bytes is not None:
-            kept_bytes = min(kept_bytes, settings.wal_retain_bytes)
-        is_regular = self._written_bytes - self._log_bytes > kept_bytes and (
-            # The archive keeps the history.
-            settings.wal_archive_dir is not None
-            # The operator wants no earlier base.
-            or settings.snapshot_retain == 1
-            # Nothing else may bound the log.
-            or settings.snapshot_wal_bytes == 0
-        )
+        is_regular = must_bound_size(self._settings, self._written_bytes - self._log_bytes)
+        age_limit, storage = shortest_age_limit(self._settings), self._storage
+        if age_limit is not None and storage.log_since_regular and not is_log_needed:
+            _, first_ms = await self._write_path.between_batches(storage.log_since_regular)
+            is_regular |= 0 < first_ms <= self._wall_ms() - age_limit * 1000
+            self._plan_by_age = storage.plan_by_age
         await self._enqueue(is_interim=is_log_needed or not is_regular)
 
     @property
@@ -417,6 +413,9 @@ class Snapshotter:
                 await self.upload_before(self._group_snapshots.removes_before)
             await self._retain()
             self._log_bytes = self._written_bytes
+        elif self._is_interim and self._plan_by_age is not None:
+            await self._write_path.between_batches(partial(self._plan_by_age, self._wall_ms()))
+            await self._retain()
         return True
 
     async def _store(self, interim: InterimSnapshotPort | None) -> None:

@@ -364,5 +364,8 @@ class Storage:
     # Returns how much of the log a full disk would remove; called while nothing is appended.
     history_bytes: Callable[[], int] | None = None
     # Returns the number of segments after the newest regular snapshot, and the time of the first
-    # entry after it in ms, or 0; called at a start.
+    # entry after it in ms, or 0; called while nothing is appended.
     log_since_regular: Callable[[], tuple[int, int]] | None = None
+    # Gets the time in ms. Makes the next `archive` and `prune` apply only the age limits of
+    # retention; called while nothing is appended.
+    plan_by_age: Callable[[int], None] | None = None

@@ -52,6 +52,7 @@ def wal_storage(
         history=_History(engine),
         history_bytes=lambda: engine.plan_room(engine.log.size_bytes).segment_bytes,
         log_since_regular=snapshots.log_since_regular,
+        plan_by_age=snapshots.plan_by_age,
     )
 
 
@@ -128,6 +129,11 @@ class _Snapshots:
             self._engine.log.rotate()
             self._engine.mark_snapshot(self.current.index, is_interim=False)
             self._plan_retention(now_ms)
+
+    def plan_by_age(self, now_ms: int) -> None:
+        with self._lock:
+            self._plan = self._engine.plan_by_age(now_ms, needed_from=self._needed_from)
+            self._committed_ms = now_ms
 
     def _commit(self, *, is_interim: bool) -> None:
         assert self._writer is not None, "no snapshot was begun"

@@ -1,0 +1,38 @@
+"""Decides whether the snapshot of a stop is a regular one, after which history is removed.
+
+Usually it is not, since two restarts would then replace both bases of a point-in-time recovery.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from vaylix_server.settings import Settings
+
+
+def must_bound_size(settings: Settings, new_log_bytes: int) -> bool:
+    """Return whether a stop must enforce the size limits on the log since a regular snapshot."""
+    kept_bytes = settings.wal_retain_segments * settings.wal_segment_size_bytes
+    if settings.wal_retain_bytes is not None:
+        kept_bytes = min(kept_bytes, settings.wal_retain_bytes)
+    return new_log_bytes > kept_bytes and (
+        # The archive keeps the history.
+        settings.wal_archive_dir is not None
+        # The operator wants no earlier base.
+        or settings.snapshot_retain == 1
+        # Nothing else may bound the log.
+        or settings.snapshot_wal_bytes == 0
+    )
+
+
+def shortest_age_limit(settings: Settings) -> int | None:
+    """Return the shortest age limit of retention in seconds, or None without one.
+
+    Once the log since the last regular snapshot is that old, it needs a newer base to be removed.
+    That snapshot is older still, so no recovery within the limit needs the base before it.
+    """
+    limits = [settings.wal_retain_seconds, settings.snapshot_retain_seconds]
+    if settings.wal_archive_dir is not None:
+        limits.append(settings.wal_archive_retain_seconds)
+    return min((limit for limit in limits if limit is not None), default=None)
