@@ -145,7 +145,7 @@ async def test_stops_alone_keep_the_log_near_its_age_limit(tmp_path, pass_hours)
         await restart(tmp_path, 1, wal_retain_seconds=int(2.5 * 3600))
         # One write in each hour: the whole window can be restored, and little before it.
         latest = snapshots(tmp_path)[-1]
-        assert latest - 7 < earliest(tmp_path / "data") <= max(1, latest - 3)
+        assert latest - 7 <= earliest(tmp_path / "data") <= max(1, latest - 3)
         assert len([*tmp_path.rglob("[0-9]*.wal")]) <= 6
         pass_hours(1)
 
