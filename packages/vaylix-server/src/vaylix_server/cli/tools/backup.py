@@ -37,6 +37,7 @@ from vaylix_server.cli.tools._common import (
     PathOption,
     emit,
     errors_reported,
+    examples,
     key_provider_option,
     now_ms,
     parse_time,
@@ -89,42 +90,68 @@ def _store_options(command: Callable[..., None]) -> Callable[..., None]:
 _database_option = click.option(
     "--database",
     metavar="NAME",
-    help="Which database; by default the one that has outlived the others.",
+    help="Read this database, as named by `vaylix backup list`. A URL gets a further database "
+    "with each restore, and with each unrelated server. The default is the one that went on "
+    "uploading after the others had ended; if that is in doubt, the command asks for this flag.",
 )
 _time_option = click.option(
     "--to-time", help=f"Take the state at this time, {TIME_FORMS}; the newest when unset."
 )
 _chain_option = click.option(
-    "--chain", metavar="NAME", help="Use only this chain; needed if a copy of a server has run."
+    "--chain",
+    metavar="NAME",
+    help="Read only this upload chain, as named by `vaylix backup list`. Needed when a server and "
+    "a copy of its data directory have both uploaded to this URL.",
 )
 
 
-@click.group()
+@click.group(
+    epilog=examples(
+        "vaylix backup verify --config vaylix.toml",
+        "vaylix backup restore --config vaylix.toml --target-dir new",
+    )
+)
 def backup() -> None:
     """List, verify, restore and export the continuous backup."""
 
 
-@backup.command("list")
+@backup.command(
+    "list",
+    epilog=examples(
+        "vaylix backup list --config vaylix.toml",
+        "vaylix backup list --backup-url backup --backup-key-file backup.key",
+    ),
+)
 @_store_options
 def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
-    """Show the databases, and the times that can be restored, judging by the names of the files."""
+    """Show the databases and their restorable times.
+
+    The times come from the names of the files. `vaylix backup verify` checks their contents.
+    """
     with errors_reported():
         files = _open(backup_url, backup_key_file)
         databases = _databases(files)
     _emit(*describe(databases, files.key, with_chains=True))
 
 
-@backup.command("verify")
+@backup.command(
+    "verify",
+    epilog=examples(
+        "vaylix backup verify --config vaylix.toml",
+        "vaylix backup verify --backup-url backup --backup-key-file backup.key",
+    ),
+)
 @_store_options
 @_database_option
 @_chain_option
 def verify_command(
     backup_url: str | None, backup_key_file: Path | None, database: str | None, chain: str | None
 ) -> None:
-    """Restore the newest state into a temporary directory, and authenticate all other files.
+    """Check that the backup is intact, recent and restorable.
 
-    Fails also if the newest file is ten minutes old. It needs the memory of a server, and space for
-    a snapshot in TMPDIR.
+    Restores the newest state into a temporary directory, and checks all other files for damage.
+    Fails also if the newest file is ten minutes old. Needs as much memory as the server, and space
+    for a snapshot in TMPDIR.
     """
     with errors_reported():
         files = _open(backup_url, backup_key_file)
@@ -149,7 +176,13 @@ def verify_command(
     click.echo(f"the backup restores, and its {count} files are intact", err=True)
 
 
-@backup.command("restore")
+@backup.command(
+    "restore",
+    epilog=examples(
+        "vaylix backup restore --backup-url backup --backup-key-file backup.key --target-dir new",
+        "vaylix backup restore --config vaylix.toml --target-dir new --to-time '1h ago'",
+    ),
+)
 @_store_options
 @click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
 @_time_option
@@ -179,7 +212,8 @@ def restore_command(  # noqa: PLR0913 - one for each flag
 ) -> None:
     """Restore keys, users, roles and grants into a new data directory.
 
-    For a cluster, restore only on the node whose name sorts first.
+    For a cluster, restore only on the node whose name sorts first. Start the other nodes with empty
+    directories, and add them with `cluster join`.
     """
     time_ms = None if to_time is None else parse_time(to_time)
     provider = provider_for(key_provider, key_file, flag="--target-key-file")
@@ -200,20 +234,28 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     _say(f"restored the state of {time_text(restored.time_ms)} into {target_dir}")
 
 
-@backup.command("export")
+@backup.command(
+    "export",
+    epilog=examples(
+        "vaylix backup export --config vaylix.toml --prefix app/ --to-time '1h ago'",
+        "vaylix backup export --config vaylix.toml --prefix app/ --deleted-since '1h ago'",
+    ),
+)
 @_store_options
 @_time_option
 @click.option(
     "--deleted-since",
     metavar="TIME",
     help="Print the keys that commands have removed since this time, and that are still absent at "
-    "--to-time, each as it was just before. Without --to-time, it waits for the next upload.",
+    "--to-time, each with its last value. Without --to-time, the export first waits for the next "
+    "upload.",
 )
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
 @click.option(
     "--with-holders",
     is_flag=True,
-    help="With --to-time or --deleted-since: also held locks, and HTTP sessions.",
+    help="Also print held locks and HTTP sessions. --to-time and --deleted-since leave them out "
+    "otherwise, because their holders may have released them since.",
 )
 @_database_option
 @_chain_option
@@ -230,7 +272,7 @@ def export_command(
 ) -> None:
     """Print keys as JSON lines, for `vaylix-client import -`.
 
-    It prints nothing unless the whole state was read, and needs the memory of a server.
+    Prints nothing if it cannot read the whole state. Needs as much memory as the server.
     """
     time_ms = None if to_time is None else parse_time(to_time)
     since_ms = None if deleted_since is None else parse_time(deleted_since, "--deleted-since")
@@ -331,7 +373,13 @@ def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
     return count
 
 
-@backup.command("history")
+@backup.command(
+    "history",
+    epilog=examples(
+        "vaylix backup history app/mode --config vaylix.toml",
+        "vaylix backup history app/mode --config vaylix.toml --values",
+    ),
+)
 @click.argument("key")
 @_store_options
 @click.option("--values", is_flag=True, help="Show the values, too.")
@@ -348,7 +396,7 @@ def history_command(
 ) -> None:
     """List when KEY was written, deleted or cleared, or has expired.
 
-    It replays the whole backup, and needs the memory of a server.
+    Replays the whole backup, and needs as much memory as the server.
     """
     with errors_reported():
         files = _open(backup_url, backup_key_file)
