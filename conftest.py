@@ -12,7 +12,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 from pytest_timeout import Settings
 
-pytest_plugins = ["support.expected_skips", "support.start_caches", "support.compared_nodes"]
+pytest_plugins = [
+    "support.expected_skips",
+    "support.start_caches",
+    "support.compared_nodes",
+    "support.shared_collection",
+]
 
 # Far more than a test takes, so that load on the machine does not fail it.
 COROUTINE_TIMEOUT_SECONDS = 200
