@@ -1,4 +1,5 @@
-# Builds the sdists and wheels of all packages as artifacts of the run. It publishes nothing.
+# Builds the sdists and wheels of all packages as artifacts of the run. For a tag, it attaches them
+# to a draft release, which a maintainer publishes.
 name: Wheels
 
 on:
@@ -51,3 +52,25 @@ jobs:
           name: dist-${{ matrix.runner }}-${{ matrix.python }}
           path: dist
           if-no-files-found: error
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: wheels
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          path: artifacts
+      - name: Attach the files to a draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          # Each job has built the sdists and the pure wheels; one copy of them stays.
+          mkdir dist
+          for folder in artifacts/*; do cp "$folder"/* dist; done
+          gh release create "$GITHUB_REF_NAME" dist/* --draft --verify-tag \
+            --notes "The upgrade steps and changes are in the CHANGELOG.md of each package."
