@@ -88,8 +88,8 @@ class Network:
         default=None,
         metadata=setting(
             Text(1),
-            "Settings of those protocols, each as NAME=VALUE, comma separated. Each has a "
-            "flag of its own, too.",
+            "Settings of the protocols in --listen, each as NAME=VALUE, comma separated. Each "
+            "also has a flag of its own.",
         )
         | {"repeatable": True},
     )

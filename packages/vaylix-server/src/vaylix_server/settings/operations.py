@@ -51,8 +51,9 @@ class Operations:
         default=None,
         metadata=setting(
             Number(2, 2**32 - 1),
-            "Activate no higher state machine version, so that an earlier release can still use "
-            "the data. An active version is never lowered.",
+            "Highest state machine version (the rules for applying the log) to activate. Set it "
+            "before an upgrade, so that the earlier release can still use the data. An active "
+            "version is never lowered.",
         ),
     )
     disable_plugins: str = field(

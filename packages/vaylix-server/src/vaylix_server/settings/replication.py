@@ -33,7 +33,8 @@ class Replication:
         metadata=setting(
             Text(),
             "Initial members for bootstrapping a cluster: NODE_ID@HOST:PORT, comma separated; the "
-            "same list on every node. Later: where to look for members that have moved.",
+            "same list on every node. After the bootstrap, the list only gives new addresses for "
+            "members that have moved.",
         )
         | {"repeatable": True},
     )
