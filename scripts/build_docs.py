@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[1]
 ASSETS = (".css", ".png", ".svg")
+GRIFFE_EXTENSIONS = ("client_reference.py", "field_comments.py")
 # Code comes first, so that what looks like a link in it is left as it is.
 CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\]\(([^)#\s:]+)(#[^)\s]*)?\)")
 NUMBERED_ITEM = re.compile(r"(?m)^\d\. .*\n(?:\n*   .*\n)+")
@@ -181,7 +182,7 @@ def build(work: Path, site: Path) -> list[str]:
     config["nav"] += [{"Packages": packages}, {"API reference": write_reference(work / "docs")}]
     python = config["plugins"]["mkdocstrings"]["handlers"]["python"]
     python["paths"] = [str(path) for path in sorted(ROOT.glob("packages/*/src"))]
-    python["options"]["extensions"] = [str(ROOT / "scripts" / "client_reference.py")]
+    python["options"]["extensions"] = [str(ROOT / "scripts" / name) for name in GRIFFE_EXTENSIONS]
     # JSON is YAML, too.
     (work / "mkdocs.yml").write_text(json.dumps(config), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--strict"]
@@ -192,6 +193,10 @@ def build(work: Path, site: Path) -> list[str]:
     page = (work / "site/reference/vaylix_client.html").read_text(encoding="utf-8")
     if "staticmethod" in page or re.findall(r'id="vaylix_client.Client.(\w+)"', page)[0] != "get":
         return ["scripts/client_reference.py has not rewritten the methods of the client"]
+    page = (work / "site/reference/vaylix_replication.html").read_text(encoding="utf-8")
+    field = page.partition('id="vaylix_replication.Ready.messages_after_write"')[2]
+    if "durable" not in field.partition('id="vaylix_replication.')[0]:
+        return ["scripts/field_comments.py has not described Ready.messages_after_write"]
     shutil.rmtree(site, ignore_errors=True)
     shutil.move(work / "site", site)
     return []
