@@ -42,3 +42,14 @@ def test_the_example_of_the_readme_runs(capsys: pytest.CaptureFixture[str]) -> N
     assert example is not None
     exec(compile(example[1], "README.md", "exec"), {})
     assert capsys.readouterr().out
+
+
+def test_the_driver_of_the_readme_replicates_reads_and_restarts(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    readme = (HOME / "README.md").read_text(encoding="utf-8")
+    section = readme.partition("## Write a driver")[2]
+    source = "".join(re.findall(r"```python\n(.*?)```", section, re.DOTALL))
+    exec(compile(source, "README.md", "exec"), {})
+    (shown,) = re.findall(r"```text\n(.*?)```", section, re.DOTALL)
+    assert capsys.readouterr().out == shown

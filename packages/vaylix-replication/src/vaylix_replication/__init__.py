@@ -2,6 +2,10 @@
 
 `RaftNode` takes ticks, messages and requests, and returns in a `Ready` what must be written, sent
 and applied. The program around it, the *driver*, does that.
+
+A *state machine version*, `semantics_version` in names, numbers the rules by which the application
+applies entries. A log entry activates a new version, so that all nodes switch at the same index.
+"Dissertation" refers to Diego Ongaro's dissertation on Raft.
 """
 
 from __future__ import annotations

@@ -11,7 +11,11 @@ import msgspec
 
 
 class AckProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """The durable index of each member (absent: 0), and the commit index."""
+    """How far the log is replicated: the input of an `AckMode`.
+
+    `match` has, by node id, the last index that is durable on each member. A member that it lacks
+    counts as 0. `commit` is the commit index.
+    """
 
     own_id: str
     voters: tuple[str, ...]

@@ -36,8 +36,9 @@ class MemberKind(IntEnum):
 class Member(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A node of the group. `address` is for its peers; the core does not interpret it.
 
-    `identity` distinguishes nodes of the same name, such as by the id of a disk; empty where the
-    driver knows it from elsewhere. Raises `InvalidNameError` for an invalid id.
+    `identity` tells a node from an earlier one with the same `node_id`; the id of its disk is a
+    good choice. It may be empty if the driver keeps track of identities itself. Raises
+    `InvalidNameError` for an invalid id.
     """
 
     node_id: Identifier
@@ -59,7 +60,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
     @classmethod
     def of_voters(cls, addresses: dict[str, str]) -> Self:
-        """Return the configuration whose voters are the keys, reached at the values."""
+        """Return a configuration of voters from a mapping of their node ids to their addresses."""
         return cls(tuple(Member(node_id, addresses[node_id]) for node_id in sorted(addresses)))
 
     @property

@@ -76,7 +76,7 @@ class RaftNode:
                 _read_index.drop_overdue_reads(state)
 
     def advance_time(self, time_ms: int) -> None:
-        """Pass the time as with `tick`, without a tick; an earlier time changes nothing."""
+        """Advance the node's `time_ms` without counting a tick. An earlier time is ignored."""
         self._state.time_ms = max(self._state.time_ms, int(time_ms))
 
     def step(self, message: Message) -> None:
@@ -90,17 +90,18 @@ class RaftNode:
     def propose(self, batch: Batch) -> None:
         """Append a batch, made for `next_index` in `term`. Leader only.
 
-        Its time must not be before `time_ms`, and its payload has at most 16 MiB. Raises a
-        `RefusedError` if nothing was appended. `Ready.committed` returns the batch when it is
-        committed; if leadership is lost before that, its outcome is unknown.
+        Its `timestamp_ms` must not be before the node's `time_ms`, and its payload has at most 16
+        MiB. Raises a `RefusedError` if nothing was appended. `Ready.committed` returns the batch
+        when it is committed; if leadership is lost before that, its outcome is unknown.
         """
         _proposing.propose(self._state, batch)
 
     def read_index(self, context: int, *, time_ms: int = 0) -> None:
         """Request a linearizable read. `context` is returned in a `Ready` when it may be answered.
 
-        A follower asks the leader. The answer may get lost, so the caller needs a deadline.
-        A leader may pass `time_ms` as with `tick`, so that the read sees the present.
+        A follower asks the leader. The answer may get lost, so the caller needs a deadline. A
+        leader may pass `time_ms` as with `tick`, so that the read is answered as of the current
+        time rather than that of the last tick.
         """
         self._state.time_ms = max(self._state.time_ms, int(time_ms))
         _read_index.read_index(self._state, context)
@@ -153,10 +154,11 @@ class RaftNode:
         _follower.report_committed(self._state, index, term)
 
     def report_down(self, node_id: str) -> None:
-        """Report that a node has ended, as a refused connection shows; only the leader matters.
+        """Report that a peer's process has ended, as a refused connection shows.
 
-        This node then votes for others, and starts a pre-vote after a short random delay. A wrong
-        report is safe. Raises `SettingsError` unless `Settings.allows_leases` is False.
+        The report has an effect only if that peer is the leader. This node then votes for others
+        without waiting for the election timeout, and starts a pre-vote after a short random delay.
+        A wrong report is safe. Raises `SettingsError` unless `Settings.allows_leases` is False.
         """
         _elections.report_down(self._state, node_id)
 
@@ -168,7 +170,10 @@ class RaftNode:
         self._state.is_applying = False
 
     def resume_applying(self) -> None:
-        """Hand out committed batches again. A leader answers no reads without that."""
+        """Hand out committed batches again, after `pause_applying`.
+
+        A leader answers no reads while applying is paused.
+        """
         self._state.is_applying = True
 
     def store_commit(self) -> None:
@@ -176,7 +181,10 @@ class RaftNode:
         self._state.writes.is_requested = True
 
     def abstain(self, *, abstains: bool) -> None:
-        """Start no election from now on, or do so again. It still votes, and a leader stays."""
+        """Keep this node from starting elections, or with `abstains=False` allow them again.
+
+        A node that abstains still votes. If it is the leader, it remains the leader.
+        """
         self._state.abstains = bool(abstains)
 
     # -- Output -------------------------------------------------------------------------------
@@ -225,7 +233,10 @@ class RaftNode:
         )
 
     def compact(self, index: int) -> None:
-        """Forget the log up to `index`, which a durable snapshot holds; then drop it on disk."""
+        """Forget the log up to `index`, which a durable snapshot must hold.
+
+        After this call the driver may delete those entries from its disk.
+        """
         state = self._state
         assert index <= state.applied
         state.log.compact(index)
@@ -301,9 +312,11 @@ class RaftNode:
 
     @property
     def retention_index(self) -> int:
-        """The first index that a reachable voter still lacks; keep the log from here on.
+        """The index from which the driver should keep the log when it compacts.
 
-        Other members get a snapshot. On a follower: the first index that is not applied.
+        On a leader, it is the first entry that a reachable voter lacks or that is not applied.
+        Learners and unreachable voters do not count: they get a snapshot if they fall behind. On a
+        follower, it is the first entry that is not applied.
         """
         state = self._state
         needed = state.applied

@@ -19,11 +19,13 @@ class Write(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     term: int
+    # Store this in place of the previous hard state.
     hard_state: HardState
     # Replace log and state by this snapshot, which has been received and verified.
     install: SnapshotMeta | None = None
-    # Truncate everything after this index.
+    # Remove all entries after this index from the log.
     truncate_after: int | None = None
+    # Append these to the log.
     batches: tuple[Batch, ...] = ()
 
 
@@ -44,10 +46,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
 
 
 class ReadState(msgspec.Struct, frozen=True):
-    """The read `context` may now be answered from the applied state.
+    """Permission to answer the read that `RaftNode.read_index` was given as `context`.
 
-    `time_ms` decides what has expired; a majority knows it, and no batch after `index` has an
-    earlier one. If the newest applied batch has a later timestamp, that one applies.
+    Answer it from the applied state. If the application's data expires, evaluate the read at
+    `time_ms`, or at the timestamp of the newest applied batch if that is later. A majority knows
+    `time_ms`, and no batch after `index` has an earlier timestamp.
     """
 
     context: int
@@ -56,16 +59,24 @@ class ReadState(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):
-    """New work for the driver. "The driver's duties" in replication.md gives the order."""
+    """New work for the driver.
 
+    Handle the fields in this order: `messages`, `snapshot_chunks`, `write`, `messages_after_write`,
+    `committed`, and the reads.
+    """
+
+    # To be made durable, and then reported to `RaftNode.persisted`.
     write: Write | None
-    # To be sent immediately.
+    # Pairs of recipient and message, to be sent immediately.
     messages: list[Outgoing]
-    # To be sent when this write and every earlier one are durable.
+    # To be sent when `write` and the writes of every earlier `Ready` are durable.
     messages_after_write: list[Outgoing]
     # To be applied, in order; then pass the last index to `RaftNode.applied`.
     committed: tuple[Batch, ...]
+    # Reads that may be answered now.
     reads: list[ReadState]
-    # Reads that will not be answered: leadership was lost, or the leader rejected them.
+    # The contexts of reads that must not be answered: leadership was lost, or the leader rejected
+    # them.
     reads_dropped: list[int]
+    # Parts of a snapshot from the leader, to be stored in order.
     snapshot_chunks: list[SnapshotChunk]

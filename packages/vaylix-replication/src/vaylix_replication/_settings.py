@@ -15,47 +15,50 @@ from vaylix_replication.ports import HardState, SnapshotMeta
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The constants of one node. Times are in ticks, the length of which is the driver's choice.
 
-    `cluster_id` and `node_id`: names of 1 to 255 bytes of UTF-8.
-    `election_ticks_min` to `election_ticks_max`: a follower that hears from no leader for a random
-    time between them starts an election; a leader that hears from no majority for the longer one
-    steps down; a voter that heard from a leader within the shorter one refuses to elect another. A
-    lease needs at least 10, because its margin of 0.2 must exceed one tick and the drift of the
-    clocks.
-    `heartbeat_ticks`: the interval of heartbeats.
-    `append_bytes_max`: target for one append; a single larger batch is still sent whole.
-    `inflight_bytes_max`: how much may be inflight to one follower; a slow link gets less.
-    `uncommitted_bytes_max`: how much may be uncommitted; more is refused (backpressure).
-    `apply_bytes_max`: how much is handed out to be applied at a time.
-    `window_bytes_max`: how much of the durable log is kept in memory for slow followers.
-    `chunk_bytes_max`: the size of one chunk of a snapshot, at most 16 MiB.
-    `inflight_chunks_max`: how many chunks may be inflight to one follower. Its driver should
-    buffer as many while its disk is busy.
-    `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
-    `semantics_version_max`: the newest version of the state machine that this node supports.
-    `semantics_version_hold`: the node reports no higher version as supported, so no leader
-    activates one. It still applies, and then reports, a higher version that is in its log.
-    `identity`: see `Member`. A member of this name with another identity is a predecessor.
-    `allows_leases`: the same on every node of a group. False forbids leases, and in return allows
-    `RaftNode.report_down`, votes without delay in a group that has never had a term, and follower
-    reads without a round of heartbeats in a group of up to three voters.
+    `cluster_id` and `node_id` are names of 1 to 255 bytes of UTF-8.
+
+    A follower starts an election if it hears from no leader for a random time between
+    `election_ticks_min` and `election_ticks_max`.
     """
 
     cluster_id: str
     node_id: str
+    # A voter that has heard from a leader within this time refuses to elect another. A lease needs
+    # at least 10: it ends after 0.8 of this time, and the rest must exceed one tick plus the drift
+    # of the clocks.
     election_ticks_min: int = 10
+    # A leader that hears from no majority for this long steps down.
     election_ticks_max: int = 20
+    # The interval between two heartbeats.
     heartbeat_ticks: int = 1
+    # The target size of one append message. A single larger batch is still sent whole.
     append_bytes_max: int = 1024 * 1024
+    # How much a leader sends to one follower ahead of its acknowledgements. A slow link gets less.
     inflight_bytes_max: int = 8 * 1024 * 1024
+    # How much may be proposed but not committed. Further proposals are refused (backpressure).
     uncommitted_bytes_max: int = 8 * 1024 * 1024
+    # How much one `Ready` hands out to be applied.
     apply_bytes_max: int = 4 * 1024 * 1024
+    # How much of the durable log is kept in memory for slow followers.
     window_bytes_max: int = 16 * 1024 * 1024
+    # The size of one chunk of a snapshot, at most 16 MiB.
     chunk_bytes_max: int = 1024 * 1024
+    # How many reads may wait for the confirmation of leadership.
     reads_waiting_max: int = 65_536
+    # The newest state machine version that this node supports.
     semantics_version_max: int = 1
+    # See `Member`. The node takes a member with its own id but another identity for an earlier node
+    # of that name, not for itself.
     identity: str = ""
+    # Must be the same on every node of a group. False forbids leases. In return it allows
+    # `RaftNode.report_down`, votes without delay in a group that has never had a term, and follower
+    # reads without a round of heartbeats in a group of up to three voters.
     allows_leases: bool = True
+    # How many chunks of a snapshot may be in flight to one follower. The follower's driver should
+    # buffer as many while its disk is busy.
     inflight_chunks_max: int = 1
+    # The node reports no higher state machine version as supported, so no leader activates one. If
+    # its log already has a higher version, it still applies that, and then reports it.
     semantics_version_hold: int = SEMANTICS_VERSION_MAX
 
     def validate(self) -> None:
@@ -107,8 +110,9 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
     A first start has no hard state and a snapshot at index 0 with the initial members. A node that
     will join a running group starts without members.
 
-    `applied`: what the state machine has been restored to, if that is past `snapshot`. It is the
-    end of a batch; the log before it is still there for followers that lack it.
+    Set `applied` if the application's state already includes entries after `snapshot`. It is the
+    index of the last of them, which must end a batch. The log must still hold those entries, for
+    followers that lack them.
     """
 
     hard_state: HardState = HardState()

@@ -35,8 +35,9 @@ PROBE: Final = ProgressMode.PROBE
 class PeerStatus(msgspec.Struct, frozen=True):
     """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
 
-    The fields of the snapshot are 0 unless the member is receiving one. `lost_index` is 0 unless
-    it was found in this term to lack entries that it had acknowledged, up to that one.
+    The fields of the snapshot are 0 unless the member is receiving one. If the leader has found in
+    this term that the member has lost entries which it had acknowledged, `lost_index` is the last
+    of them; otherwise it is 0.
     """
 
     node_id: str
@@ -72,7 +73,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[PeerStatus, ...]
     # On a follower: ticks since the last message from its leader.
     contact_ticks: int = 0
-    # The highest index that an append or a snapshot has shown to be committed, here or not.
+    # The highest commit index that an append or a snapshot from a leader has stated. This node may
+    # not have that entry yet.
     leader_commit: int = 0
     # An entry that this node has acknowledged and lost, as a heartbeat has shown; otherwise 0.
     lost_index: int = 0

@@ -63,7 +63,10 @@ class PreVote(_Message, frozen=True, tag=1, kw_only=True):
 
 
 class PreVoteReply(_Message, frozen=True, tag=2, kw_only=True):
-    """Granted: `term` is the one asked for. Rejected: `term` is the sender's own."""
+    """The reply to `PreVote`.
+
+    If it is granted, `term` is the term that was asked for. Otherwise it is the sender's own.
+    """
 
     granted: bool
 
@@ -118,7 +121,11 @@ class AppendReply(_Message, frozen=True, tag=6, kw_only=True):
 
 
 class Heartbeat(_Message, frozen=True, tag=7, kw_only=True):
-    """The sender leads. The recipient has acknowledged `commit`; `commit_term` proves it."""
+    """Tells a follower that the sender still leads, and how far the log is committed.
+
+    `commit` is an index that the recipient has acknowledged. `commit_term` is the term of that
+    entry, so that the recipient can check that it holds the same one.
+    """
 
     commit: Number
     commit_term: Number
@@ -127,7 +134,10 @@ class Heartbeat(_Message, frozen=True, tag=7, kw_only=True):
 
 
 class HeartbeatReply(_Message, frozen=True, tag=8, kw_only=True):
-    """The sender knew no newer term when it received `round`. Confirms nothing durable."""
+    """Confirms that the sender knew no newer term when it received the heartbeat of `round`.
+
+    It says nothing about which entries are durable at the sender.
+    """
 
     round: Number
     semantics_version_max: Number

@@ -335,7 +335,10 @@ class Driver:
             node.compact(index - 1)
 
     def mark_time(self, is_due: Callable[[int], bool]) -> None:
-        """Log the time of an idle leader, if something is due by it: nodes use the log's time."""
+        """On an idle leader, append a no-op entry if `is_due(now_ms)`.
+
+        Nodes go by the timestamps of the log, which advance only with new entries.
+        """
         if self.status.is_active_leader and not self._state.backlog and not self.is_busy:
             now_ms = self.position()[2]
             if is_due(now_ms):

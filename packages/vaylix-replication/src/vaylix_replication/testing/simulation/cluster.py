@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 __all__ = ["QUICK_TIMEOUTS", "Report", "Simulation", "simulate"]
 
-# Time to elect a leader after healing, in maximum election timeouts: the p99 over seeds, and the
-# maximum.
+# Once the faults are healed, 99 of 100 runs must elect a leader within this many maximum election
+# timeouts.
 QUICK_TIMEOUTS = 2
+# Every run must do so within this many.
 _TIMEOUTS_MAX = 10
 
 _ELECTION_TICKS_MAX = 20
@@ -36,14 +37,15 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     operation_count: int
     answered_count: int
     term: int
-    # Maximum election timeouts from the healing to a leader that has committed.
+    # The time from the end of the faults until a leader has committed an entry, in maximum election
+    # timeouts.
     leader_after_timeouts: float
     # How often each kind of event has occurred.
     happenings: dict[EventKind, int] = {}
 
     @property
     def is_quick(self) -> bool:
-        """Whether there was a leader within the bound for 99 of 100 runs."""
+        """Whether a leader was elected within `QUICK_TIMEOUTS` after the faults were healed."""
         return self.leader_after_timeouts <= QUICK_TIMEOUTS
 
 
