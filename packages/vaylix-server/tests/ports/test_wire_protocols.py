@@ -284,6 +284,57 @@ def sending(make_event):
     return Sending
 
 
+@asynccontextmanager
+async def in_pause(directory):
+    """Yield a client in a `Pause`, what ends that, the codec's later input, and the server."""
+    resumes, inputs = asyncio.Queue(), []
+
+    class Noting(sending(lambda: Pause(resumes.put_nowait))):
+        def receive_data(self, data):
+            inputs.append(data)
+            return super().receive_data(data)
+
+    async with serve(directory, Noting) as served:
+        client = await served.login()
+        client.send("!")
+        resume = await resumes.get()
+        inputs.clear()
+        yield client, resume, inputs, served
+
+
+@pytest.mark.parametrize("line_count", [0, 1, 3])
+async def test_input_during_a_pause_stops_the_reading_and_waits_for_its_end(tmp_path, line_count):
+    async with in_pause(tmp_path) as (client, resume, inputs, served):
+        for _ in range(line_count):
+            client.send("APPEND k x")
+        client.writer.write_eof()
+        await served.server.login()
+        unread_bytes = client.writer.transport.get_write_buffer_size()
+        assert (inputs, unread_bytes) == ([], max(0, line_count - 1) * len("APPEND k x\n"))
+        resume([Answer(b"first\n")])
+        assert await client.reader.read() == b"first\n" + b"OK\n" * line_count
+
+
+async def test_another_hold_during_a_pause_stops_the_reading(tmp_path) -> None:
+    async with in_pause(tmp_path) as (client, resume, inputs, served):
+        client.writer.transport.pause_reading()
+        resume([Answer(bytes(2**20))])
+        client.send("GET k")
+        await served.server.login()
+        assert (inputs, client.writer.transport.get_write_buffer_size()) == ([], len("GET k\n"))
+
+
+async def test_input_that_came_earlier_in_the_pause_ends_a_wait(tmp_path) -> None:
+    async with in_pause(tmp_path) as (client, resume, _, served):
+        client.send("GET k")
+        await served.server.login()
+        wait = vtp.Wait(60_000, (vtp.Selector(b"k", vtp.Tag(0, 0)),))
+        reply = await submitted(served.plugin.clients[0], wait)
+        assert reply.code == vtp.ErrorCode.DEADLINE_EXCEEDED.code
+        resume([])
+        assert await client.receive() == "NONE"
+
+
 def fail(*_):
     raise ValueError("a defect")
 

@@ -14,12 +14,12 @@ from vaylix_server.commands.actions import Action, Poll
 from vaylix_server.commands.handlers import engine, wait
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable
 
     from vaylix_protocol import Reply, Request
     from vaylix_server.access import Rights
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.connections.input_gate import InputGate
     from vaylix_server.waits.registry import Wait
 
 
@@ -34,7 +34,7 @@ class CodecWait:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         # Set by the session; None once no further input will be read.
-        self.transport: asyncio.Transport | None = None
+        self.input: InputGate | None = None
         self._wait: Wait | None = None
 
     def start(
@@ -42,8 +42,8 @@ class CodecWait:
     ) -> None:
         """Open a WAIT, and end an earlier one. `done` is called once, in a later turn."""
         self.interrupt()
-        caller, transport = self._caller, self.transport
-        if transport is None:
+        caller, gate = self._caller, self.input
+        if gate is None:
             caller.services.loop.call_soon(done, _INTERRUPTED)
             return
         handle: Callable[[Caller, Request], Action]
@@ -53,7 +53,7 @@ class CodecWait:
         action = handle(caller, request)
         if isinstance(action, Poll):
             self._wait = action.begin(partial(self._finish, done))
-            transport.resume_reading()
+            gate.resume()
         else:
             assert isinstance(action, ErrorReply)
             caller.services.loop.call_soon(done, action)
@@ -65,12 +65,12 @@ class CodecWait:
 
     def close(self) -> None:
         """End the open WAIT, and all later ones at once."""
-        self.transport = None
+        self.input = None
         self.interrupt()
 
     def _finish(self, done: Callable[[Reply], None], outcome: Reply | Exception) -> None:
         self._wait = None
-        if self.transport is not None:
-            self.transport.pause_reading()
+        if self.input is not None:
+            self.input.pause()
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._caller.services.loop.call_soon(done, reply)
