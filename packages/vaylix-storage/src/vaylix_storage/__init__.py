@@ -2,6 +2,23 @@
 
 Usable without the server. It needs no network, event loop or plugin system; files are accessed
 through `Vfs` only, and clocks and randomness are passed in.
+
+Most programs need only `Store` or `StoreDict`. The layers below them use these terms:
+
+- The *log* is a sequence of numbered *entries*, one for each command. Entries are written in
+  *batches*, to files called *segments*. The *active* segment is being written; the others are
+  *sealed*. One append writes one *frame*.
+- A *snapshot* holds the state as of one entry, in named *sections* that consist of *chunks*. The
+  *manifest* lists the committed snapshots, of which the newest is the *current* one. An *interim*
+  snapshot only shortens the next start; all others are *regular*.
+- *History* is the part of the log that the current snapshot covers. It serves point-in-time
+  recovery and lagging replicas. *Skipped history* is history that `Log.open` has not read. A
+  *timeline* is the id of one line of history; a restore begins a new one.
+- A log is *poisoned* once a write or sync has failed. It then refuses all changes.
+- *Storage keys* encrypt ("seal") the data. The *keyring* holds them, encrypted in turn by the
+  *wrapping key* of a `KeyProvider`.
+- A key is *live* until it expires, and then *dead* until its memory is freed. Its *version* counts
+  its own writes. Its *revision* comes from a counter that all keys share.
 """
 
 from importlib import import_module

@@ -172,7 +172,10 @@ class RealVfs:
         return lock
 
     def lock_shared(self, path: Path) -> Lock:
-        """Prevent that a file is locked; the lock of its directory is enough for that."""
+        """Take a reader's lock, which excludes `lock(path)` but not other readers.
+
+        It locks only the directory, so the file need not exist.
+        """
         lock = _RealLock()
         try:
             lock.acquire(path.parent, os.O_RDONLY | os.O_DIRECTORY, fcntl.LOCK_SH)

@@ -45,20 +45,22 @@ __all__ = [
     "skip_command",
 ]
 
-# The prefixes of keys that are allowed, and a test for a key that has none of them.
+# The keys that a user may access: a tuple of allowed prefixes, and optionally a function that
+# decides about a key with none of them.
 Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
 
-# Kinds of commands, as bits.
+# The bit for writes, in a bit set of kinds of commands.
 WRITES: Final = 1
-# `Exec` and `ExecEach`.
+# The bit for `Exec` and `ExecEach`.
 TRANSACTIONS: Final = 2
-# READ, and an ATOMIC that only reads.
+# The bit for READ, and for an ATOMIC that only reads.
 LINEARIZABLE_READS: Final = 4
-# Those that need state machine version 5, also inside a transaction.
+# The bit for commands that need state machine version 5, also inside a transaction.
 NEEDS_REVISIONS: Final = 8
-# Those that need state machine version 8.
+# The bit for commands that need state machine version 8.
 NEEDS_VERSION_8: Final = 16
-# Those on the fields of a hash, also inside a transaction. They need state machine version 10.
+# The bit for commands on the fields of a hash, also inside a transaction. They need state machine
+# version 10.
 MAPS: Final = 32
 
 if TYPE_CHECKING or IS_NATIVE:
@@ -73,12 +75,12 @@ else:
         )
 
     class Span:
-        """Needs the native module."""
+        """Consecutive encoded commands that `Admission` has accepted. Needs the native module."""
 
         __init__ = _refuse
 
     class Admission:
-        """Needs the native module."""
+        """Checks encoded commands, and returns a `Span` of them. Needs the native module."""
 
         __init__ = _refuse
 

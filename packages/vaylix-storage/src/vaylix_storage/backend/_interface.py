@@ -188,8 +188,9 @@ class GroupSnapshotPort(Protocol):
     def install(self, incoming: IncomingSnapshot) -> None:
         """Commit a received snapshot durably; the log continues after it.
 
-        That holds even after a crash before the `reset` that follows. Called while nothing is
-        appended. Raises LogOrderError when there is a newer one.
+        The caller then calls `GroupLogPort.reset`. If it crashes before that, the reopened log must
+        still continue after this snapshot. Called while nothing is appended. Raises LogOrderError
+        when there is a newer one.
         """
 
 
@@ -282,10 +283,16 @@ class InterimSnapshotPort(Protocol):
         """The size of the segments that the newest regular snapshot covers."""
 
     def commit_interim(self) -> None:
-        """Commit the snapshot that was finished last as an interim one; called as `commit` is."""
+        """Commit the snapshot that was finished last as an interim one.
+
+        Like `SnapshotPort.commit`, it is called while nothing is appended.
+        """
 
     def make_regular(self, now_ms: int) -> None:
-        """Turn the current snapshot into one that `commit` has committed; called as that is."""
+        """Turn the current interim snapshot into a regular one, as if `commit` had made it.
+
+        It is called while nothing is appended.
+        """
 
 
 class DiskPort(Protocol):
@@ -296,7 +303,7 @@ class DiskPort(Protocol):
 
     @property
     def freed_bytes(self) -> int:
-        """By how much appends have shortened the log so far, since the disk was full."""
+        """How much history appends have removed so far, to make room on a full disk."""
 
     @property
     def snapshot_bytes(self) -> int:
@@ -312,21 +319,25 @@ class DiskPort(Protocol):
         """
 
     def plan_room(self, wanted_bytes: int) -> int:
-        """Let `SnapshotPort.prune` remove history for so many bytes; return how many it will free.
+        """Make the next `SnapshotPort.prune` remove enough history to free `wanted_bytes`.
 
-        That goes beyond the retention policy and `Storage.keep_log_from`, but what the current
-        snapshot does not hold stays.
+        Return how many bytes it will free. This overrides the retention policy and
+        `Storage.keep_log_from`, but never removes entries after the current snapshot.
         """
 
 
 class HistoryPort(Protocol):
-    """The entries that the current snapshot holds, and that a cluster member keeps for others.
+    """Lets a cluster member give up old entries when its disk is full.
 
-    Both methods are called while nothing is appended.
+    A member keeps entries that its snapshot covers, since other nodes may still need them. So an
+    append may remove them only after `release`. Both methods are called while nothing is appended.
     """
 
     def find_obstacle(self, size_bytes: int) -> int:
-        """Return the entry up to which they must be released for such an append; 0 if it fits."""
+        """Return the index to `release` so that an append of `size_bytes` can find room.
+
+        Return 0 if the append fits, or if nothing more can be released.
+        """
 
     def release(self, index: int) -> None:
         """Let appends remove the entries up to this one, which nobody reads any more."""
@@ -351,15 +362,17 @@ class Storage:
     abandon: Callable[[], None]
     # Lines for the log of the program, such as how recovery found the directory.
     notes: tuple[str, ...] = ()
-    # The same log and snapshots; None where a backend does not support clusters.
+    # `log` with the methods for a cluster member; None if the backend does not support clusters.
     group_log: GroupLogPort | None = None
+    # `snapshots` with the methods for a cluster member; None if `group_log` is.
     group_snapshots: GroupSnapshotPort | None = None
     # Keeps the log from this entry on, for other nodes that lack it. A disk that is full shortens
     # the log all the same.
     keep_log_from: Callable[[int], None] | None = None
     # None where nothing is kept on a disk.
     disk: DiskPort | None = None
-    # None where no append ever removes what is kept for other nodes.
+    # None if the backend never makes room for an append by removing entries that other nodes may
+    # need.
     history: HistoryPort | None = None
     # Returns how much of the log a full disk would remove; called while nothing is appended.
     history_bytes: Callable[[], int] | None = None

@@ -166,7 +166,7 @@ class DataDirectory:
 
     @property
     def timeline(self) -> bytes:
-        """The timeline as `LogOptions` wants it."""
+        """The id of this directory's timeline as bytes, for `LogOptions`."""
         return bytes.fromhex(self.identity.timeline)
 
     def open_keyring(
@@ -208,7 +208,11 @@ class DataDirectory:
         )
 
     def settle_keyring(self, keyring: Keyring) -> None:
-        """Make sure that a keyring that was ever changed is on the disk before it is used."""
+        """Make sure that the keyring is durable before its keys encrypt anything.
+
+        An interrupted rotation may have left a keyring that is readable but not synced. A keyring
+        with a single key needs nothing.
+        """
         if len(keyring.keys) > 1:
             settle_keyring(self.path / KEYRING_NAME, vfs=self._vfs)
 

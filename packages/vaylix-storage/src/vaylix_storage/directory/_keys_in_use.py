@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
 
 def key_ids_in_use(directory: Path, *, vfs: Vfs, archive: Path | None = None) -> frozenset[bytes]:
-    """Return the ids of the storage keys that are needed, for `drop_keys`; as `key_uses`."""
+    """Return the ids of the storage keys that the files of a directory and its archive need.
+
+    Pass them to `drop_keys`, which keeps these keys.
+    """
     return frozenset(key_uses(directory, vfs=vfs, archive=archive))
 
 

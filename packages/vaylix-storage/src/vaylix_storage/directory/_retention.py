@@ -26,7 +26,7 @@ _Limit = Annotated[int, msgspec.Meta(ge=0)] | None
 
 
 class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits on what is kept beyond need; None means no such limit.
+    """Limits on the old segments and snapshots that are kept; None means no such limit.
 
     The limits apply to sealed segments: at most `segments_max` of them, of at most
     `segment_bytes_max` in all, the last entry of each not older than `segment_age_ms_max`. At most

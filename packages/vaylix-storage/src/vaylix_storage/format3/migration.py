@@ -90,7 +90,8 @@ class MigrationOutcome(Enum):
     """The result of a migration."""
 
     MIGRATED = "migrated"
-    # An earlier call was interrupted between the two renames; this one did the second.
+    # An earlier call had moved the old directory aside, and was interrupted before it put the new
+    # one in its place. This call has done that.
     COMPLETED = "completed"
     # The directory is of the current format already, and nothing was changed.
     CURRENT = "current"

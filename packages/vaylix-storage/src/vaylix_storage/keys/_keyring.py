@@ -70,7 +70,10 @@ _DECODE_BODY: Final = msgspec.msgpack.Decoder(KeyringBody).decode
 
 
 class KeyInfo(msgspec.Struct, frozen=True):
-    """Facts about a storage key. `providers` have wrapped it; usually it is one."""
+    """Facts about a storage key.
+
+    `providers` names the key providers that can unwrap it; usually there is one.
+    """
 
     key_id: bytes
     created_at_ms: int

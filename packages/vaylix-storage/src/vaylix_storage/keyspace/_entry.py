@@ -13,14 +13,16 @@ REVISION_MAX: Final = 2**53 - 1
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The value of a key, its version from 1 on, and when it expires: absolute, 0 for never.
+    """The value of a key, its version, and its expiry.
+
+    Versions begin at 1. The expiry is Unix time in ms, or 0 for never.
 
     It has exactly these three fields, which programs encode and unpack. `make_entry` makes one
     with a revision and a kind.
 
-    It is a struct that the garbage collector does not know. Tuples leave the collector's youngest
-    generation only when that is collected, which allocations less releases bring about; writes that
-    replace one entry by another never do, until a million of them are traversed in one go.
+    It is a struct that the garbage collector does not track, since tuples would cause long pauses.
+    A collection starts only when allocations outnumber releases, which overwrites never bring
+    about. So a million new tuples could pile up, and then be traversed in one go.
     """
 
     value: bytes
@@ -29,7 +31,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     @property
     def revision(self) -> int:
-        """The revision of the command that stored the value; 1 if that was before revisions."""
+        """The revision of the write that stored the value; 1 if revisions were not yet enabled."""
         return 1
 
     @property

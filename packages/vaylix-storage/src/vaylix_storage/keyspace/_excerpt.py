@@ -38,7 +38,11 @@ _TAKE_UNPACKED: Final = c.MapCommand | c.Expire | c.ExpireAt | c.ExpireIf | c.Pe
 
 
 class Excerpt:
-    """Holds entries for the duration of one call. Not thread-safe."""
+    """Runs commands on entries that an external database stores.
+
+    The caller fetches the entries, passes them in, and writes the changes back. So that database
+    gets the semantics of `Keyspace`. Nothing is kept between calls. Not thread-safe.
+    """
 
     def __init__(self) -> None:
         # Kept, since a new one costs more than the commands of a small batch. Not native:
@@ -52,11 +56,11 @@ class Excerpt:
         now_ms: int,
         revisions: Mapping[int, int] | None = None,
     ) -> tuple[list[Result], dict[bytes, Entry | None]]:
-        """Carry out commands on the entries that exist of all those that they name.
+        """Carry out commands on `entries`, which has each existing key that they name.
 
-        Return a result for each, and what has changed: None for an entry that is to be removed.
-        `revisions` maps positions, ascending from 0, to the revision that the commands from there
-        on give to what they store. Without it that is 1.
+        Return a result for each command, and the changed entries; None marks a key to remove.
+        `revisions` maps positions in `commands`, ascending from 0, to the revision that the writes
+        from there on get. Without it, all writes get revision 1.
         """
         table = self._keyspace.table
         revisions = revisions or {0: 1}
@@ -90,9 +94,10 @@ class Excerpt:
     def scan(
         self, command: c.Scan, entries: Mapping[bytes, Entry], fetched: int, now_ms: int
     ) -> ScanPage | None:
-        """Return a page of the entries that `fetched` keys from a position on have brought.
+        """Return the result of a SCAN, from entries that the caller has fetched.
 
-        None asks for more of them: see `fetch_count`.
+        `entries` are the result of asking for `fetched` keys from `scan_position(command)` on. If
+        they are too few for a page, return None: the caller then fetches more, see `fetch_count`.
         """
         position, more = 0, len(entries) >= fetched
         if more:
@@ -126,7 +131,10 @@ def _packed_keys(commands: Sequence[c.Command]) -> Iterator[bytes]:
 
 
 def fetch_count(command: c.Scan, before: int) -> int:
-    """Return how many keys a SCAN needs from its position on; `before` were too few."""
+    """Return how many keys to fetch for `Excerpt.scan`.
+
+    `before` is 0 at first, and the previous count if that has proved too small.
+    """
     if before:
         return _FETCHED_KEYS_MAX
     if command.pattern is not None:

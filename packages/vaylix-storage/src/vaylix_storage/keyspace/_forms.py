@@ -30,7 +30,8 @@ IS_NATIVE: Final = _NATIVE_FORM is not None
 
 # What an entry takes beside its key and value, roughly. An expiry adds 25 bytes, or 110 in Python.
 ENTRY_OVERHEAD_BYTES: Final = 80 if IS_NATIVE else 180
-# A reference, in blocks that are at least half full. Beside a native table, also a short key.
+# About how much memory each key takes in the sorted index for prefix reads. That is a reference in
+# a block that is at least half full, and with a native table also a copy of a short key.
 INDEX_BYTES_PER_KEY: Final = 80 if IS_NATIVE else 16
 
 

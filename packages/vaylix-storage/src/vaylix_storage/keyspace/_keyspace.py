@@ -69,8 +69,9 @@ class Keyspace(KeyspaceState):
     the reply of a LIST inside EXEC, counted as `list_all` does. The table is native where that
     module is built; `native` selects a form, for tests that compare the two.
 
-    Commands free what is dead at their time, but not beyond `reclaim_ms_max` if that is set. A
-    replica sets it to the time of each batch: its reads may be later than batches still to come.
+    Commands also free the memory of expired keys. If `reclaim_ms_max` is set, they free only keys
+    that had expired by that time. A replica sets it to the time of each batch, since a key that has
+    expired for its reads may still be live for a batch that is yet to come.
 
     The native table copies values into results, so a small transaction could ask for gigabytes.
     There a result of more than `reply_bytes_max` is replaced by a failure before it is built. Only
@@ -128,7 +129,9 @@ class Keyspace(KeyspaceState):
     def execute_encoded(
         self, commands: bytes, offset: int, count: int, now_ms: int
     ) -> bytes | list[Result]:
-        """Do the same, and return the results; bytes are for `encoded.decode_results`.
+        """Carry out encoded commands as `apply_encoded` does, and return their results.
+
+        If they come as bytes, decode them with `encoded.decode_results`.
 
         As in `apply_encoded`, reads count as neither hits nor misses.
         """
@@ -196,7 +199,10 @@ class Keyspace(KeyspaceState):
             self.drop_restore()
 
     def reclaim_for(self, command_count: int, now_ms: int) -> None:
-        """Free what is no longer needed before commands are carried out."""
+        """Free some expired keys and discarded data, in proportion to `command_count`.
+
+        The keyspace does this before it carries out that many commands.
+        """
         if self.reclaim_ms_max is not None:
             now_ms = min(now_ms, self.reclaim_ms_max)
         if self.restore is not None and self.restore.is_given_up(now_ms):
@@ -406,7 +412,7 @@ class Keyspace(KeyspaceState):
         self.abandon_iteration()
 
     def replace_with(self, other: Keyspace) -> None:
-        """Hold what another keyspace held, which is left empty; costs no pass over the keys."""
+        """Take over the content of another keyspace, which is left empty. No key is copied."""
         self.drop_restore()
         self._table.replace_with(other.table)
         self._table.revision = other.table.revision

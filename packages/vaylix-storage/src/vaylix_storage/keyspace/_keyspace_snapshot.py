@@ -52,7 +52,9 @@ _DECODER: Final[msgspec.msgpack.Decoder[int | _Revisions | _Shards]] = msgspec.m
 
 
 class KeyspaceDump:
-    """The chunks of the section, one for each call, from `Keyspace.begin_iteration`.
+    """Encodes a keyspace for a snapshot, one chunk for each call of `next_chunk`.
+
+    It reads the iterator that `Keyspace.begin_iteration` returns.
 
     A call takes a fraction of a millisecond, but for single entries that are large. It shows the
     keyspace as it was at the beginning and is used by the thread that changes the keyspace, between
@@ -87,7 +89,7 @@ class KeyspaceDump:
         return (_ENCODER.encode(shards), key_count) if shards else None
 
     def close(self) -> None:
-        """Give up. Allowed at any time, any number of times."""
+        """Stop before the end. Allowed at any time, any number of times."""
         self._counter = 0
         self._iterator.close()
 
@@ -106,7 +108,7 @@ class KeyspaceLoader:
         self.key_count += load_keyspace_chunk(self._keyspace, plain)
 
     def finish(self) -> None:
-        """Order the crowded shards, so that no SCAN has to."""
+        """End the load: sort the large shards of the table now, so that no SCAN has to."""
         table = self._keyspace.table
         # This frees nothing, but sets the size from which a shard is crowded.
         table.reclaim(0, 0)

@@ -14,6 +14,6 @@ POSITION_BITS: Final = 32 + LOWER_BITS
 
 
 def position_of(key: bytes) -> int:
-    """Return the position of a key."""
+    """Return the position of a key in the order of a SCAN: a 52-bit hash of the key."""
     lower = int.from_bytes(blake2b(key, digest_size=4).digest(), "big") >> (32 - LOWER_BITS)
     return crc32(key) << LOWER_BITS | lower

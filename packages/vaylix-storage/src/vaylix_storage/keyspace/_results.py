@@ -23,7 +23,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-# A prefix with more keys has no tag. It is also the largest page.
+# The most keys that a prefix can have and still get a `Tag`. It is also the most items in one page
+# of a prefix.
 PREFIX_KEYS_MAX: Final = 10_000
 _DECIMAL: Final = re.compile(rb"[+-]?0{0,20}[0-9]{1,18}")
 
@@ -45,7 +46,8 @@ class FailureCode(Enum):
     NO_SUCH_RESTORE = "ENG-011"
     ONCE_KEY_IN_USE = "ENG-018"
     WRONG_KIND = "ENG-020"
-    # An equal value would make it another name of `REPLY_TOO_LARGE`.
+    # A value would exceed its size limit. The code is SRV-013; the suffix only keeps this member
+    # distinct from `REPLY_TOO_LARGE`.
     VALUE_TOO_LARGE = "SRV-013 value"
 
     @property
@@ -70,7 +72,10 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def shown_value(self) -> str:
-        """`value` as text, with a remedy if it is a number that INCR takes and ADD does not."""
+        """`value` as text for a message.
+
+        For a number such as `007`, which INCR accepts and ADD does not, the text adds a remedy.
+        """
         text = self.value.decode(errors="replace")
         if _DECIMAL.fullmatch(self.value) is None or str(int(text)) == text:
             return text
@@ -175,10 +180,12 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Changes(msgspec.Struct, frozen=True, gc=False):
-    """How a prefix differs from the groups of keys that a reader knows by their digests.
+    """How the keys below a prefix differ from those that a reader already has.
 
-    `gone` are the known digests that no group has now. `groups` are digest and items of the others;
-    with `has_more` some did not fit. A prefix with too many keys has neither these nor a `tag`.
+    The keys are divided into groups, each with a digest of its content, and the reader has named
+    the digests that it knows. `gone` lists those that no group has any more. `groups` has the
+    digest and the items of each group that is new to the reader; with `has_more`, some of them did
+    not fit. For a prefix with more than `PREFIX_KEYS_MAX` keys, both are empty and `tag` is None.
     """
 
     now_ms: int
@@ -211,9 +218,11 @@ class ExecResult(msgspec.Struct, frozen=True):
 
 
 class AtomicResult(msgspec.Struct, frozen=True):
-    """The results and the revision of an ATOMIC, or the item of each guard if one did not hold.
+    """The outcome of an ATOMIC.
 
-    With `is_repeat` nothing ran: this is the outcome that ONCE had recorded, which holds no items.
+    If all guards held, it has the results of the commands and the revision of their writes.
+    Otherwise it has the present item for each guard. With `is_repeat` nothing ran: this is the
+    outcome that an earlier request with the same `Once` key had recorded, which holds no items.
     """
 
     now_ms: int

@@ -60,7 +60,7 @@ class KeyspaceState:
 
     @property
     def table(self) -> Table:
-        """The map itself, for commands and snapshots."""
+        """The table that maps keys to entries, on which commands and snapshots work."""
         return self._table
 
     def drop_restore(self) -> None:

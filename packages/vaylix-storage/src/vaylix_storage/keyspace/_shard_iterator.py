@@ -76,7 +76,9 @@ class ShardIterator:
     def next_part(self, bytes_max: int, overhead_bytes: int) -> tuple[object, int, int] | None:
         """Return entries of one shard for an encoder, their number and size; None at the end.
 
-        A part ends behind the entry that reaches `bytes_max`; each counts `overhead_bytes` more.
+        A shard is one of the parts into which the table divides its keys. Each entry counts its
+        key, its value and `overhead_bytes`. The result ends with the entry at which the sum reaches
+        `bytes_max`.
         """
         if not self._rest:
             self._rest = list((self.next_shard() or {}).items())[::-1]
@@ -104,7 +106,7 @@ class ShardIterator:
             end()
 
 
-# Its name in earlier releases.
+# The name of `ShardIterator` in earlier releases.
 ShardWalk = ShardIterator
 
 

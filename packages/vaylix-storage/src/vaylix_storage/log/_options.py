@@ -31,12 +31,12 @@ class SyncPolicy(Enum):
 class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a log. A segment is ended once it has `segment_bytes_max`; 0 means never.
 
-    `must_exist` says that the log has been begun before, so that finding none is corruption and
-    not a fresh start. `base` is the current snapshot: the log has to continue it, and need not
-    reach further back. `keeps_history` forbids to remove segments on a full disk: followers may
-    need them. With `releases_history` that holds only for an open log, and only for what
-    `Log.release_history` has not named. With `skips_history`, `Log.open` neither checks nor needs
-    the segments that the base covers.
+    `must_exist` says that the log has been begun before, so that finding none is corruption and not
+    a fresh start. `base` is the current snapshot: the log has to continue it, and need not reach
+    further back. `keeps_history` forbids to remove segments on a full disk: followers may need
+    them. `releases_history` makes two exceptions: `Log.open` may remove them, and so may an append
+    after `Log.release_history`. With `skips_history`, `Log.open` neither checks nor needs the
+    segments that the base covers.
     """
 
     timeline: bytes

@@ -2,6 +2,9 @@
 
 Documents of version 2 are written, 1 and 2 are read. Nothing here knows the storage format or its
 keys, so a document carries data between releases, and outlives a lost keyring; it is not encrypted.
+
+Such a document is also called a *dump*. Its *sidecar* is a small file beside it, whose name ends in
+`.manifest.json`, with its size and digest. An entry is *live* if it has not expired.
 """
 
 from vaylix_storage.logical_backup._document import (

@@ -83,8 +83,8 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Everything in a document but its entries; `source_sequence` is an index of the log.
 
     `warning` is what its writer wants a reader to know, such as that the data may be old.
-    `source_revision` is at or above all revisions of the source. It is left out where the time says
-    as much.
+    `source_revision` is at or above all revisions of the source. Revisions follow the clock, so the
+    field is left out if `created_at_ms` already implies such a bound.
     """
 
     version: int = VERSION_WRITTEN
@@ -96,7 +96,9 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class BackupDocument(msgspec.Struct, frozen=True):
-    """A document that was read. Every rule holds but one: a value that is not base64 is empty.
+    """A parsed document. It is valid, except that some values may not be base64.
+
+    The entries with such a value have an empty one here.
 
     `bad_values` says which entries those are, and why. `check_document` refuses a document with a
     live one; in an expired entry it does not matter. `has_checksum` is false for a document of an

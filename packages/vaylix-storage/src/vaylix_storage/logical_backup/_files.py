@@ -313,7 +313,9 @@ class BackupDirectory:
         return file.path
 
     def remove(self, text: str, sidecar: Sidecar) -> bool:
-        """Remove a dump and its sidecar, unless another one has taken its name, or is about to.
+        """Remove a dump and its sidecar, if it is still the dump that `sidecar` describes.
+
+        Nothing is removed while a new dump is being written under that name.
 
         Return whether it is gone. Raises OSError, and what `resolve_for_writing` raises.
         """

@@ -20,8 +20,8 @@ _MISMATCH: Final = "backup manifest does not match dump"
 class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about a dump. `byte_len` and `sha256` are those of its bytes.
 
-    `source_node_id`, which only a store gives, says whose dump it is; it describes nothing.
-    Nor does `retention_id`, by which a server recognizes the dumps that it may remove.
+    Two fields name the owner, and take no part in `verify`. A `Store` sets `source_node_id` to
+    recognize its own dumps. A server sets `retention_id` to recognize the dumps that it may remove.
     """
 
     manifest_version: int = MANIFEST_VERSION

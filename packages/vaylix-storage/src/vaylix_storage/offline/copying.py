@@ -62,7 +62,7 @@ class CopyResult(msgspec.Struct, frozen=True, kw_only=True):
     verification: Verification
 
     def as_json(self) -> bytes:
-        """Return all of it for programs."""
+        """Return the result in a form that can be encoded as JSON."""
         return msgspec.json.encode(self, enc_hook=str)
 
 

@@ -87,11 +87,11 @@ def rotate_keys(
     drop: bool = True,
     random_bytes: Callable[[int], bytes] = os.urandom,
 ) -> KeyStatus:
-    """Make a new key the active one and, with `drop`, drop those that nothing names any more.
+    """Make a new storage key the active one. With `drop`, remove the keys that no file needs.
 
-    An archive that is not named here is not checked, and could not be read any more; where one is
-    named that does not exist, nothing is dropped. Raises subclasses of StorageError; a
-    retired key that is needed is never dropped.
+    If the directory has an archive, pass it as `archive`. Otherwise keys that only the archive
+    needs are dropped, and it cannot be read any more. If `archive` does not exist, no key is
+    dropped. Raises subclasses of StorageError; a key that the checked files need is never dropped.
     """
 
     def change() -> tuple[str, ...]:

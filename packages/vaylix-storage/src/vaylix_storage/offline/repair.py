@@ -73,7 +73,7 @@ class LostTail(msgspec.Struct, frozen=True, kw_only=True):
     first_index: int
     last_index: int | None
     commit_index: int | None
-    # The new name of the rest.
+    # The path of the segment after the cut.
     new_path: Path
 
     def __str__(self) -> str:
@@ -150,7 +150,7 @@ class RepairResult(msgspec.Struct, frozen=True, kw_only=True):
     verification: Verification
 
     def as_json(self) -> bytes:
-        """Return all of it for programs."""
+        """Return the result in a form that can be encoded as JSON."""
         return msgspec.json.encode(self, enc_hook=str)
 
 
@@ -166,9 +166,10 @@ def repair_directory(
 ) -> RepairResult:
     """Repair a corrupt directory if that is possible, and if `confirm` accepts the loss.
 
-    Damaged history is set aside only with `drops_history`: `confirm` must know `plan.history`.
-    Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
-    raises; then nothing was changed. After a crash the same call does the rest.
+    Damaged history is set aside only with `drops_history`: set that only if `confirm` takes the
+    loss in `plan.history` into account. Raises CorruptionError with a remedy for what cannot be
+    repaired, and what `verify_directory` raises; then nothing was changed. After a crash the same
+    call does the rest.
     """
     with file_errors(
         "cannot be repaired",

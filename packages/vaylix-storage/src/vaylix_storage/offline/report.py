@@ -74,7 +74,7 @@ class StorageReport(msgspec.Struct, frozen=True, kw_only=True):
         return (self.newest_sequence or 0) + 1
 
     def values(self) -> dict[str, bool | int | None]:
-        """Return the twelve values of the report, by their names, in order."""
+        """Return the summary by name, such as `wal_size_bytes`, in the order of `lines`."""
         current = self.snapshots[-1] if self.snapshots else None
         sealed = sum(segment.is_sealed for segment in self.segments)
         return {

@@ -64,7 +64,7 @@ _LIVE_NOTE: Final = (
 
 
 class State(Enum):
-    """The verdict."""
+    """The overall result of a verification."""
 
     CLEAN = "clean"
     # A crash has left bytes at the end that were never wholly written; a start leaves them out.
@@ -91,7 +91,7 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
     commit_index: int | None
 
     def as_json(self) -> bytes:
-        """Return all of it for programs; `values` are the twelve of the report."""
+        """Return the result for JSON. Its field `values` holds `StorageReport.values()`."""
         content = msgspec.to_builtins(self, enc_hook=str)
         return msgspec.json.encode({**content, "values": self.report.values()})
 

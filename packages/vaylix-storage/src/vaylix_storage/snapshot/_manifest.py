@@ -65,7 +65,9 @@ def parse_snapshot_name(name: str) -> int | None:
 
 
 class ManifestEntry(msgspec.Struct, frozen=True):
-    """A committed snapshot. `end_tag` is that of its last chunk, and no other file has it.
+    """A committed snapshot.
+
+    `end_tag` is the authentication tag of its last chunk, which identifies the file.
 
     `installed` says that it came from a peer or a restore, so the log need not reach back to it.
     """

@@ -190,11 +190,18 @@ class SnapshotWriter:
         return self.finish_copy(encode_end(end), sections)
 
     def copy(self, body: bytes) -> None:
-        """Write a chunk as another snapshot of the same state holds it; only that, or `add`."""
+        """Write a chunk that `SnapshotReader.next_body` has read from another snapshot.
+
+        Both snapshots must be of the same state. A writer uses either this method or `add`, not
+        both.
+        """
         self._write_chunk(body)
 
     def finish_copy(self, end: bytes, sections: tuple[SectionCounts, ...]) -> SnapshotInfo:
-        """Do as `finish` does, with an end chunk that fits to all that was written."""
+        """Finish a snapshot that was written with `copy`, as `finish` does otherwise.
+
+        `end` is the body of the final chunk. It and `sections` must match the copied chunks.
+        """
         self._write_chunk(end)
         try:
             self._file.sync()
@@ -395,7 +402,7 @@ class SnapshotReader:
             yield found
 
     def corruption(self, reason: str) -> CorruptionError:
-        """Return the error to raise for the chunk that was yielded last: it makes no sense."""
+        """Return the error to raise if the caller finds the last yielded chunk invalid."""
         return CorruptionError(
             reason, path=self._path, offset=self._chunk_offset, remedy=RESTORE_REMEDY
         )
@@ -437,7 +444,7 @@ class SnapshotReader:
             counts.begin(*parse_section(body))
 
     def next_body(self) -> bytes:
-        """Return the opened body of the next chunk; raises FormatError, OSError."""
+        """Return the next chunk decrypted, but not decoded. Raises FormatError, OSError."""
         self._chunk_offset = offset = self._offset
         self._number += 1
         header = self._file.read_at(offset, CHUNK_HEADER_BYTES)

@@ -51,13 +51,15 @@ def failure_of(failure: CommandFailure) -> StorageError:
 
 
 class StoreBatch:
-    """Writes that belong together, as `Store.batch` collects them; arguments as in `Store`.
+    """Writes that are carried out together or not at all; `Store.batch` makes one.
 
-    For one `with` block of the thread that enters it. `results` has one answer for each once the
-    batch was carried out: True for what always succeeds, else what the method of `Store` would
-    have returned. A write before it, after it, or from another thread raises BatchError, and so
-    does a block inside of that of another batch of the same store: which one would be all or
-    nothing?
+    The methods take the arguments of those of `Store`. After the `with` block, `results` has one
+    answer for each write: True for one that always succeeds, and otherwise what the method of
+    `Store` would have returned.
+
+    A batch serves one `with` block, in the thread that enters it. A write outside the block or from
+    another thread raises BatchError. So does nesting two batches of one store, since it would be
+    unclear which writes belong together.
     """
 
     __slots__ = (
@@ -160,7 +162,7 @@ class StoreBatch:
         keep_ttl: bool = False,
         if_version: int | None = None,
     ) -> None:
-        """Write a value; a condition that does not hold does not hold up the others."""
+        """Write a value. If its condition fails, the other writes are still carried out."""
         self._add(
             set_command(
                 key,

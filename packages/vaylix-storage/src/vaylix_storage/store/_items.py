@@ -28,7 +28,7 @@ class StoreItem(msgspec.Struct, frozen=True, gc=False):
 
 
 class StoreSum(msgspec.Struct, frozen=True, gc=False):
-    """The number after `Store.add`, and the ms that its key has left; None if it stays."""
+    """The number after `Store.add`, and the ms that its key has left; None without an expiry."""
 
     value: int
     ttl: int | None

@@ -199,7 +199,7 @@ class Store:
         return self._lock.run(lambda: self._core.keyspace.version(key, self._core.read_time()))
 
     def ttl(self, key: bytes) -> int | None:
-        """Return how many ms a key has left; None if it stays, or is not there."""
+        """Return how many ms a key has left; None if it does not expire, or is absent."""
         check_bytes(key)
 
         def left_ms() -> int | None:
@@ -320,9 +320,10 @@ class Store:
     def batch(self) -> StoreBatch:
         """Collect writes, and carry out all of them at the end of the `with` block, or none.
 
-        None when the block raises, when one of them does as `incr` says, or when a `check` of the
-        batch fails. Afterwards `results` of the batch holds an answer for each. Writes to the store
-        itself in the block come before them.
+        Nothing is written if the block raises, if a `check` of the batch fails, or if a counter is
+        no number or would overflow. Afterwards `results` of the batch holds an answer for each. A
+        write to the store itself within the block is carried out at once, so before those of the
+        batch.
         """
         self._check_open()
         return StoreBatch(self._lock, self._apply_batch)
@@ -341,9 +342,13 @@ class Store:
         """Write all live keys to a JSON document, and a sidecar with its digest beside it.
 
         It is not encrypted, and any Vaylix can read it. Keys must be UTF-8, or BackupEncodingError.
-        Others may read and write meanwhile. In a data directory it may lie in `backups` only, or
-        BackupPathError; no name ends in `.manifest.json`, or BackupNameError. It replaces an
-        earlier backup of this store only, or ForeignBackupError. Raises subclasses of BackupError.
+        Others may read and write meanwhile.
+
+        Raises subclasses of BackupError, among them:
+
+        - BackupPathError for a path in a data directory, except in its folder `backups`;
+        - BackupNameError for a name that ends in `.manifest.json`, as that of a sidecar does;
+        - ForeignBackupError if the file exists, and is not an earlier backup of this store.
         """
         self._copies.backup(Path(path))
 

@@ -194,7 +194,7 @@ class MemoryVfs:
         return _MemoryLock(lambda: self._locked.discard(directory))
 
     def lock_shared(self, path: Path) -> Lock:
-        """Prevent that a file is locked, without creating it."""
+        """Take a reader's lock, which excludes `lock(path)`, without creating the file."""
         self._check_up()
         directory = self._disk.directory(path.parent)
         if directory in self._locked:
@@ -206,7 +206,7 @@ class MemoryVfs:
     # Inside
 
     def count_call(self, generation: int) -> None:
-        """Count a changing call of a file; for the files of this disk only."""
+        """Count a call for `crash_at` and `fail_at`. Only the files of this disk call this."""
         self.check_generation(generation)
         self._count_call()
 
@@ -217,7 +217,7 @@ class MemoryVfs:
             raise OSError(errno.ENOSPC, "no space left")
 
     def leads_to(self, path: Path, inode: Inode) -> bool:
-        """Return whether a path has this file."""
+        """Return whether `path` is still a name of the open file `inode`."""
         self._check_up()
         return self._disk.find(path) is inode
 

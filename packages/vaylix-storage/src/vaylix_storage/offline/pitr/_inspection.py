@@ -30,10 +30,12 @@ COPY_REMEDY: Final = (
 
 
 class Window(msgspec.Struct, frozen=True, kw_only=True):
-    """The entries that can be restored: from `earliest` to `latest`, and all of `earlier`.
+    """The log entries to which a directory can be restored.
 
-    Between the intervals something is missing. Times are those of the entries, 0 before the first.
-    `unconfirmed` durable entries lie after `latest`, which is the last one known to be committed.
+    These are the entries from `earliest` to `latest`, and those of the intervals in `earlier`,
+    between which the log has gaps. Times are the timestamps of the entries; index 0 has time 0.
+    `latest` is the last entry that is known to be committed, and `unconfirmed` is the number of
+    durable entries after it.
     """
 
     earliest: int

@@ -55,7 +55,10 @@ class PastSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Interval(msgspec.Struct, frozen=True, kw_only=True):
-    """Entries, each of which can be restored; times are theirs, 0 before the first entry."""
+    """A range of log entries, to each of which the directory can be restored.
+
+    The times are the timestamps of its first and last entry. Index 0, the empty state, has time 0.
+    """
 
     earliest: int
     earliest_timestamp_ms: int
@@ -67,7 +70,8 @@ class History:
     """All that can be restored of one timeline; `read_history` makes one. Reads only.
 
     `problems` are snapshots and archived segments that are damaged or lost, and so of no use;
-    `lost_snapshots` are those of them that are known all the same. `notes` are harmless.
+    `lost_snapshots` describes the unusable snapshots whose position in the log is still known.
+    `notes` are harmless.
     """
 
     def __init__(
@@ -151,9 +155,9 @@ class History:
         return tuple(merged)
 
     def bases_for(self, index: int) -> Iterator[PastSnapshot | None]:
-        """Yield the snapshots from which `index` can be reached, newest first, then the beginning.
+        """Yield the snapshots from which a replay of the log reaches `index`, newest first.
 
-        None is the beginning.
+        Last comes None, if a replay from the very first entry reaches it without any snapshot.
         """
         for snapshot in reversed(self.snapshots):
             at = snapshot.meta.index
@@ -163,7 +167,10 @@ class History:
             yield None
 
     def batches(self, base_index: int, last_index: int) -> Iterator[Batch]:
-        """Yield the batches with entries after a base, up to `last_index`. CorruptionError."""
+        """Yield the batches after entry `base_index`, up to `last_index`.
+
+        Raises CorruptionError.
+        """
         run = self._run_for(base_index, last_index)
         if run is not None and last_index > base_index:
             yield from self._log.batches(run, base_index + 1, last_index)
@@ -171,7 +178,8 @@ class History:
     def batches_after(self, index: int) -> Iterator[Batch]:
         """Yield all readable batches with entries after `index`, also those behind a gap.
 
-        Then come those that only other branches have.
+        If the log once went back and was written anew, the batches of the abandoned branches
+        follow.
         """
         after = [(self._log, index), *((log, log.last_shared(self._log)) for log in self._rivals)]
         for log, last_index in after:
