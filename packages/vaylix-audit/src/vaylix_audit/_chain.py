@@ -136,11 +136,11 @@ def verify_chain(
 ) -> ChainReport:
     """Verify a whole log, from its first record to the first problem.
 
-    `chunks` are its bytes in order, split anywhere: lines with their line ends, or blocks of
-    a file; `verify_file` opens one. Memory is bounded by the largest chunk and `line_bytes_max`.
+    `chunks` are its bytes in order, split anywhere: lines with their line ends, or blocks of a
+    file; `verify_file` opens one. Memory is bounded by the largest chunk and `line_bytes_max`.
     `on_record` is called with each valid record and its position, or, much quicker, with those
-    whose numbers are `wanted`. It raises nothing itself. `base` is the last record of the file
-    before this one, at byte 0.
+    whose numbers are `wanted`. It raises nothing itself. For a file that continues a rotated one,
+    pass the last record of that one as `base`, with `size_bytes` 0.
     """
     lines = split_lines(chunks, line_bytes_max=line_bytes_max)
     return verify_lines(

@@ -27,7 +27,9 @@ _CHAINS_MAX: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class CopiedChain:
-    """The consecutive records `first` to `last`. `log_id` is empty without a syslog header.
+    """The consecutive records `first` to `last` that `verify_copy` has found.
+
+    `log_id` names their log. It is empty if the lines have no syslog header.
 
     `problem` says why they do not continue the earlier records of their log.
     """
@@ -40,7 +42,9 @@ class CopiedChain:
 
 
 def verify_copy(lines: Iterable[bytes]) -> list[CopiedChain]:
-    """Return the chains in the lines of a collector; lines without a whole record are skipped.
+    """Verify audit records that a log collector has stored, and return their chains.
+
+    Lines without a whole record are skipped.
 
     The hashes are sorted in a temporary file. Raises FileSystemError if that fails.
     """

@@ -107,10 +107,13 @@ def check_log(
     expected: ChainHead | None = None,
     file_system: FileSystem | None = None,
 ) -> LogCheck:
-    """Check what `AuditLog.open` would check without a digest; nothing is locked or changed.
+    """Verify a whole log and its checkpoints; nothing is locked or changed.
 
-    Raises the same errors, except AuditLogInUseError. The end of a log that is being written to may
-    look torn.
+    These are the checks of `AuditLog.open`, except that no record is skipped because a stored
+    digest vouches for it.
+
+    Raises the errors of `AuditLog.open`, except AuditLogInUseError. The end of a log that is being
+    written to may look torn.
     """
     file_system = RealFileSystem() if file_system is None else file_system
     path = Path(path)

@@ -19,7 +19,10 @@ _ID_BYTES: Final = 16
 
 
 class EventTemplate:
-    """An event but for its time, request id and latency. Raises InvalidEventError."""
+    """An event that is encoded once, to be recorded many times.
+
+    Each `Occurrence` adds its own time, request id and latency. Raises InvalidEventError.
+    """
 
     __slots__ = ("parts",)
 
@@ -35,7 +38,10 @@ Occurrence: TypeAlias = tuple[EventTemplate, int, bytes, int]
 def chain_occurrences(
     occurrences: Iterable[Occurrence], sequence: int, event_hash: str
 ) -> tuple[bytes, int, str]:
-    """Return the lines that follow a record, and sequence and hash of the last one."""
+    """Encode occurrences as the records after the one with `sequence` and `event_hash`.
+
+    Return their lines, and the sequence and hash of the last new record.
+    """
     lines = []
     for template, timestamp_ms, request_id, latency_ms in occurrences:
         if not (

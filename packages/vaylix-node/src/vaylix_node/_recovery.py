@@ -25,8 +25,9 @@ from vaylix_storage.errors import StorageError
 class Recovery:
     """The directory as `recover` has found it.
 
-    `log_end` is term and index of its last entry: recover the survivor with the greatest.
-    `unconfirmed_entries` were not known to be committed, and become so.
+    `log_end` is the term and index of its last entry. If several nodes have survived, compare it in
+    dry runs, and recover the node with the greatest. `unconfirmed_entries` counts the entries that
+    were not known to be committed; the recovery commits them.
     """
 
     node_id: str

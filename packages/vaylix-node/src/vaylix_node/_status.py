@@ -30,7 +30,7 @@ class Status:
 
     `has_majority` says that this node leads, or hears from a leader; a leader without a majority
     steps down. On a leader, `lag` has the number of committed log entries that each other member
-    has not confirmed. It changes with each write, so a comparison ignores it.
+    has not confirmed. It changes with each write, so `==` on two statuses ignores it.
     """
 
     role: Role

@@ -1,6 +1,11 @@
 """The VTP2 protocol, sans-IO: bytes in, events out; commands, replies, text grammar, errors.
 
 Every name that a user needs is here; `vaylix_protocol.testing` helps to test what is built on it.
+
+Both ends begin with a handshake message, the *hello*. The *catalogue* is `ErrorCode`, the list of
+all error codes. A *revision* is a number that each write gives to the values that it stores, above
+all earlier ones. An *extension* is a command that Vaylix 0.9, the earlier implementation of the
+server, lacks.
 """
 
 from __future__ import annotations

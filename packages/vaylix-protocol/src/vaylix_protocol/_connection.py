@@ -118,12 +118,12 @@ class Connection:
     `receive_data` and `receive_eof` never raise because of what the peer sent. A violation is
     reported by `ConnectionBroken`, the last event, after everything that was valid before it.
 
-    What is buffered: less than one frame, that is 14 bytes and `max_frame_bytes` of a payload
-    whose header has been checked; with `has_more`, also all that was given and is behind the last
-    event, as it came. The events of one call stand for what was buffered and given to it, plus
-    less than 16 MiB where the peer compresses; if more would come out, `has_more` is true. As
-    objects a list of tiny items takes a multiple of its bytes, up to 100 MiB for entries of 6 bytes
-    in a frame of 8 MiB; all other lists are no longer than what can be, or was, asked for.
+    Memory is bounded. The connection buffers at most one incomplete frame: a header of 14 bytes
+    and, once that is checked, up to `max_frame_bytes` of payload. While `has_more` is true, it also
+    holds the input that it has not decoded yet. Decompression adds less than 16 MiB to the data of
+    one call; if more would come out, the call stops and sets `has_more`. Decoded objects can be
+    much larger than their bytes: a frame of 8 MiB with `Entries` of 6 bytes each takes up to 100
+    MiB. All other lists are no longer than a request can ask for, or has asked for.
 
     While `one_at_a_time` is set, a call returns one message at most, and what stands behind it is
     neither decompressed nor decoded. For owners that may have to stop behind any message and must
@@ -161,12 +161,13 @@ class Connection:
         self._rejected = False
         self._eof = False
         self._input_frame_bytes_max = FRAME_BYTES_MAX
-        # For the owner to set, see above.
+        # Set this to get at most one message from each call of `receive_data`.
         self.one_at_a_time = False
-        # For the owner of a client to set, who may know the server's limit for the payload of a
-        # request; the handshake does not announce it. Metadata count, too.
+        # `send_request` refuses a request whose payload and metadata are larger. A client that
+        # knows the server's limit can set this; the handshake does not announce it.
         self.request_bytes_max = FRAME_BYTES_MAX
-        # The same for opcodes from `EXTENSION_OPCODE_MIN` on: those that the server knows.
+        # The opcodes from `EXTENSION_OPCODE_MIN` on that `send_request` allows; at first all. A
+        # client can set this to those that its server knows.
         self.extensions: frozenset[int] = _ALL_OPCODES
         self._uncompressed_bytes_max = -1
         self._uncompressed_value_bytes_max = -1

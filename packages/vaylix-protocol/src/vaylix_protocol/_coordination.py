@@ -6,7 +6,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-# A prefix with more keys has no tag. It is also the largest page.
+# The most keys that a prefix can have and still get a `Tag`. It is also the most items in one page
+# of a prefix.
 PREFIX_KEYS_MAX: Final = 10_000
 SELECTORS_MAX: Final = 256
 GUARDS_MAX: Final = 256
@@ -101,7 +102,10 @@ class Once(msgspec.Struct, frozen=True, gc=False):
 
 
 class ExpireMs(msgspec.Struct, frozen=True, gc=False):
-    """Within ATOMIC only: let a key expire after `ms`, or at that Unix time. Answers a boolean."""
+    """Let a key expire after `ms`, or with `is_absolute` at the Unix time `ms`.
+
+    It works only within ATOMIC. Its result is a `Bool`.
+    """
 
     key: bytes
     ms: int

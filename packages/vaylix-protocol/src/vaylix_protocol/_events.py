@@ -19,8 +19,9 @@ PLAIN_SET_BYTES: Final = 11
 class Metadata(msgspec.Struct, frozen=True, gc=False):
     """Optional facts about a request; None means absent.
 
-    `trace_id` is 16 raw bytes, the numbers are 64 bits wide. Only two things have an effect on a
-    server: a deadline of 0, and the presence of a sequence number inside a transaction.
+    `trace_id` is 16 raw bytes, the numbers are 64 bits wide. A server acts on them in only two
+    cases: it refuses a request with a deadline of 0, and a request with a sequence number inside a
+    transaction.
     """
 
     deadline_ms: int | None = None

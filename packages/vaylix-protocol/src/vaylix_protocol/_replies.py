@@ -134,7 +134,9 @@ class Items(msgspec.Struct, frozen=True, gc=False):
 
 
 class ItemPage(msgspec.Struct, frozen=True, gc=False):
-    """Sorted items below a prefix. Pages with equal tags are one state.
+    """One page of the sorted items below a prefix.
+
+    If several pages have equal tags, no key or value of the prefix has changed between them.
 
     `tag` is that of the whole prefix; None if it has more than `PREFIX_KEYS_MAX` keys.
     """
@@ -148,11 +150,11 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Changes(msgspec.Struct, frozen=True, gc=False):
-    """How a prefix differs from the groups that the client knows.
+    """The reply to `ReadChanges`: how a prefix differs from the `ItemGroup`s of the client.
 
-    The known groups without those that are `gone`, and with `groups`, are the state at `now_ms`,
-    unless the reply `has_more`. A prefix of more than `PREFIX_KEYS_MAX` keys has no `tag`, and
-    then the reply says nothing else.
+    To get the state at `now_ms`, drop the groups whose digests are in `gone`, and add `groups`.
+    With `has_more` the result is incomplete, so ask again. A prefix of more than `PREFIX_KEYS_MAX`
+    keys has no `tag`, and then the reply says nothing else.
     """
 
     kind: ClassVar[ReplyKind] = ReplyKind.CHANGES

@@ -23,7 +23,7 @@ CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Flags, lock index, and whether the last write left the key held.
+    """Consul's `Flags` and `LockIndex` of a key, and whether its last write left it locked.
 
     It is stored as a JSON array, in which further elements may follow.
     """
@@ -37,7 +37,11 @@ _DECODE_META: Final = msgspec.json.Decoder(Meta).decode
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The holder, which is empty after it was destroyed, and its lock delay."""
+    """The content of `K␛lock`: the session that holds the lock, and its lock delay.
+
+    `session` is empty once that session is destroyed. The lock delay is the time for which nobody
+    can acquire the lock after that.
+    """
 
     session: str
     delay_ms: Annotated[int, msgspec.Meta(ge=0, le=60_000)]

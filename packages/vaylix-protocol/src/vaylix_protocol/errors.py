@@ -313,7 +313,8 @@ class ErrorCode(enum.Enum):
         "key '{name}' holds another value; give the lock a name of its own, or delete the key",
     )
 
-    # Readable aliases. `name` stays the numbered one, on which released programs rely.
+    # This member and those after it are readable aliases of the numbered ones. Their `name` stays
+    # the numbered one, such as `CMD_001`, on which released programs rely.
     EMPTY_COMMAND = CMD_001
     UNKNOWN_COMMAND = CMD_002
     WRONG_ARITY = CMD_003

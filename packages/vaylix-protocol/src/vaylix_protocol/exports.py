@@ -10,7 +10,10 @@ __all__ = ["encode_line", "fields_of", "value_field"]
 
 
 def value_field(value: bytes, kind: int) -> tuple[str, object]:
-    """Return the name and the content of the field; msgspec encodes bytes in it as base64.
+    """Return the name and the content of the JSON field that holds a value in an export.
+
+    The name is `value`, `value_base64`, `hash` or `hash_base64`. For the base64 forms the content
+    has bytes, which msgspec encodes as base64.
 
     Raises ValueError for a malformed hash or an unknown kind.
     """

@@ -52,7 +52,10 @@ def decode_hash(value: bytes) -> dict[bytes, bytes]:
 
 
 def checked_pages(value: bytes) -> Iterator[dict[bytes, bytes]]:
-    """Do the same page by page, so that an event loop can serve others in between."""
+    """Yield the fields of a value page by page; raises ValueError if it is malformed.
+
+    Unlike `decode_hash`, this lets an event loop serve other clients between two pages.
+    """
     try:
         starts, pages = _DECODE_PAGED(value) if value.startswith(_PAGED) else ([0], [value])
         if starts[:1] != [0] or len(starts) != len(pages):

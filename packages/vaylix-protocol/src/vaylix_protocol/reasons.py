@@ -1,4 +1,4 @@
-"""The field `reason` of HEALTH: its builders stand beside its reader.
+"""Builds and parses the field `reason` of HEALTH, which lists the problems of a node.
 
 Released clients read this text, and released servers send it. So its form may not change.
 """

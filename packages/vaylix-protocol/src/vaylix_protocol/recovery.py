@@ -2,6 +2,10 @@
 
 The server knows the results, but not the commands. So inside the results of EXEC and ATOMIC it tags
 every number as INTEGER, and `read_entry` restores the counts.
+
+After a lost connection, a client sends `Recover` to learn which of its requests were applied. That
+also *closes* the connection's *origin*, its id in the cluster, so that no further request of it is
+applied.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ __all__ = ["NO_REQUEST", "UNRECOVERABLE", "entry_key", "read_entry", "write_entr
 
 # The `first_id` of a `Recover` that only closes its origin.
 NO_REQUEST: Final = b"\xff" * 16
-# The start of the message of a node that cannot tell, however long the client waits.
+# How the error message begins if a node cannot know the outcomes, however long the client waits.
 UNRECOVERABLE: Final = "the outcome cannot be recovered: "
 
 

@@ -17,7 +17,11 @@ _PASSWORD_POLICY: Final = (
 
 
 class CreateUser(CommandBase, frozen=True, gc=False):
-    """Create a user without roles. The `password` "certificate" or "token" names such a login."""
+    """Create a user without roles.
+
+    If `password` is the word "certificate" or "token", the user has no password, and logs in with a
+    client certificate or a token instead.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.CREATE_USER
     spec: ClassVar[Spec] = Spec(

@@ -112,7 +112,11 @@ class Wait(CommandBase, frozen=True, gc=False):
 
 
 class Add(CommandBase, frozen=True, gc=False):
-    """Add to a canonical decimal and keep its expiry; `ttl_ms` applies if the key has none."""
+    """Add to a decimal number, and keep its expiry.
+
+    The stored number must have no leading zeros and no plus sign. `ttl_ms` applies only if the key
+    has no expiry.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.ADD
     spec: ClassVar[Spec] = Spec(
@@ -200,7 +204,8 @@ PARTS: Final = repeated_within(_part_field(), _key_count, U16_MAX)
 class Atomic(CommandBase, frozen=True, gc=False):
     """Carry out commands as EXEC does if all guards hold, and nothing otherwise.
 
-    Guards need the right to read, each command its own, and `once` both on its key.
+    The user needs `read` on each guarded key, the permission of each command, and both `read` and
+    `write` on the key of `once`.
     """
 
     opcode: ClassVar[Opcode] = Opcode.ATOMIC

@@ -34,7 +34,10 @@ def completions(line: str) -> tuple[str, ...]:
 
 
 def usage_hint(line: str) -> str:
-    """Return what the usage has behind the command name that `line` consists of, else nothing."""
+    """Return the operands to show after a command name, such as `<key>` for `get`.
+
+    The result is empty unless `line` is exactly the name of a command.
+    """
     name = " ".join(fold(line).split())
     usage = REDIS_FORMS[name].usage if name in REDIS_FORMS else USAGE.get(name)
     return "" if usage is None else usage[len(name) :].lstrip()

@@ -58,7 +58,7 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
 
     Data that is not UTF-8 is shown as `0x` and hexadecimal digits, keys and values of entries
     included. Entries are sorted by key, then value; inside EXEC they keep the order of the server.
-    JSONL does neither.
+    The mode JSONL neither sorts nor uses the `0x` form.
     """
     if mode is OutputMode.JSONL:
         return json_line(reply)

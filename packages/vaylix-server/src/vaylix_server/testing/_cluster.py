@@ -49,7 +49,7 @@ class ClusterProcesses:
     ) -> None:
         self._tls = tls
         self._wrapper = wrapper
-        # Of the administrator; for nodes that start, and for clients.
+        # The administrator's password, with which nodes start and `admin` logs in.
         self.password = "secret"  # noqa: S105 - of servers that live as long as a test
         names = [f"n{number}" for number in range(1, count + 1)]
         self._directory = directory
@@ -179,7 +179,7 @@ class ClusterProcesses:
         raise TimeoutError(f"no leader within {_TIMEOUT_SECONDS} s: {lines}")
 
     def wait_until_current(self, name: str) -> None:
-        """Return when a node follows a leader and has applied all that it had of the log."""
+        """Return once a node follows a leader, and has applied the entries that it lagged by."""
         end, goal = time.monotonic() + _TIMEOUT_SECONDS, inf
         while time.monotonic() < end:
             with suppress(OSError):

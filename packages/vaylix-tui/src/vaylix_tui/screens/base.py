@@ -71,7 +71,7 @@ class ScreenContext(ConsoleContext, Protocol):
 class ConsoleScreen(Screen[None]):
     """A screen that a digit key opens. Subclasses define `body`, `show_facts` and `acts`."""
 
-    # Keys belong to the screen until a prompt is opened.
+    # No widget gets the focus, so key presses go to the screen until a prompt is opened.
     AUTO_FOCUS = ""
     title_text: ClassVar[str]
     acts: ClassVar[tuple[Action, ...]] = ()
@@ -229,7 +229,10 @@ class ConsoleScreen(Screen[None]):
         event.prevent_default()
 
     def on_paste(self, event: events.Paste) -> None:
-        """Open the prompt for a text that begins with its key. Pasted text runs no other action."""
+        """Put pasted text that begins with `:` or `/` into the prompt of that key.
+
+        Pasted text runs no other action.
+        """
         sign = event.text[:1]
         act = next((each for each in self.all_acts if each.shown_key == sign), None)
         if sign in {":", "/"} and act is not None and self.has_parts:

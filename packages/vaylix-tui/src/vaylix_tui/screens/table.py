@@ -72,7 +72,10 @@ class TableScreen(ConsoleScreen):
         self.do_now()
 
     def refresh_all(self) -> None:
-        """Redraw with any warning of the verdict; reload if other nodes answer than before."""
+        """Redraw, with any warning about the cluster's health.
+
+        Reload the table if the set of nodes that answer has changed.
+        """
         super().refresh_all()
         for alert in self.query("#alert").results(Lines):
             alert.show(alert_lines(self.console.fleet.cluster, self.app.size.width))
