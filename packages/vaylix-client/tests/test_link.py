@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import socket
 
+from vaylix_client import connect
 from vaylix_client._aio.link import Link
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.session import Cause
 from vaylix_client._connection.wire import new_connection, new_request_ids
+from vaylix_client.testing import ToyServer
 from vaylix_protocol import ClientHello, Connection, ConnectionSettings, Get, Request, Role, Value
 
 
@@ -84,3 +88,23 @@ async def test_no_task_is_made_for_a_request() -> None:
     assert len(asyncio.all_tasks()) <= 2 + len(tasks)
     link.abort(Cause.io_error("test over"))
     await asyncio.gather(*tasks)
+
+
+def test_no_read_of_the_standard_loop_is_large_enough_to_map_memory(monkeypatch) -> None:
+    sizes, receive = [], socket.socket.recv
+    value = random.Random(1).randbytes(500_000)
+
+    def recv(sock, size, *flags):
+        sizes.append((sock.getpeername(), size))
+        return receive(sock, size, *flags)
+
+    async def read_sizes():
+        async with ToyServer() as server, await connect(f"127.0.0.1:{server.port}") as client:
+            await client.set("k", value)
+            with monkeypatch.context() as patch:
+                patch.setattr(socket.socket, "recv", recv)
+                assert await client.get("k") == value
+            return [size for peer, size in sizes if peer == ("127.0.0.1", server.port)]
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        assert max(runner.run(read_sizes())) < 128 * 1024
