@@ -143,7 +143,8 @@ def _read_keys(reader: Reader) -> tuple[bytes, ...]:
 
 
 def _write_keys(keys: tuple[bytes, ...]) -> bytes:
-    return write_u16(len(keys)) + b"".join([KEY.write(key) for key in keys])
+    parts = [write_key16(key) if type(key) is bytes else KEY.write(key) for key in keys]
+    return write_u16(len(keys)) + b"".join(parts)
 
 
 def _read_pairs(reader: Reader) -> tuple[tuple[bytes, bytes], ...]:
@@ -151,7 +152,12 @@ def _read_pairs(reader: Reader) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def _write_pairs(pairs: tuple[tuple[bytes, bytes], ...]) -> bytes:
-    parts = [KEY.write(key) + VALUE.write(value) for key, value in pairs]
+    parts = [
+        write_key16(key) + write_value(value)
+        if type(key) is bytes and type(value) is bytes
+        else KEY.write(key) + VALUE.write(value)
+        for key, value in pairs
+    ]
     return write_u16(len(pairs)) + b"".join(parts)
 
 

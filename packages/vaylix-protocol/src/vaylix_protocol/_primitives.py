@@ -16,6 +16,8 @@ _U16: Final = struct.Struct(">H")
 _U32: Final = struct.Struct(">I")
 _U64: Final = struct.Struct(">Q")
 _I64: Final = struct.Struct(">q")
+# The encoded lengths of usual keys. A lookup is faster than packing, most of all when compiled.
+_SHORT_LENGTHS: Final = [_U16.pack(length) for length in range(256)]
 
 
 def check_utf8(data: bytes) -> bytes:
@@ -75,7 +77,11 @@ class Reader:
 
     def u8(self) -> int:
         """Read a number of 8 bits."""
-        return self.read(1)[0]
+        position = self._position
+        if position >= len(self._body):
+            raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
+        self._position = position + 1
+        return self._body[position]
 
     def u16(self) -> int:
         """Read a number of 16 bits."""
@@ -102,7 +108,14 @@ class Reader:
 
     def key16(self) -> bytes:
         """Read UTF-8 with a length of 16 bits, as bytes."""
-        return check_utf8(self.read(self.u16()))
+        # Without further calls, since a batch has hundreds of keys.
+        body, start = self._body, self._position + 2
+        stop = start + (body[start - 2] << 8 | body[start - 1]) if start <= len(body) else start
+        if stop > len(body):
+            raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
+        self._position = stop
+        key = body[start:stop]
+        return key if key.isascii() else check_utf8(key)
 
     def key32(self) -> bytes:
         """Read UTF-8 with a length of 32 bits, as bytes."""
@@ -158,11 +171,13 @@ def write_bool(value: bool) -> bytes:  # noqa: FBT001 - the flag is the datum
 
 def write_value(data: bytes) -> bytes:
     """Write opaque bytes with a length of 32 bits; TRN-008 if they are too long."""
-    return write_u32(len(data)) + data
+    return _pack(_U32, len(data)) + data
 
 
 def write_key16(key: bytes) -> bytes:
     """Write UTF-8 with a length of 16 bits; TRN-012 if it is not UTF-8, TRN-008 if too long."""
+    if key.isascii() and len(key) < len(_SHORT_LENGTHS):
+        return _SHORT_LENGTHS[len(key)] + key
     _check_own_utf8(key)
     return write_u16(len(key)) + key
 

@@ -48,14 +48,6 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
         return self.unread_bytes or len(self.value)
 
 
-# What the limits of a server apply to: key, value and request.
-SIZES: Final[Sequence[Callable[[Entry], int]]] = (
-    lambda entry: len(entry.key),
-    lambda entry: entry.value_bytes,
-    lambda entry: 3 * len(entry.key) + entry.value_bytes,
-)
-
-
 @dataclass(kw_only=True)
 class Source:
     """An open source. `name` is what messages call it, and holds no password.
@@ -79,9 +71,20 @@ class Source:
     warnings: list[str] = field(default_factory=list)
 
 
+def sizes_of(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[int]]:
+    """Return the sizes that a server limits: those of the keys, the values and the requests.
+
+    A request can name a key three times: in its guard, with its value and with its expiry.
+    """
+    keys = [len(each.key) for each in entries]
+    values = [each.unread_bytes or len(each.value) for each in entries]
+    return keys, values, [3 * key + value for key, value in zip(keys, values, strict=True)]
+
+
 def largest_of(entries: Sequence[Entry]) -> list[Entry]:
     """Return the entries with the longest key, the longest value, and the largest request."""
-    return list(dict.fromkeys(max(entries, key=size) for size in SIZES)) if entries else []
+    largest = (entries[sizes.index(max(sizes))] for sizes in sizes_of(entries) if sizes)
+    return list(dict.fromkeys(largest))
 
 
 def shown_key(key: bytes) -> str:

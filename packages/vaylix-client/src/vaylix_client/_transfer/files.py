@@ -33,6 +33,7 @@ _HEAD_BYTES: Final = 65_536
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
 _CHECKED_AT_ONCE: Final = 64
 _TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
+_INSERT: Final = "INSERT INTO keys VALUES (?)"
 _SUPERSEDED: Final = """
     SELECT keys.rowid FROM keys
     JOIN (SELECT key, max(rowid) AS last FROM keys GROUP BY key HAVING count(*) > 1) USING (key)
@@ -59,7 +60,9 @@ def open_file(
             database.execute("CREATE TABLE keys (key BLOB)")
             entries, total = iter(read()), 0
             while some := list(islice(entries, _CHECKED_AT_ONCE)):
-                database.executemany("INSERT INTO keys VALUES (?)", [(each.key,) for each in some])
+                # sqlite3 looks for an adapter for each `bytes`, but not for a `bytearray`.
+                keys = [bytearray(each.key) for each in some]
+                database.execute(_INSERT + ", (?)" * (len(keys) - 1), keys)
                 source.largest = largest_of([*source.largest, *some])
                 source.first_hash = source.first_hash or next((e for e in some if e.kind), None)
                 total += len(some)

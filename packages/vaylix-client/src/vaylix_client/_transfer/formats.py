@@ -206,7 +206,17 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
             if number == 1:
                 expected += f"; {_OBJECT_REMEDY}"
             raise FormatError(number, f"{error}; {expected}") from None
-        yield _entry_of(record, prefix, number)
+        if (
+            record.value is not None
+            and record.value_base64 is None
+            and record.hash is None
+            and record.hash_base64 is None
+            and record.expires_at_ms is None
+        ):
+            # The usual line needs none of the checks of `_entry_of`.
+            yield Entry(prefix + record.key.encode(), record.value.encode(), 0, number)
+        else:
+            yield _entry_of(record, prefix, number)
 
 
 def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:

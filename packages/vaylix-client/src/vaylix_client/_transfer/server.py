@@ -17,7 +17,7 @@ from vaylix_client._base.forks import random_fraction
 from vaylix_client._call import call_of, unexpected
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client._connection.steps import is_transient
-from vaylix_client._transfer.entries import shown_key
+from vaylix_client._transfer.entries import shown_key, sizes_of
 from vaylix_client.errors import (
     ClientError,
     InvalidCallError,
@@ -195,9 +195,11 @@ class Server:
         singles_max = self._limits.get("transaction_queue_len", 128) - 1
         bytes_max = min(_REQUEST_BYTES, self._limits.get("request_payload_bytes", _REQUEST_BYTES))
         start, size, singles = 0, _REQUEST_OVERHEAD_BYTES, 0
+        _, _, request_sizes = sizes_of(entries)
         for index, entry in enumerate(entries):
-            size += _bytes_of(entry)
-            singles += bool(entry.kind or entry.expires_at_ms)
+            size += request_sizes[index] + _ENTRY_OVERHEAD_BYTES
+            if entry.kind or entry.expires_at_ms:
+                singles += 1
             is_full = index - start == keys_max or size > bytes_max or singles > singles_max
             if is_full and index > start:
                 yield entries[start:index]
