@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -22,9 +23,13 @@ def main() -> None:
     is_interruptible = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if is_interruptible:
         signal.signal(signal.SIGINT, _end_at_once)
+    # Modules live as long as the process, so the collector skips them, also at the exit.
+    gc.disable()
     from vaylix_client.shell import main as command  # noqa: PLC0415  # See above.
     from vaylix_client.shell._streams import drop_output, unwritable_output  # noqa: PLC0415
 
+    gc.freeze()
+    gc.enable()
     try:
         if is_interruptible:
             # From here on it can mean other things: the end of a wait, or of a line.

@@ -17,7 +17,6 @@ The shell and the console share the file.
 from __future__ import annotations
 
 import os
-import tomllib
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -100,6 +99,8 @@ def read_contexts(file: Path | None = None) -> Contexts:
         return Contexts(file=file, by_name={})
     except OSError as error:
         raise unusable_file(f"{file}: {describe_os_error(error)}") from error
+    import tomllib  # noqa: PLC0415 - slow to load, and often there is no file
+
     try:
         content = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
 
+import msgspec
+
 from vaylix_client._base.arguments import positive_lifetime_ms, to_bytes
 from vaylix_client._call import Call, call_of, unexpected
 from vaylix_client._commands.transaction import can_answer, misfit
@@ -27,8 +29,7 @@ ONCE_SECONDS: Final = 3600
 _PARTS: Final = get_args(AtomicPart)
 
 
-@dataclass(frozen=True, slots=True)
-class OnceKey:
+class OnceKey(msgspec.Struct, frozen=True):
     """What the server records, and the timeout of the whole call with all its attempts."""
 
     record: Once

@@ -7,13 +7,15 @@ closes the origin and lists the applied requests. Any other request on keys will
 from __future__ import annotations
 
 from contextlib import contextmanager
-from dataclasses import dataclass
 from math import ceil
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from vaylix_client.errors import ClientError, NotSentError, OutcomeUnknownError, server_error
 from vaylix_protocol import (
     Atomic,
+    Command,
     Entries,
     ErrorCode,
     ErrorReply,
@@ -34,7 +36,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._call import Outcome
     from vaylix_client._connection.origin import Origin
-    from vaylix_protocol import Command
 
 
 # The errors of a node that does not know whether a write will be committed.
@@ -54,8 +55,7 @@ def is_recoverable(command: Command) -> bool:
     return isinstance(command, Atomic | Multi | Exec | Read | ReadPrefix | ReadChanges)
 
 
-@dataclass(frozen=True, slots=True)
-class LostRequest:
+class LostRequest(msgspec.Struct, frozen=True):
     """A recoverable request that was sent, and the error that it has ended with."""
 
     request_id: bytes

@@ -17,11 +17,14 @@ With several hosts, a search that fails reports the node that tells most, whatev
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Final, NoReturn
 
+import msgspec
+
 from vaylix_client._base.logins import is_uncounted
+from vaylix_client._base.settings import Settings
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import concerns_one_node
 from vaylix_client._connection.steps import Pause
@@ -33,7 +36,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from vaylix_client._base.logins import Login
-    from vaylix_client._base.settings import Settings
     from vaylix_client._connection.route import Route
     from vaylix_client.errors import ClientError
 
@@ -49,8 +51,7 @@ _TURNED_AWAY_SECONDS: Final = 0.5
 DOUBTS_MAX: Final = 6
 
 
-@dataclass(frozen=True, slots=True)
-class Attempt:
+class Attempt(msgspec.Struct, frozen=True):
     """One dial of `node`; `limited` are its settings with the connect timeout of this attempt.
 
     The hello must come within `hello_seconds`. `number` counts the earlier attempts at this node:

@@ -6,25 +6,20 @@ generator with the result or throws the `ClientError` into it.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+import msgspec
+
+from vaylix_client._call import Call
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client.errors import (
     AuthenticationError,
     ClientError,
     OutcomeUnknownError,
 )
-from vaylix_protocol import ErrorCode
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from vaylix_client._call import Call
-    from vaylix_protocol import Selector
-
+from vaylix_protocol import ErrorCode, Selector
 
 T = TypeVar("T")
 
@@ -34,23 +29,20 @@ _PASSING: Final = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(msgspec.Struct, frozen=True):
     """Execute a call. After `deadline` it is neither sent nor waited for."""
 
     call: Call[object]
     deadline: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Pause:
+class Pause(msgspec.Struct, frozen=True):
     """Let time pass."""
 
     seconds: float
 
 
-@dataclass(frozen=True, slots=True)
-class Poll:
+class Poll(msgspec.Struct, frozen=True):
     """Wait for at most `seconds`; the result is true if the tag of the selector differs."""
 
     selector: Selector
@@ -62,8 +54,7 @@ Step: TypeAlias = Send | Pause | Poll
 Steps: TypeAlias = Generator[Step, Any, T]
 
 
-@dataclass(frozen=True, slots=True)
-class Runtime:
+class Runtime(msgspec.Struct, frozen=True):
     """What an operation needs of its client.
 
     `now` is the monotonic clock of deadlines. `boot_time` runs on during a suspend, as what expires

@@ -8,7 +8,6 @@ statement that holds the lock. In any doubt, also about the bytecode, the acquir
 from __future__ import annotations
 
 import dis
-import logging
 import sys
 from functools import lru_cache
 from typing import TYPE_CHECKING
@@ -57,6 +56,8 @@ def warn_if_waiting(acquisition: Acquisition, name: str) -> None:
     """Log the warning. `warnings.warn` would fail correct programs that make warnings errors."""
     if not acquisition.may_be_nested:
         return
+    import logging  # noqa: PLC0415 - slow to load, and nothing else needs it
+
     logging.getLogger("vaylix_client").warning(
         "a task or thread waits for the lock '%s', which it has acquired itself; locks are not "
         "reentrant, so another one has to release it",

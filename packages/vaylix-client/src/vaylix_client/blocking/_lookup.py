@@ -9,7 +9,6 @@ import errno
 import os
 import socket
 import threading
-from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -31,17 +30,25 @@ def look_up(host: str, port: int, seconds: float) -> Sequence[Address]:
 
 
 def _look_up_name(host: str, port: int, seconds: float) -> Sequence[Address]:
-    found: Future[Sequence[Address]] = Future()
+    # Not a `Future`, whose module is slow to load.
+    found: list[Address] = []
+    errors: list[Exception] = []
+    has_ended = threading.Event()
 
     def ask() -> None:
         try:
-            found.set_result(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+            found.extend(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
         except Exception as error:  # noqa: BLE001 - the caller raises it
-            found.set_exception(error)
+            errors.append(error)
+        has_ended.set()
 
     try:
         threading.Thread(target=ask, name="vaylix-client-lookup", daemon=True).start()
     except RuntimeError as error:
         # The system has no thread left.
         raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from error
-    return found.result(seconds)
+    if not has_ended.wait(seconds):
+        raise TimeoutError
+    if errors:
+        raise errors.pop()
+    return found

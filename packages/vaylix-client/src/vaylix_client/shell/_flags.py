@@ -10,6 +10,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from vaylix_client._base.secret_files import secret_in
 from vaylix_client._base.settings import ConnectOptions, Settings, merge
 from vaylix_client.errors import configuration_error
@@ -27,8 +29,7 @@ if TYPE_CHECKING:
 _CALL_TIMEOUT_SECONDS = None
 
 
-@dataclass(frozen=True, kw_only=True)
-class Flags:
+class Flags(msgspec.Struct, frozen=True, kw_only=True):
     """The flags as they were typed; `None` and false mean "not given"."""
 
     url: str | None = None

@@ -6,11 +6,11 @@ import os
 import re
 import sys
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
 from getpass import getpass
 from typing import TYPE_CHECKING, Final
 
 import click
+import msgspec
 
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.contexts import read_contexts
@@ -42,13 +42,13 @@ from vaylix_client.shell._streams import (
 )
 from vaylix_client.shell._words import ClientCommand, checked_words, quoted
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
+from vaylix_protocol import RevisionGuard
 from vaylix_protocol.grammar import OutputMode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from vaylix_client.shell._input import LineInput
-    from vaylix_protocol import RevisionGuard
 
 
 _FAILURE = 1
@@ -85,8 +85,7 @@ Named servers: ~/.config/vaylix/config.toml."""
 _PATH: Final = click.Path(readable=False)
 
 
-@dataclass(frozen=True, kw_only=True)
-class _Work:
+class _Work(msgspec.Struct, frozen=True, kw_only=True):
     """The source of the lines, and the treatment of refusals."""
 
     words: tuple[str, ...]
@@ -237,7 +236,7 @@ def _run(flags: Flags, work: _Work) -> int:
         value = None if work.value_file is None else read_value(work.value_file)
         if (dump := piped_dump(work.words)) is not None:
             # A placeholder, which is no valid dump.
-            work = replace(work, words=(*work.words, "{}"))
+            work = msgspec.structs.replace(work, words=(*work.words, "{}"))
         with _lines(work, settings) as lines:
             return run_shell(settings, lines, screen, ask, value=value, fence=work.fence, dump=dump)
     except ClientError as error:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
+import msgspec
 from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
@@ -16,7 +17,7 @@ from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
 
 T = TypeVar("T")
@@ -117,8 +118,7 @@ watch {WATCH_OPERANDS}
 }
 
 
-@dataclass(frozen=True, kw_only=True)
-class WatchRequest:
+class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `watch`."""
 
     key: str
@@ -126,39 +126,34 @@ class WatchRequest:
     output: str | None
 
 
-@dataclass(frozen=True, kw_only=True)
-class DeleteRequest:
+class DeleteRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `del --prefix`."""
 
     prefix: str
     is_confirmed: bool
 
 
-@dataclass(frozen=True, kw_only=True)
-class ReportRequest:
+class ReportRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `report`."""
 
     topic: str
 
 
-@dataclass(frozen=True, kw_only=True)
-class UsageRequest:
+class UsageRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `usage`."""
 
     prefix: bytes
     seconds: float
 
 
-@dataclass(frozen=True, kw_only=True)
-class HolderRequest:
+class HolderRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `holder`."""
 
     lock: bytes
     is_prefix: bool
 
 
-@dataclass(frozen=True, kw_only=True)
-class LockRequest:
+class LockRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `lock`; times are seconds."""
 
     name: str
@@ -169,16 +164,14 @@ class LockRequest:
     grace: float
 
 
-@dataclass(frozen=True, kw_only=True)
-class ExportRequest:
+class ExportRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `export`."""
 
     file: str
     prefix: bytes
 
 
-@dataclass(frozen=True, kw_only=True)
-class ImportRequest:
+class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `import`."""
 
     source: str

@@ -1,0 +1,54 @@
+"""What the shell loads at its start, and the state in which it then runs."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from importlib.metadata import version
+
+import pytest
+
+from vaylix_client._base.version import VERSION
+from vaylix_client.testing import ToyServer
+
+# The shell asks for its input after the start, so that is where the collector is tried.
+PROGRAM = """
+import io, sys, weakref
+
+class Input(io.RawIOBase):
+    lines = io.BytesIO(b"ping\\n")
+    def readable(self):
+        return True
+    def readinto(self, buffer):
+        garbage = Input()
+        garbage.cycle = garbage
+        reference = weakref.ref(garbage)
+        del garbage
+        kept = [[] for _ in range(100_000)]
+        print("collected" if reference() is None else "leaked")
+        return self.lines.readinto(buffer)
+
+sys.stdin = io.TextIOWrapper(io.BufferedReader(Input()))
+before = set(sys.modules)
+from vaylix_client._entry import main
+try:
+    main()
+finally:
+    print(*set(sys.modules) - before)
+"""
+
+
+def test_the_version_in_the_hello_is_that_of_the_distribution():
+    assert version("vaylix-client") == VERSION
+
+
+@pytest.mark.medium
+async def test_the_shell_loads_no_needless_modules_and_collects_garbage():
+    async with ToyServer() as server:
+        command = [sys.executable, "-c", PROGRAM, "--quiet", "--url", f"localhost:{server.port}"]
+        output = await asyncio.to_thread(subprocess.check_output, command, text=True, timeout=60)
+    words = set(output.split())
+    assert words >= {"PONG", "collected", "vaylix_client.shell"}
+    assert "leaked" not in words
+    assert not words & {"asyncio", "importlib.metadata", "logging", "prompt_toolkit", "sqlite3"}
