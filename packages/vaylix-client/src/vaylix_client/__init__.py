@@ -6,6 +6,11 @@ both tell apart what was not sent, what was refused and what has an unknown outc
 
 A client or pool returns the result of a command; a pipeline or transaction returns a `Pending`
 result. On the class, as in `Client.get("k")`, a command returns a `Call` for `execute`.
+
+A *revision* is a number that each write gives to the values that it stores, above all earlier ones.
+A *once key* is an idempotency key: the server records the outcome of a write under it, so that a
+repeat of the write returns that outcome. ATOMIC is the server's command for a transaction with
+checks or a once key.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ class Item:
 
     @property
     def tag(self) -> vtp.Tag:
-        """What WAIT compares: it differs after a write, a delete or the expiry."""
+        """A value that changes when the key is written, deleted or expires; watches compare it."""
         return vtp.Tag(self.revision, 0 if self.value is None else 1)
 
 
@@ -81,7 +81,8 @@ class _TypedItem(Item):
 class ItemPage:
     """Sorted items below a prefix. If it `has_more`, the next page begins after the last key.
 
-    Pages with equal tags are one state. A prefix of more than 10 000 keys has no `tag`.
+    If several pages have equal tags, no key or value of the prefix has changed between them. A
+    prefix of more than 10 000 keys has no `tag`.
     """
 
     items: list[Item]

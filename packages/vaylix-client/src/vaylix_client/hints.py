@@ -86,7 +86,8 @@ def login_hint(code: str, *, is_default: bool) -> str:
 def remedy_for(code: str, message: str) -> str:
     """Return what to do about an error; empty if its message says that, or nothing would help.
 
-    A message names its own remedy after a semicolon, or by leaving the words of the catalogue.
+    A message is taken to have its own remedy if it contains a semicolon, or differs from the
+    standard text of its code.
     """
     message = _LAYER.sub("", message)
     if "; " in message:

@@ -43,7 +43,7 @@ class NodeReply(NamedTuple):
 
 @dataclass(frozen=True)
 class Report(Generic[_Row]):
-    """The answer in a sentence, its rows, and what these leave out."""
+    """A report: a `summary` in one sentence, its `rows`, and `notes` on what the rows lack."""
 
     summary: str
     rows: Sequence[_Row]
@@ -68,7 +68,10 @@ class ClientRow(NamedTuple):
 
 
 class SlowRow(NamedTuple):
-    """`requests` of a connection that were answered together at `time_ms`, the last a `command`."""
+    """A slow command, or several of one connection that were answered together at `time_ms`.
+
+    `requests` is their number, and `command` the name of the last one.
+    """
 
     node: str
     id: int

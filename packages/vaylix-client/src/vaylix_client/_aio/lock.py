@@ -38,9 +38,9 @@ class _LostEvent(asyncio.Event):
 class Lock(LockBase):
     """A lock that renews itself: `async with client.lock(name) as lock:`.
 
-    Entering is `acquire`, and leaving is `release`; an exception that leaves the block gets a
-    `LockLostError` as a note. The block is never interrupted: watch `lost`, and guard writes with
-    `token` or `tx.check(lock)`. A blocked event loop renews nothing.
+    Entering is `acquire`, and leaving is `release`; if the lock was lost and the block raises, that
+    exception gets the `LockLostError` as a note. The block is never interrupted: watch `lost`, and
+    guard writes with `token` or `tx.check(lock)`. A blocked event loop renews nothing.
     """
 
     def __init__(

@@ -59,9 +59,11 @@ class AsyncOperations(AsyncExecutor):
         a new lifetime in seconds.
 
         After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
-        It is applied at most once, and sent again after a lost answer. If the key has been written
-        by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
-        `add`.
+
+        The write is applied at most once, although it is sent again after a lost answer. If the key
+        has changed by then, or was absent, the client cannot tell whether its first write was
+        applied, and raises `OutcomeUnknownError`. Pass `once`, as for `add`, to get a certain
+        outcome.
         """
         steps = writes.update(
             self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
@@ -98,7 +100,7 @@ class AsyncOperations(AsyncExecutor):
         )
 
     async def read_prefix(self, prefix: Key) -> list[Item]:
-        """Return the sorted items below a literal prefix, all of one state.
+        """Return the sorted items below a literal prefix, all as of one moment.
 
         Raise `QuotaExceededError` for more than 10 000 keys; `read_prefix_page` reads any number.
         """
@@ -109,8 +111,8 @@ class AsyncOperations(AsyncExecutor):
         """Iterate over the states of a key: the present one, then one after each change.
 
         Changes that follow each other quickly may come as one. A failover or a restart only delays
-        the next state. It ends by raising: at a refusal, or when this is closed. Up to 256
-        watches share an extra connection.
+        the next state. The iteration raises an error if the server refuses the watch, or if this
+        client or pool is closed. Up to 256 watches share an extra connection.
         """
         return Watch(watches.follow_key(self._runtime(), key), self._watch_connections)
 

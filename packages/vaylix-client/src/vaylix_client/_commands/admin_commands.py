@@ -274,7 +274,7 @@ class AdminCommands:
     @command
     @staticmethod
     def unlock_user(username: str) -> Call[int]:
-        """Let a user log in again. Return how many locks that ended."""
+        """End the lockouts of a user after failed logins. Return how many there were."""
         return call_of(UnlockUser(username), reply.count)
 
     @command

@@ -72,7 +72,7 @@ class Batch(BatchExecutor):
 
     @property
     def results(self) -> list[object]:
-        """All results in order. Raise the error of the first call that has none."""
+        """All results in order. If a call has failed, raise the error of the first such call."""
         return [pending.result() for pending in self._calls]
 
     def close(self) -> tuple[Call[object], ...]:
@@ -94,7 +94,8 @@ class Batch(BatchExecutor):
     def raise_first_error(self) -> None:
         """Raise the error of the first call that has one.
 
-        If a write may have been applied, the error does not invite a repetition of the block.
+        If a write may have been applied, the raised error is never `retryable` or one that says
+        "not executed", since it is not safe to repeat the block.
         """
         try:
             for pending in self._calls:
@@ -158,7 +159,8 @@ class TransactionCommands(Batch, DataCommands):
     def check(self, what: Guarded, *, expiry: bool = False) -> None:
         """Run only if an item is unchanged, or a lock still held; else raise `ConflictError`.
 
-        A change of expiry keeps the revision. With `expiry`, that of an item must be unchanged too.
+        The check compares revisions, so it does not notice a change of only the expiry. With
+        `expiry=True`, the expiry of an item must be unchanged, too.
         """
         guard = getattr(what, "guard", None)
         if not isinstance(guard, RevisionGuard | ValueGuard):
@@ -178,7 +180,11 @@ class TransactionCommands(Batch, DataCommands):
 
     @property
     def revision(self) -> int | None:
-        """The revision of its writes, or 0; `None` unless it has run as an ATOMIC."""
+        """The revision of the transaction's writes, or 0 if it has none.
+
+        It is `None` until the transaction has run, and unless it has a check, a once key or
+        `set_typed`.
+        """
         return None if self._result is None else self._result.revision
 
     @property
@@ -188,7 +194,7 @@ class TransactionCommands(Batch, DataCommands):
 
     @property
     def is_atomic(self) -> bool:
-        """Whether it runs by `atomic_steps`, and not by `plan`."""
+        """Whether the transaction is sent as one ATOMIC, instead of between MULTI and EXEC."""
         if self._guards or self._once is not None:
             return True
         # MULTI cannot queue it.

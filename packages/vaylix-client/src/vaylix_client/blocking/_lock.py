@@ -52,9 +52,10 @@ class _LostEvent(threading.Event):
 class Lock(LockBase):
     """A lock that a thread renews: `with client.lock(name) as lock:`.
 
-    Entering is `acquire`, and leaving is `release`; an exception that leaves the block gets a
-    `LockLostError` as a note. The block is never interrupted: watch `lost`, and guard writes with
-    `token` or `tx.check(lock)`. A process that is forked meanwhile neither renews nor releases it.
+    Entering is `acquire`, and leaving is `release`; if the lock was lost and the block raises, that
+    exception gets the `LockLostError` as a note. The block is never interrupted: watch `lost`, and
+    guard writes with `token` or `tx.check(lock)`. A process that is forked meanwhile neither renews
+    nor releases it.
     """
 
     def __init__(

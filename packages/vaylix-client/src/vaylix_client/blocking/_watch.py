@@ -134,5 +134,5 @@ class Watch(Generator[T, None, None]):
         return super().throw(*exception)
 
     def after_fork(self) -> None:
-        """Forget the step, whose thread is the parent's. Called in a child process."""
+        """Drop the background wait, whose thread only the parent has. Called after a fork."""
         self._step = None

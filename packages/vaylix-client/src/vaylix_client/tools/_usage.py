@@ -102,7 +102,10 @@ class Usage:
         return group.keys / max(1, self.total.keys)
 
     def tree(self) -> list[UsageGroup]:
-        """Return the total and the largest groups, each followed by its own, the largest first."""
+        """Return the total and the largest groups, in the order in which a tree shows them.
+
+        Each group is followed by its subgroups. Among siblings, the largest comes first.
+        """
         paths: dict[str, tuple[int, ...]] = {}
         for rank, group in enumerate(self._largest_groups(_SHOWN_GROUPS_MAX, _NESTED_SHARE_MIN)):
             parent = max(filter(group.prefix.startswith, paths), key=len, default="")
