@@ -16,6 +16,7 @@ class State(StrEnum):
     OUTCOME_BEHIND_SNAPSHOT = "outcome asked for at a node that got the write in a snapshot"
     READ_AT_DEPOSED_LEADER = "read sent to a deposed leader"
     READ_AT_LAGGING_FOLLOWER = "read waits at a lagging follower"
+    READ_BEHIND_EARLIER_READ = "read arrives while an earlier read index is delayed"
     OUTDATED_CANDIDATE = "candidate asks a voter whose log is longer"
     LOG_TRUNCATED = "uncommitted entries removed from a log"
     POWER_CUT_AFTER_VOTE = "power cut right after a vote"

@@ -37,12 +37,18 @@ async def rename_administrator(site, node):
 
 
 @action(weight=1, needs_writes=True)
-async def alter_administrator(site, _node):
-    """ALTER USER holds until a node starts with another configuration."""
-    name, configured = site.administrator
+async def alter_administrator(site, node):
+    """ALTER USER holds, also when members start late with the last configured password."""
     site.victim = None
+    await new_password_on_one_node(site, node)
+    name, configured = site.administrator
     await invariants.check(site)
     await site.tell_leader(f"alter user {name} password altered-password-1")
+    if not site.is_standalone:
+        # The followers apply the change meanwhile, so the snapshots of their stops include it.
+        await asyncio.sleep(1)
+        await site.restart(*site.running)
+        await eventually(site.find_leader)
     await asyncio.sleep(4)
     holds = await eventually(invariants.logs_in, site.leader, (name, "altered-password-1"))
     require(holds, "ALTER USER holds")
