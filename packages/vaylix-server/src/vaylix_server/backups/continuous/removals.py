@@ -29,7 +29,7 @@ _HEADER: Final = Struct("<??QI")
 
 
 class Removals:
-    """The last removal of each key, oldest first. An iteration may pop keys, but add none."""
+    """A removal for each key, in the order of a dict. An iteration may pop keys, but add none."""
 
     def __init__(self) -> None:
         self._table = Keyspace().table
@@ -54,8 +54,11 @@ class Removals:
         return time_ms, entry, is_held
 
     def __setitem__(self, key: bytes, removal: Removal) -> None:
-        if key in self._table:
-            self.pop(key)
+        if (known := self._table.find(key, 0)) is not None:
+            time_ms, entry, is_held = removal
+            _HEADER.pack_into(self._journal, known.version - 1, 1, is_held, time_ms, len(key))
+            self._table.put(key, replace(entry, version=known.version))
+            return
         # A lock can be removed and written again millions of times.
         if 2 * self._outdated_bytes > len(self._journal):
             compacted = bytearray()
