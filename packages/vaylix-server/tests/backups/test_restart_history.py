@@ -160,6 +160,30 @@ async def test_a_stop_removes_only_the_snapshots_beyond_the_age_limit(tmp_path, 
     assert snapshots(tmp_path) == [recent, recent + 3]
 
 
+@pytest.mark.parametrize("last_act", [write, save])
+async def test_the_last_stop_replaces_an_expired_base(tmp_path, pass_hours, last_act) -> None:
+    settings = {"snapshot_retain_seconds": 3 * 3600, "wal_retain_segments": 2}
+    async with running(tmp_path, **settings) as client:
+        await save(client, 4)
+    pass_hours(2)
+    await restart(tmp_path, 1, **settings)
+    last_stop = snapshots(tmp_path)[-1]
+    pass_hours(2)
+    async with running(tmp_path, **settings) as client:
+        await last_act(client)
+    assert snapshots(tmp_path) == [last_stop, last_stop + 1]
+    assert earliest(tmp_path / "data") == last_stop
+
+
+async def test_a_stop_without_a_new_entry_removes_nothing(tmp_path, pass_hours) -> None:
+    await restart(tmp_path, 2, wal_retain_seconds=3600)
+    before = earliest(tmp_path / "data")
+    pass_hours(2)
+    async with running(tmp_path, wal_retain_seconds=3600):
+        pass
+    assert earliest(tmp_path / "data") == before
+
+
 async def test_a_stop_prunes_the_archive_by_age(tmp_path, pass_hours) -> None:
     archive = tmp_path / "archive"
     settings = {"wal_archive_dir": archive, "wal_archive_retain_seconds": 3600}

@@ -18,9 +18,10 @@ the disk full removes more history, and begins again.
 Small batches take long to replay, and make the log grow slowly. So between two regular snapshots
 there can be *interim* ones, which end no tiny segment, skip step 4 and postpone no regular one.
 
-The snapshots of a stop and a start are interim ones, too, so a restart removes no history. The log
-stays bounded because the triggers of regular snapshots count across restarts. `take_final` has the
-exceptions.
+The snapshots of a stop and a start are interim ones, too, since two restarts would otherwise
+replace both bases of a point-in-time recovery. The log stays bounded because the triggers of
+regular snapshots count across restarts. After its interim snapshot, a stop does step 4 with the age
+limits alone. `take_final` decides when a stop needs a regular snapshot instead.
 
 A failed snapshot is retried with backoff. After a failure of step 4, only that step is.
 
@@ -45,7 +46,11 @@ from weakref import WeakSet
 from vaylix_node.internal.system.background import start_task
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
-from vaylix_server.snapshots.stop_retention import must_bound_size, shortest_age_limit
+from vaylix_server.snapshots.stop_retention import (
+    must_bound_size,
+    needs_newer_base,
+    shortest_age_limit,
+)
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 from vaylix_server.write.write_path import errno_of
@@ -138,7 +143,7 @@ class Snapshotter:
         # The retry of an interim snapshot must remove no history.
         self._has_regular_failed = False
         # Set at a stop: plans what is removed after its interim snapshot.
-        self._plan_by_age: Callable[[int], None] | None = None
+        self._plan_by_age: Callable[[], None] | None = None
         # In a cluster: called before the log is shortened.
         self._before_removal = before_removal
         # Set by a continuous backup, which needs this object: gets the first entry that stays.
@@ -165,13 +170,18 @@ class Snapshotter:
         """Take the snapshot of a stop. `is_log_needed` says that the backup lacks entries.
 
         A quiet server may take no other snapshot, so a stop applies the age limits of retention.
+        It skips them without a new entry: a start for a look at the data must remove nothing.
         """
         is_regular = must_bound_size(self._settings, self._written_bytes - self._log_bytes)
         age_limit, storage = shortest_age_limit(self._settings), self._storage
-        if age_limit is not None and storage.log_since_regular and not is_log_needed:
-            _, first_ms = await self._write_path.between_batches(storage.log_since_regular)
-            is_regular |= 0 < first_ms <= self._wall_ms() - age_limit * 1000
-            self._plan_by_age = storage.plan_by_age
+        has_changed = self._machine.last_applied > self._last_index
+        if age_limit is not None and has_changed and not is_log_needed:
+            # One time for both, so that the plan removes no base that the check has relied on.
+            now_ms = self._wall_ms()
+            check = partial(needs_newer_base, storage, age_limit, now_ms)
+            is_regular |= await self._write_path.between_batches(check)
+            if storage.plan_by_age is not None:
+                self._plan_by_age = partial(storage.plan_by_age, now_ms)
         await self._enqueue(is_interim=is_log_needed or not is_regular)
 
     @property
@@ -414,7 +424,7 @@ class Snapshotter:
             await self._retain()
             self._log_bytes = self._written_bytes
         elif self._is_interim and self._plan_by_age is not None:
-            await self._write_path.between_batches(partial(self._plan_by_age, self._wall_ms()))
+            await self._write_path.between_batches(self._plan_by_age)
             await self._retain()
         return True
 

@@ -382,3 +382,6 @@ class Storage:
     # Gets the time in ms. Makes the next `archive` and `prune` apply only the age limits of
     # retention; called while nothing is appended.
     plan_by_age: Callable[[int], None] | None = None
+    # Gets the time in ms. Returns whether the newest regular snapshot exceeds the age limit for
+    # snapshots; called while nothing is appended.
+    is_base_expired: Callable[[int], bool] | None = None

@@ -53,6 +53,7 @@ def wal_storage(
         history_bytes=lambda: engine.plan_room(engine.log.size_bytes).segment_bytes,
         log_since_regular=snapshots.log_since_regular,
         plan_by_age=snapshots.plan_by_age,
+        is_base_expired=engine.is_base_expired,
     )
 
 
@@ -116,6 +117,9 @@ class _Snapshots:
 
     def commit(self, now_ms: int) -> None:
         with self._lock:
+            if self.current is not None and self._engine.is_base_expired(now_ms):
+                # Retention removes that base next, so an interim snapshot must take its place.
+                self._engine.mark_snapshot(self.current.index, is_interim=False)
             self._commit(is_interim=False)
             self._plan_retention(now_ms)
 
