@@ -8,7 +8,7 @@ are exact, also after a restart; memory and descriptors have not grown; and no r
 for more than 100 ms, unless for the disk or because other processes had the processor.
 
 The cluster of `soak_cluster.py` then runs for the same time. At its end a counter is exact, the
-backup verifies, and memory and descriptors of each node have not grown.
+backup verifies, each node is healthy, and its memory and descriptors have not grown.
 """
 
 from __future__ import annotations
@@ -279,7 +279,7 @@ def soak_cluster(directory: Path, seconds: float) -> list[str]:
             for name, watch in watches.items():
                 memory[name].append(watch.memory())
                 descriptors[name].append(watch.descriptors())
-        problems = cluster.check_counter()
+        problems = cluster.check_counter() + cluster.check_health()
     for name in watches:
         problems += memory_growth(name, memory[name])
         _, before, _, after = quarters(descriptors[name])

@@ -104,6 +104,11 @@ class ProductionCluster:
             counted = int(client.get("rounds") or 0)
         return [] if counted == self.rounds else [f"{counted} of {self.rounds} rounds were counted"]
 
+    def check_health(self) -> list[str]:
+        """Return the faults that no request shows, such as those of snapshots and certificates."""
+        reasons = {name: self._cluster.health(name)["reason"] for name in self._cluster.nodes}
+        return [f"{name} reports {text}" for name, text in reasons.items() if text != "none"]
+
     def verify_backup(self) -> list[str]:
         """Return a problem unless `vaylix backup verify` succeeds."""
         command = [sys.executable, "-m", "vaylix_server", "backup", "verify", *self._backup]
