@@ -68,7 +68,7 @@ async def test_restarts_keep_the_recovery_window(site, setup) -> None:
     data, archive = site.path / "data", site.path / "archive"
     settings = {
         "default": {},
-        "archive": {"wal_archive_dir": archive, "wal_archive_retain_seconds": 3600},
+        "archive": {"wal_archive_dir": archive},
         "ages": {"wal_retain_seconds": 3600, "snapshot_retain_seconds": 3600},
         "backup": site.settings,
         "no trigger": {"snapshot_wal_bytes": 0},
@@ -184,15 +184,15 @@ async def test_a_stop_without_a_new_entry_removes_nothing(tmp_path, pass_hours) 
     assert earliest(tmp_path / "data") == before
 
 
-async def test_a_stop_prunes_the_archive_by_age(tmp_path, pass_hours) -> None:
+async def test_stops_alone_keep_the_archive_at_its_age_limit(tmp_path, pass_hours) -> None:
     archive = tmp_path / "archive"
-    settings = {"wal_archive_dir": archive, "wal_archive_retain_seconds": 3600}
-    async with running(tmp_path, **settings) as client:
-        await save(client, 5)
-    _, _, base = snapshots(archive)
-    pass_hours(2)
-    await restart(tmp_path, 1, **settings)
-    assert snapshots(archive) == [base]
+    settings = {"wal_archive_dir": archive, "wal_archive_retain_seconds": int(3.5 * 3600)}
+    for _ in range(9):
+        pass_hours(1)
+        await restart(tmp_path, 1, wal_retain_segments=1, **settings)
+    base = snapshots(tmp_path)[-1] - 4
+    await restart(tmp_path, 4, wal_retain_segments=1, **settings)
+    assert earliest(tmp_path / "data", f"--wal-archive-dir={archive}") == base
 
 
 async def test_the_interval_counts_across_restarts(tmp_path, monkeypatch) -> None:

@@ -27,11 +27,18 @@ def must_bound_size(settings: Settings, new_log_bytes: int) -> bool:
     )
 
 
+def has_archive_window(settings: Settings) -> bool:
+    """Return whether an archive keeps the history for a set time.
+
+    A regular snapshot then ends no recovery within that time, and the archive needs recent
+    snapshots to remove its older files.
+    """
+    return settings.wal_archive_dir is not None and settings.wal_archive_retain_seconds is not None
+
+
 def shortest_age_limit(settings: Settings) -> int | None:
-    """Return the shortest age limit of retention in seconds, or None without one."""
+    """Return the shortest age limit of the data directory in seconds, or None without one."""
     limits = [settings.wal_retain_seconds, settings.snapshot_retain_seconds]
-    if settings.wal_archive_dir is not None:
-        limits.append(settings.wal_archive_retain_seconds)
     return min((limit for limit in limits if limit is not None), default=None)
 
 
