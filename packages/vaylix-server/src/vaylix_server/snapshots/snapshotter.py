@@ -23,7 +23,9 @@ replace both bases of a point-in-time recovery. The log stays bounded because th
 regular snapshots count across restarts. After its interim snapshot, a stop does step 4 with the age
 limits alone. `take_final` decides when a stop needs a regular snapshot instead.
 
-A failed snapshot is retried with backoff. After a failure of step 4, only that step is.
+A failed snapshot is retried with backoff. After a failure of step 4, only that step is. A snapshot
+that did not fit waits for more space or less data: each attempt fills the disk, and a write at that
+moment can fail the log.
 
 One is taken at a time. A request during a snapshot waits for the next one, since the present one
 may lack what the client has written just before.
@@ -39,6 +41,7 @@ import asyncio
 import errno
 import math
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakSet
@@ -93,7 +96,7 @@ _STOPPING = "the server is stopping"
 
 
 class Snapshotter:
-    """Takes snapshots on demand and when they are due. All methods run on the loop's thread."""
+    """Takes snapshots on demand and when they are due. Used on the loop's thread."""
 
     def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
@@ -133,7 +136,7 @@ class Snapshotter:
         self._interval = settings.snapshot_interval_seconds or math.inf
         # When the last regular snapshot or the server began, and the seconds until the next is due.
         self._begun_at, self._due_after = self._loop.time(), self._first_interval(storage)
-        # The size of the log after the last regular snapshot was taken.
+        # The size of the log after the last regular snapshot, less what was removed since.
         self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
         if self._interim is not None:
             self._log_bytes = min(self._log_bytes, self._interim.regular_bytes)
@@ -141,6 +144,8 @@ class Snapshotter:
         self._retry_at = self._retry_pause = 0.0
         # The same for retention.
         self._retain_at = self._retain_pause = 0.0
+        # A retry of a snapshot needs more `_headroom_bytes` than this.
+        self._retry_headroom = -math.inf
         # The retry of an interim snapshot must remove no history.
         self._has_regular_failed = False
         # Set at a stop: plans what is removed after its interim snapshot.
@@ -207,6 +212,11 @@ class Snapshotter:
         return table.content_bytes + _ENTRY_BYTES * table.entry_count
 
     @property
+    def _headroom_bytes(self) -> float:
+        """The spare disk space that an uncompressed snapshot would leave; may be negative."""
+        return self._disk.spare_bytes - self._state_bytes
+
+    @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being taken, or disk space being freed."""
         return self._task is not None
@@ -220,6 +230,7 @@ class Snapshotter:
         # On a disk that is still short of space, a retry would take the rest from the log.
         may_retry, now = is_idle and not self._disk.missing_bytes, self._loop.time()
         is_retry = may_retry and self._retry_pause > 0 and now >= self._retry_at
+        is_retry = is_retry and self._headroom_bytes > self._retry_headroom
         is_regular = (is_retry and self._has_regular_failed) or (is_idle and self._is_due())
         lock.is_snapshot_due = is_regular or is_retry or (is_idle and self._is_interim_due())
         # Under steady load, snapshots would otherwise cancel every digest.
@@ -346,16 +357,25 @@ class Snapshotter:
             failure = error
         except Exception as error:  # noqa: BLE001 - passed on to those who wait.
             failure = error
-            self._retry_pause = _next_pause(self._retry_pause)
-            self._retry_at = self._loop.time() + self._retry_pause
-            self._has_regular_failed |= not is_interim
             if self._write_path.failure is None:
                 self._problems.report("snapshot_failed", f"no snapshot was taken: {error}")
+                await self._plan_retry(is_interim=is_interim, error_number=errno_of(error))
         _answer(waiting, failure)
         # The traceback of a failure refers to this frame; the cycle would keep the snapshot's data.
         del waiting, failure
         self._task = None
         self._begin()
+
+    async def _plan_retry(self, *, is_interim: bool, error_number: int | None) -> None:
+        self._retry_pause = _next_pause(self._retry_pause)
+        self._retry_at = self._loop.time() + self._retry_pause
+        self._has_regular_failed |= not is_interim
+        self._retry_headroom = -math.inf
+        if error_number == errno.ENOSPC:
+            with suppress(StorageError, OSError):
+                # Measures again, since the last poll may have counted the partial file.
+                await self._disk.is_nearly_full()
+                self._retry_headroom = min(self._headroom_bytes, 0)
 
     def _check_space(self) -> None:
         if not self._disk.missing_bytes:
@@ -476,7 +496,7 @@ class Snapshotter:
             await self._in_thread(self._snapshots.archive)
             if self._before_removal is not None:
                 self._before_removal()
-            await self._write_path.between_batches(self._snapshots.prune)
+            await self._write_path.between_batches(self._prune)
         except (StorageError, OSError) as error:
             # The snapshot counts; what should have gone is still there, and nothing is lost.
             self._problems.report(
@@ -487,6 +507,17 @@ class Snapshotter:
         else:
             self._problems.resolve("retention_failed")
             self._retain_at = self._retain_pause = 0.0
+
+    def _prune(self) -> None:
+        """Remove the planned files, without postponing the next snapshot by their size.
+
+        Runs between two batches, possibly on the log's thread, while the only task waits for it.
+        """
+        size_bytes = self._storage_log.size_bytes
+        try:
+            self._snapshots.prune()
+        finally:
+            self._log_bytes -= size_bytes - self._storage_log.size_bytes
 
     def _in_thread(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         return self._loop.run_in_executor(self._thread, work)
