@@ -16,6 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+import redis
 
 import vaylix_protocol as vtp
 from compat.record import export, git
@@ -483,6 +484,31 @@ with blocking.connect(sys.argv[1]) as client:
     client.set("h", "replaced")
     assert (next(key).value, len(next(prefix))) == (b"replaced", 2)
 """
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+def test_scripts_are_exact_with_an_old_leader_and_after_its_end(release: Path, tmp_path: Path):
+    old, new, _ = old_and_new(release, tmp_path, "--listen=resp=127.0.0.1:0")
+    source = "redis.call('set', KEYS[1], 0, 'NX', 'EX', 3600) return redis.call('incr', KEYS[1])"
+    with old, ExitStack() as stack:
+        stack.push(new)
+        leader = old.wait_for_leader()
+        name = next(each for each in NAMES if each != leader)
+        old.wait_until_current(name)
+        assert old.nodes.pop(name).stop() == 0
+        new.start(name).wait_until_listening()
+        new.wait_until_current(name)
+        host, port = new.nodes[name].address_of("resp")
+        client = stack.enter_context(redis.Redis(host, port, password=new.password))
+        for count in range(1, 5):
+            if count == 3:
+                assert old.nodes.pop(leader).stop() == 0
+            pipeline = client.pipeline(transaction=False)
+            for key in range(10):
+                pipeline.eval(source, 1, key).set(f"lock{key}", 1, nx=True)
+            assert pipeline.execute() == [count, count == 1 or None] * 10
+        assert client.ttl("0") > 0
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 import vaylix_protocol as vtp
-from support import resp_comparison, vtp2_comparison, vtp2_requests
+from support import resp_comparison, script_comparison, vtp2_comparison, vtp2_requests
 from support.random_hashes import IRREGULAR, MALFORMED, VALID, hash_command
 from support.resp import encoded as resp_command
 from vaylix_server.settings import Settings
@@ -293,10 +293,26 @@ def _resp_seeds() -> Iterator[bytes]:
         yield bytes([database, 0]) + b"".join(map(resp_command, commands))
 
 
+def _run_scripts(data: bytes) -> None:
+    """The first byte chooses database and RESP version. The input precedes the worker's outcome."""
+    (choices,) = data[:1] or b"\0"
+    commands, _, outcome = data[1:].partition(_SEPARATOR)
+    script_comparison.compare(commands, outcome, choices & 15, 2 + (choices >> 7))
+
+
+def _script_seeds() -> Iterator[bytes]:
+    for commands, outcome in script_comparison.cases():
+        yield b"\0" + commands + _SEPARATOR + msgspec.msgpack.encode(outcome)
+    for key, count in itertools.product(_RESP_KEYS, (1, 5)):
+        commands = resp_command(["EVAL", "", 1, key]) * count + resp_command(["DEL", key])
+        yield b"\x81" + commands + _SEPARATOR + msgspec.msgpack.encode([[1]])
+
+
 TARGETS = {
     "vtp2": Target(_run_vtp2, _vtp2_seeds),
     "executor": Target(_run_executor, _executor_seeds),
     # A page is split only beyond 128 fields.
     "hashes": Target(_run_hashes, _hash_seeds, 4096),
     "resp": Target(_run_resp, _resp_seeds),
+    "scripts": Target(_run_scripts, _script_seeds),
 }

@@ -11,7 +11,7 @@ import pytest
 from support.resp import Failure, login_with, serve_resp, serve_valkey
 from vaylix_protocol import ErrorCode, Ok
 from vaylix_protocol.grammar import parse_command
-from vaylix_resp._scripts.runner import Scripts
+from vaylix_resp._scripts.process import WorkerProcess
 
 INCR = "return redis.call('incr', KEYS[1])"
 INCR_SHA = hashlib.sha1(INCR.encode()).hexdigest()
@@ -204,16 +204,16 @@ async def test_scripts_that_break_a_limit_fail_no_other_script_of_their_batch(tm
 
 
 async def test_a_script_that_is_evaluated_again_counts_as_a_conflict(tmp_path, monkeypatch):
-    run = Scripts.run
+    send = WorkerProcess.send
 
     async def disturbed(*arguments):
         monkeypatch.undo()
         await other.ask("SET n 5")
-        return await run(*arguments)
+        await send(*arguments)
 
     async with serve_resp(tmp_path) as server:
         client, other = await server.login(), await server.login()
-        monkeypatch.setattr(Scripts, "run", disturbed)
+        monkeypatch.setattr(WorkerProcess, "send", disturbed)
         assert await client.ask(["EVAL", INCR, 1, "n"]) == 6
         assert server.memory.server.services.metrics.atomic_conflicts == 1
 

@@ -64,7 +64,7 @@ _CONFLICTS_MAX: Final = 3
 SENT_STEPS_PER_TURN: Final = 64
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
 # Refusals that have changed nothing, and that may be due to a single job.
-_OF_SOME_JOB: Final = _TOO_LARGE | {
+OF_SOME_JOB: Final = _TOO_LARGE | {
     ErrorCode.PERMISSION_DENIED.code,
     ErrorCode.UNSUPPORTED_COMMAND.code,
 }
@@ -333,11 +333,11 @@ class _Attempts:
     def _after_failure(self, refusal: ErrorReply) -> Iterator[None]:
         """Prepare a smaller attempt, or answer the jobs that the refusal concerns."""
         jobs, code = self._jobs, refusal.code
-        if code in _OF_SOME_JOB and len(jobs) > 1:
+        if code in OF_SOME_JOB and len(jobs) > 1:
             self._jobs = jobs[: len(jobs) // 2]
-        elif code in _OF_SOME_JOB and jobs[0].shorten():
+        elif code in OF_SOME_JOB and jobs[0].shorten():
             pass
-        elif code in _OF_SOME_JOB and self._has_details and not self._is_plain:
+        elif code in OF_SOME_JOB and self._has_details and not self._is_plain:
             self._is_plain = True
         elif code in _TOO_LARGE and self._may_drop_guards():
             self._is_unguarded = True

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.wire_protocols import RunSource
     from vaylix_storage.commands import Command
+    from vaylix_storage.encoded import Span
 
 
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
@@ -53,9 +54,21 @@ class CodecAdmission:
             data = _ENCODE(bounded(checked, _REPLY_BYTES_MAX) if is_write(checked) else checked)
         except Exception:  # noqa: BLE001 - a plugin may pass any object; `checked_command` tells.
             return None
+        return None if self.take(data) is None else (logged, len(data))
+
+    def take(self, command: bytes) -> Span | None:
+        """Return the span of an encoded log command, if no check would refuse it now."""
         self._caller.refresh_rights()
-        span = self._native.take(RunCursor(data, 1, _NO_SOURCE), 1, reads_apart=False)
-        return None if span is None else (logged, len(data))
+        return self._native.take(RunCursor(command, 1, _NO_SOURCE), 1, reads_apart=False)
+
+    def admit_atomic(self, data: bytes) -> Command | None:
+        """Do the same for a bounded ATOMIC that may write hashes, and return it decoded."""
+        (command,) = log.decode_concatenated(data, 0, 1)
+        atomic = command.command if type(command) is log.Bounded else None
+        if type(atomic) is not log.Atomic or atomic.once is not None:
+            return None
+        checked = msgspec.structs.replace(command, command=self._without_kinds(atomic))
+        return None if self.take(_ENCODE(checked)) is None else command
 
     def _without_kinds(self, atomic: log.Atomic) -> log.Atomic:
         """Replace each valid write of a hash by a SET, which has the same limits and permission.

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from vaylix_protocol import Selector
     from vaylix_server.commands.services import Services
     from vaylix_server.ports.codec_client import CodecClient
-    from vaylix_server.wire_protocols import Client, Removals
+    from vaylix_server.wire_protocols import Client, EncodedClient, Removals
 
 
 class LiveStatus(ServerStatus):
@@ -100,6 +100,10 @@ class LiveStatus(ServerStatus):
     def name_client(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""
         cast("CodecClient", client).rename(name)
+
+    def encoded_client(self, client: Client) -> EncodedClient | None:
+        """See `ServerStatus`."""
+        return cast("CodecClient", client).encoded()
 
     def record_miss(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""

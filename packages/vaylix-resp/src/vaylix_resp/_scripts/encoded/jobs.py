@@ -1,0 +1,193 @@
+"""Carries out usual scripts without Python code for each: READ, one message, one ATOMIC.
+
+An attempt words no refusal. If anything is unusual and nothing has changed, its jobs are decoded,
+and go on in the same queue. That also follows a second conflict, or the first of a slow attempt.
+
+A leader reads without a read index while its batches write, since the guards confirm the read.
+If such a batch writes nothing, a second read confirms the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp._jobs import edit_gate
+from vaylix_resp._jobs.batch import OF_SOME_JOB
+from vaylix_resp._jobs.encoded import EncodedAttempt, EncodedJob
+from vaylix_resp._scripts import runner
+from vaylix_resp._scripts.batches import BATCH_BYTES_MAX
+from vaylix_resp._wire.values import Error, error_of
+from vaylix_server.wire_protocols import AllowanceError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from vaylix_resp._jobs.batch import Limits, Replies
+    from vaylix_resp._jobs.pending import Pending
+    from vaylix_resp._scripts.encoded._native import Calls, EncodedBatch
+    from vaylix_server.wire_protocols import Allowance, Client, EncodedClient
+    from vaylix_storage import Items
+
+# The second conflict reserves the keys, so the first attempt of the decoded jobs succeeds.
+_CONFLICTS_MAX: Final = 2
+_FIRST_ALLOWANCE_BYTES: Final = 64 * 1024
+# A message or outcome exists as bytes, as its origin, and as the next thing that is made of it.
+_COPY_COUNT: Final = 3
+
+
+class Context:
+    """What the attempts of a server share."""
+
+    def __init__(
+        self,
+        scripts: runner.Scripts,
+        limits: Limits,
+        gate: edit_gate.EditGate,
+        new_batch: Callable[[int], EncodedBatch],
+    ) -> None:
+        self.scripts = scripts
+        self.limits = limits
+        self.gate = gate
+        self.new_batch = new_batch
+        # Of the last batch.
+        self.has_written = False
+
+
+class ScriptJob(EncodedJob):
+    """The calls of one cut. Their connection implements the rest."""
+
+    def __init__(
+        self, context: Context, client: Client, encoded: EncodedClient, calls: Calls
+    ) -> None:
+        super().__init__(client, len(calls.names), calls.memory_bytes)
+        self.context = context
+        self.encoded = encoded
+        self.calls = calls
+        self.conflict_count = 0
+        # The index of the step that has ended the worker, and its reply.
+        self.failure: tuple[int, Error] | None = None
+        # Whether its scripts have run, and only the reference can handle their outcome.
+        self.was_in_vain = False
+
+    def new_attempt(self) -> EncodedAttempt:
+        """See `EncodedJob`."""
+        return _Attempt(self.context)
+
+    @abstractmethod
+    def answer(self) -> Iterator[None]:
+        """Record and send the replies of `calls`."""
+
+
+class _Attempt(EncodedAttempt):
+    def __init__(self, context: Context) -> None:
+        super().__init__()
+        self._context = context
+        self._batch = context.new_batch(context.limits.value_bytes_max)
+        self._jobs: list[ScriptJob] = []
+        self._size_bytes = 0
+
+    def add(self, job: EncodedJob, keys_max: int) -> bool:
+        assert isinstance(job, ScriptJob)
+        if self._size_bytes >= BATCH_BYTES_MAX or not self._batch.add(job.calls, keys_max):
+            return False
+        self._jobs.append(job)
+        self._size_bytes += job.memory_bytes
+        self.step_count += job.step_count
+        return True
+
+    def decode_all(self) -> list[Pending]:
+        jobs, self._jobs = self._jobs, []
+        return [job.decoded() for job in jobs]
+
+    async def carry_out(self, allowance: Allowance) -> Replies:
+        await allowance.wait(_FIRST_ALLOWANCE_BYTES)
+        try:
+            replies = await self._attempt(allowance)
+        except AllowanceError:
+            replies = []
+        except runner.ScriptEndedError as ended:
+            number, index = self._batch.locate(ended.position)
+            self._jobs[number].failure, replies = (index, ended.reply), []
+        self.left[:0] = self.decode_all()
+        return replies
+
+    async def _attempt(self, allowance: Allowance) -> Replies:
+        """Remove the jobs that are answered or repeated. The others are for the reference."""
+        context, batch, client = self._context, self._batch, self._jobs[0].encoded
+        keys, may_be_stale = batch.keys(), context.has_written and client.is_leader
+        items = await client.read(keys, BATCH_BYTES_MAX, may_be_stale=may_be_stale)
+        if items is None or isinstance(items, ErrorReply):
+            return self._fail(items)
+        if dropped := set(batch.load(items)):
+            self.left += [job for job in self._jobs if job.calls in dropped]
+            self._jobs = [job for job in self._jobs if job.calls not in dropped]
+        read_at = monotonic()
+        replies = await context.scripts.run_encoded(
+            batch, self._may_run, lambda size: allowance.cover(_COPY_COUNT * size)
+        )
+        if not replies:
+            return self._fail(None, was_in_vain=replies is None)
+        context.has_written = bool(batch.atomic)
+        if batch.atomic:
+            result = await client.commit(batch.atomic)
+            if result is None or isinstance(result, ErrorReply):
+                return self._fail(result, was_in_vain=True)
+            if result.succeeded:
+                return self._succeed(replies, result.results)
+        else:
+            current = await client.read(keys, BATCH_BYTES_MAX) if may_be_stale else items
+            if current is None or isinstance(current, ErrorReply):
+                return self._fail(current)
+            if current is items or _without_time(current) == _without_time(items):
+                return self._succeed(replies, ())
+        self._repeat(int(1000 * (monotonic() - read_at)))
+        return []
+
+    def _may_run(self) -> bool:
+        """Return whether all connections and logins have outlasted the wait for the worker."""
+        return all(job.client.is_connected and job.encoded.is_ready for job in self._jobs)
+
+    def _succeed(self, replies: list[object], results: Sequence[object]) -> Replies:
+        self._batch.encode_replies(replies, results)
+        jobs, self._jobs = self._jobs, []
+        # The worker may have answered only the first calls.
+        while not jobs[-1].calls.answered_count:
+            self.left.insert(0, jobs.pop())
+        return [job.answer() for job in jobs]
+
+    def _fail(self, error: ErrorReply | None, *, was_in_vain: bool = False) -> Replies:
+        """Answer with an error that concerns all jobs. Its outcome may be unknown."""
+        if error is None or error.code in OF_SOME_JOB:
+            for job in self._jobs:
+                job.was_in_vain = was_in_vain
+            return []
+        if error.code == ErrorCode.DEADLINE_EXCEEDED.code:
+            # The server applies the time limit of the client that submits.
+            return [self._jobs.pop(0).decoded().fail(error_of(error))]
+        return [pending.fail(error_of(error)) for pending in self.decode_all()]
+
+    def _repeat(self, attempt_ms: int) -> None:
+        """Leave the jobs for another attempt after a conflict."""
+        for job in self._jobs:
+            job.conflict_count += 1
+        is_slow = attempt_ms >= edit_gate.SLOW_ATTEMPT_MS
+        if not is_slow and self._jobs[0].conflict_count < _CONFLICTS_MAX:
+            self.left[:0], self._jobs = self._jobs, []
+            return
+        jobs = self.decode_all()
+        self.left[:0] = jobs
+        if is_slow:
+            # Otherwise it would take a further slow attempt until other writers wait for these.
+            deadline = asyncio.get_running_loop().time() + self._context.limits.timeout_seconds
+            for pending in jobs:
+                pending.deadline = deadline
+                self._context.gate.note_conflict(pending, attempt_ms)
+
+
+def _without_time(items: bytes | Items) -> object:
+    # An encoded result begins with its kind and the time.
+    return items[9:] if isinstance(items, bytes) else items.items
