@@ -57,6 +57,7 @@ class Target(NamedTuple):
     # The other nodes of its cluster, whose CPU time counts, too.
     peer_pids: tuple[int, ...] = ()
     has_tls: bool = False
+    database: int = 0
 
 
 class Group(NamedTuple):
@@ -142,6 +143,7 @@ def put_load(
     command = [str(binary), *whom, *map(str, what)]
     variables = os.environ | {
         "PROGRAMS": str(program_file or ""),
+        "DATABASE": str(target.database),
         "HAS_TLS": str(int(target.has_tls)),
     }
     if target.pid:

@@ -70,14 +70,34 @@ class Setup:
     def start_vaylix(self, stack: ExitStack, name: str, programs: Path) -> tuple[Target, Target]:
         """Return the own port and the Redis port of a new server."""
         port = free_port()
-        flags = (*self.node_flags(name), f"--listen=resp=127.0.0.1:{port}")
+        target = self._start(stack, name, programs, PATTERN, f"--listen=resp=127.0.0.1:{port}")
+        target = target._replace(user=USER, password=PASSWORD)
+        return target, target._replace(protocol="resp", port=str(port))
+
+    def start_tenant(
+        self, stack: ExitStack, name: str, programs: Path, prefix: str
+    ) -> list[Target]:
+        """Return the Redis port of a new server for a tenant, and for the administrator.
+
+        The tenant has a prefix in database 1, with a grant and a quota.
+        """
+        port, pattern = free_port(), f"@db1/{prefix}*"
+        flags = (f"--listen=resp=127.0.0.1:{port}", f"--memory-quotas={pattern}=1Gi")
+        admin = self._start(stack, name, programs, pattern, *flags)
+        admin = admin._replace(protocol="resp", port=str(port))
+        return [admin._replace(user=USER, password=PASSWORD, database=1), admin]
+
+    def _start(
+        self, stack: ExitStack, name: str, programs: Path, pattern: str, *flags: str
+    ) -> Target:
+        """Return the administrator's target on a new server, where `USER` has a pattern."""
+        flags = (*self.node_flags(name), *flags)
         started = start_server(self._directory / name, *flags, programs=programs)
         target = stack.enter_context(running(started))
         with SocketClient((target.host, int(target.port)), tls=self.context) as admin:
             admin.login(target.user, target.password)
-            add_user(admin, USER, PATTERN)
-        target = target._replace(user=USER, password=PASSWORD, has_tls=True)
-        return target, target._replace(protocol="resp", port=str(port))
+            add_user(admin, USER, pattern)
+        return target._replace(has_tls=True)
 
     def start_redis(self, stack: ExitStack, program: str) -> Target:
         """Return a new Valkey or Redis, which makes no backup."""

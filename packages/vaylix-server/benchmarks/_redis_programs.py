@@ -70,6 +70,8 @@ class Program:
     script: Callable[[], str] | None = None
     # Sent for each key before a run.
     setup: str = ""
+    # Whether a step needs the reply to the one before it. A pipeline then holds several programs.
+    is_interleaved: bool = False
 
 
 def _run(*command: str, directory: str) -> str:
@@ -127,6 +129,7 @@ PROGRAMS = {
         ),
         count=None,
         script=lambda: Lock.LUA_RELEASE_SCRIPT,
+        is_interleaved=True,
     ),
     "limits": Program((Request(f"EVALSHA SHA 1 KEY {HOUR} 1", b":"),), script=_script_of_limits),
     "rate-limiter-flexible": Program(
@@ -189,7 +192,7 @@ def _encode(program: Program, keys: list[str]) -> bytes:
         return struct.pack(">I", len(data)) + data
 
     sha = hashlib.sha1(program.script().encode()).hexdigest() if program.script else ""
-    parts = [struct.pack(">II", PROGRAM_COUNT, len(program.requests))]
+    parts = [struct.pack(">III", PROGRAM_COUNT, len(program.requests), program.is_interleaved)]
     parts += [struct.pack(">I", each.ends_step) + text(each.usual) for each in program.requests]
     for number in range(PROGRAM_COUNT):
         # Five programs share a field, so most writes change the size of the hash.
@@ -213,7 +216,14 @@ def run_program(
     file.write_bytes(_encode(program, keys))
     user, password = (target.user, target.password) if target.user else (None, None)
     with redis.Redis(
-        target.host, int(target.port), username=user, password=password, socket_timeout=60
+        target.host,
+        int(target.port),
+        target.database,
+        username=user,
+        password=password,
+        socket_timeout=60,
+        ssl=target.has_tls,
+        ssl_cert_reqs="none",
     ) as client:
         if program.script:
             client.script_load(program.script())

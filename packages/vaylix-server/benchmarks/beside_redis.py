@@ -4,7 +4,8 @@ Everything is at its default: writes synced, encryption, authentication and metr
 interleaved and their medians compared; on a shared machine only the ratio means something. 50x16 is
 50 connections with 16 steps in flight on each. kvload_requests.h and _redis_programs.py define
 the workloads. With `--resp`, the last rows compare a follower of three nodes with their leader.
-Their CPU times are those of all three nodes.
+Their CPU times are those of all three nodes. The row before them runs a script in the production
+setup: a tenant with a prefix grant and a quota in database 1, beside the administrator.
 
 `--production` measures the setup of the production guide instead; see _production_rows.py.
 """
@@ -30,6 +31,7 @@ from _load import (
     workplace,
     wrapper_of,
 )
+from _production import Setup
 from _production_rows import UNCACHED_KEYS, compare_in_production
 from _redis_programs import PROGRAMS, SCRIPTS, SESSIONS, run_program
 
@@ -96,6 +98,7 @@ RESP_ROWS = (
     Row("HSET in a hash of 1 000 fields", "large hash", keys=100),
     Row("session and limiter: EVALSHA, GET, SETEX", "limiter and session"),
 )
+TENANT_ROW = Row("limits: script of a tenant, with TLS", "limits")
 FOLLOWER_ROWS = (
     Row("INCR through a follower", "counter"),
     Row("MULTI through a follower", "transaction"),
@@ -271,6 +274,16 @@ def compare_servers(rows: list[Row], options: argparse.Namespace) -> None:
     table.add_mean("geometric mean, 64 bytes uncompressed", counted)
 
 
+def compare_users(row: Row, options: argparse.Namespace) -> None:
+    table = Table("tenant", "administrator", options)
+    with workplace() as (directory, binary), ExitStack() as stack:
+        setup = Setup(directory)
+        users = setup.start_tenant(stack, "vaylix", options.programs, row.workload)
+        if options.baseline:
+            users += setup.start_tenant(stack, "old", options.baseline, row.workload)
+        table.add(row.name, [measure(binary, users, row, each, options) for each in options.shape])
+
+
 def compare_nodes(rows: list[Row], options: argparse.Namespace) -> None:
     table = Table("follower", "leader", options)
     with workplace() as (directory, binary), ExitStack() as stack:
@@ -289,12 +302,15 @@ def main() -> None:
         compare_in_production(options)
         return
     words = [word.lower() for word in options.only or [""]]
-    offered = RESP_ROWS + FOLLOWER_ROWS if options.resp else ROWS
+    offered = (*RESP_ROWS, TENANT_ROW, *FOLLOWER_ROWS) if options.resp else ROWS
     rows = [row for row in offered if any(word in row.name.lower() for word in words)]
     if not rows:
         sys.exit("no such row; there are: " + "; ".join(row.name for row in offered))
-    if alone := [row for row in rows if row not in FOLLOWER_ROWS]:
+    if alone := [row for row in rows if row not in (TENANT_ROW, *FOLLOWER_ROWS)]:
         compare_servers(alone, options)
+    if TENANT_ROW in rows:
+        print()
+        compare_users(TENANT_ROW, options)
     if in_cluster := [row for row in rows if row in FOLLOWER_ROWS]:
         print()
         compare_nodes(in_cluster, options)

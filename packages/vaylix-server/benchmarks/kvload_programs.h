@@ -1,19 +1,20 @@
 // The workload `programs`: requests that the caller has encoded, in the file that PROGRAMS in the environment names.
 //
 // A connection sends the requests of a random program in order, then those of another. All programs have the same shape.
+// If they are interleaved, each step in flight belongs to a program of its own, whose previous step is answered.
 // The file has big-endian numbers of 32 bits, and texts with such a length before them:
 //
-//   the number of programs, and of the requests of each
+//   the number of programs, and of the requests of each; 1 if they are interleaved, else 0
 //   for each position in a program: 1 if its request ends a step, else 0; the text with which the usual reply begins
 //   for each program: its requests
 
 enum { POSITIONS_MAX = 16 };
 
 static struct { int ends_step; struct iovec usual; uint64_t usual_count; } positions[POSITIONS_MAX];
-static uint32_t program_count, position_count;
+static uint32_t program_count, position_count, are_interleaved;
 static struct iovec *program_requests;
 
-// Where a connection is: its program, and the positions of its next request and its next reply.
+// A running program, and the positions of its next request and its next reply.
 typedef struct { uint32_t program, sent, answered; } progress_t;
 
 static uint32_t read_number(FILE *file) {
@@ -32,7 +33,7 @@ static struct iovec read_text(FILE *file) {
 static void read_programs(const char *path) {
     FILE *file = path ? fopen(path, "rb") : NULL;
     if (!file) fail("PROGRAMS names no file");
-    program_count = read_number(file), position_count = read_number(file);
+    program_count = read_number(file), position_count = read_number(file), are_interleaved = read_number(file);
     if (!program_count || !position_count || position_count > POSITIONS_MAX) fail("a program has 1 to 16 requests");
     for (uint32_t i = 0; i < position_count; i++) positions[i].ends_step = read_number(file), positions[i].usual = read_text(file);
     if (!positions[position_count - 1].ends_step) fail("a program ends with a step");
@@ -41,7 +42,7 @@ static void read_programs(const char *path) {
     fclose(file);
 }
 
-// Writes the next request of a connection; returns its size, and sets *ends_step.
+// Writes the next request of a program; returns its size, and sets *ends_step.
 static size_t program_request(uint8_t *out, progress_t *progress, int *ends_step) {
     if (!progress->sent) progress->program = random64() % program_count;
     struct iovec request = program_requests[(size_t)progress->program * position_count + progress->sent];
