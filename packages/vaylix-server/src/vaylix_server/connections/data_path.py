@@ -107,7 +107,7 @@ class DataPath:
     def admit(self, requests: RunCursor, now_ms: int) -> Span | None:
         """Return the next commands for `serve`; None if the first is one for the dispatcher."""
         span = self._admission.take(requests, self._capacity(), reads_apart=not self._must_wait())
-        if span is None or self._caller.speaks_vtp2 or not span.each_count:
+        if span is None or self._caller.capabilities.speaks_vtp2 or not span.each_count:
             return span
         bytes_max = TRANSACTION_VALUE_BYTES_MAX
         return span if span.limit_values(self._keyspace, now_ms, bytes_max) < bytes_max else None
@@ -143,7 +143,7 @@ class DataPath:
             self.last_kind = KINDS[span.last_tag]
             self._latency.kind = requests.name or self.last_kind
         self._count(count)
-        if not self._caller.speaks_vtp2 and (each_count := span.each_count):
+        if not self._caller.capabilities.speaks_vtp2 and (each_count := span.each_count):
             self._count_parts(each_count, span.each_part_count)
         # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):

@@ -25,7 +25,7 @@ def _multi(caller: Caller, _request: Request) -> Action:
     services = caller.services
     if caller.transaction is not None:
         return error_reply(ErrorCode.TRANSACTION_ALREADY_ACTIVE)
-    queue_max = caller.limits.atomic_commands_max
+    queue_max = caller.capabilities.limits.atomic_commands_max
     caller.set_transaction(Transaction(started=services.loop.time(), queue_max=queue_max))
     services.metrics.transactions_begun += 1
     return vtp.Ok()
