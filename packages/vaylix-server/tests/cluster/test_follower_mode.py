@@ -213,7 +213,7 @@ async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(
         await cluster.roles()
         assert code(await redirecting.ask(Set(b"k", b"1"))) == "SRV-037"
         session = min(redirecting.server.registry._admitted, key=lambda each: each.number)
-        session._caller.path = redirecting.server.services.serve_path
+        session._caller.routing.path = redirecting.server.services.serve_path
         assert await redirecting.ask(Set(b"k", b"1")) == Ok()
 
         capabilities = vtp.ConnectionSettings().capabilities | vtp.Capabilities.LEADER_READS

@@ -102,7 +102,7 @@ class Freshness:
 
     def applies_to(self, request: Request) -> bool:
         """Return whether the request is one for `decide`."""
-        return self._caller.path.is_served or self._is_follower_read(request)
+        return self._caller.routing.path.is_served or self._is_follower_read(request)
 
     def follows_replies(self, request: Request) -> bool:
         """Return whether a request must not be decided while earlier ones are unanswered."""
@@ -116,7 +116,7 @@ class Freshness:
     def decide(self, request: Request, check: Callable[[Request], Action]) -> Action:
         """Return the action for a request, or a `Retry`."""
         caller, kind = self._caller, type(request.command)
-        if not caller.path.is_served:
+        if not caller.routing.path.is_served:
             if self._is_covered():
                 return self.resume(request, check)
             return self._retry(request, needs_index=True)
@@ -143,7 +143,7 @@ class Freshness:
         action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
             return self._watch_login(action, is_confirmed=failure is None)
-        if isinstance(action, Read) and not self._caller.path.is_served:
+        if isinstance(action, Read) and not self._caller.routing.path.is_served:
             time_ms = self._caller.services.write_path.confirmed_time_ms(self._time_ms)
             return Read(action.command, action.watch, time_ms)
         return action
@@ -151,7 +151,7 @@ class Freshness:
     def _is_follower_read(self, request: Request) -> bool:
         """Return whether a follower would answer a linearizable read from its own state."""
         caller, command = self._caller, request.command
-        if not caller.path.has_stale_reads:
+        if not caller.routing.path.has_stale_reads:
             return False
         return (
             (
@@ -187,7 +187,9 @@ class Freshness:
         if refusal.code == _INACTIVE or refusal is VERSION_PENDING:
             return _is_data(request)
         if refusal.code == _OVER_LIMIT:
-            return self._caller.path.has_stale_refusals and _depends_on_keys(request, refusal)
+            return self._caller.routing.path.has_stale_refusals and _depends_on_keys(
+                request, refusal
+            )
         # EXEC has ended its transaction by now.
         return refusal.code == _DENIED and not isinstance(request.command, vtp.Exec)
 
@@ -208,7 +210,7 @@ class Freshness:
                         self._received_count = -1
                 retry()
 
-            caller.read_barrier(done, is_brief=not needs_index)
+            caller.routing.read_barrier(done, is_brief=not needs_index)
 
         return Retry(request, begin)
 

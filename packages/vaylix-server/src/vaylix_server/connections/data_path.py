@@ -307,7 +307,7 @@ class DataPath:
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
-        return bool(self._replies.waiting) or not self._caller.path.read_gate.is_open
+        return bool(self._replies.waiting) or not self._caller.routing.path.read_gate.is_open
 
     def _open_run(self, started: float = 0.0) -> Run:
         run = self.run

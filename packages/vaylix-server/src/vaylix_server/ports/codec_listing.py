@@ -44,7 +44,7 @@ class CodecListing:
     def start(self) -> None:
         """Begin, or go on waiting."""
         if not self._turns.postpones(self._command.prefix, self.start):
-            self._caller.read_barrier(self._read, is_brief=False)
+            self._caller.routing.read_barrier(self._read, is_brief=False)
 
     def _read(self, confirmation: Confirmation) -> None:
         caller, services = self._caller, self._caller.services

@@ -40,7 +40,7 @@ class CodecPause:
             return True
         if caller.has_unconfirmed_login:
             return False
-        if not caller.path.has_stale_refusals:
+        if not caller.routing.path.has_stale_refusals:
             return True
         services = caller.services
         may_refuse_all = services.maintenance.is_on or services.memory.has_full_quota()

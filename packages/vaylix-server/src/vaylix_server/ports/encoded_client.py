@@ -60,7 +60,7 @@ class NativeClient:
     @property
     def is_leader(self) -> bool:
         """See `EncodedClient`."""
-        path = self._caller.path
+        path = self._caller.routing.path
         return path.is_served and not path.has_stale_refusals and path.read_refusal() is None
 
     async def read(
@@ -78,7 +78,7 @@ class NativeClient:
         if span is None or span.limit_values(keyspace, now_ms, bytes_max) >= bytes_max:
             return None
         result: object
-        if caller.path.read_gate.is_open or (may_be_stale and self.is_leader):
+        if caller.routing.path.read_gate.is_open or (may_be_stale and self.is_leader):
             results = span.execute(keyspace, now_ms)
             result = results if isinstance(results, bytes) else results[0]
         else:
@@ -100,7 +100,7 @@ class NativeClient:
         else:
             # A reservation and the write of a hash need the command as an object.
             command = self._admission.admit_atomic(atomic)
-            if command is None or (run.reservation_id and run.started >= caller.reply_by):
+            if command is None or (run.reservation_id and run.started >= caller.routing.reply_by):
                 return None
             run.add_write(NO_ID, command, len(atomic))
         result = await self._submit(run, owner)
@@ -113,17 +113,17 @@ class NativeClient:
         return result
 
     async def _wait_for_capacity(self) -> None:
-        if self._caller.path.is_full:
+        if self._caller.routing.path.is_full:
             has_capacity = asyncio.Event()
-            self._caller.path.when_capacity(has_capacity.set)
+            self._caller.routing.path.when_capacity(has_capacity.set)
             await has_capacity.wait()
 
     async def _submit(self, run: Run, owner: FutureOwner) -> object:
         """Return the outcome of the one command of a run; `bytes` if it is encoded."""
         caller = self._caller
         run.username, run.readable = caller.username, caller.readable
-        caller.prepare(run)
-        caller.path.submit(run)
+        caller.routing.prepare(run)
+        caller.routing.path.submit(run)
         outcome = await owner.outcome
         if isinstance(outcome, ErrorReply):
             return failure_of(run, outcome)

@@ -46,7 +46,7 @@ def _exec(caller: Caller, _request: Request) -> Action:
         return error_reply(ErrorCode.NO_TRANSACTION)
     path = caller.services.direct_path
     refusal = (
-        (caller.path.refusal() or path.data_refusal)
+        (caller.routing.path.refusal() or path.data_refusal)
         if transaction.has_writes
         else path.read_refusal()
     )

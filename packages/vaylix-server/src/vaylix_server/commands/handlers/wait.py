@@ -23,7 +23,7 @@ def handle(caller: Caller, request: vtp.Request, admitted_rights: Rights | None 
     assert isinstance(command, vtp.Wait)
     find_refusal = partial(_refuse_rights, caller, command.selectors, admitted_rights)
     refusal = _refuse_size(command, services.limits.key_bytes_max) or find_refusal()
-    refusal = refusal or caller.path.role_refusal()
+    refusal = refusal or caller.routing.path.role_refusal()
     if refusal is None and any(selector.is_prefix for selector in command.selectors):
         has_engine = services.engine is not None
         refusal = engine.prefix_refusal(caller) if has_engine else services.index.refusal()
