@@ -123,9 +123,9 @@ class Freshness:
         if isinstance(request.command, vtp.DumpDownload) and request.command.offset:
             # The first part has fixed the state.
             return check(request)
-        if kind in _ASKS_FIRST and (caller.is_authenticated or kind is vtp.Auth):
+        if kind in _ASKS_FIRST and (caller.login.is_authenticated or kind is vtp.Auth):
             return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
-        if caller.has_unconfirmed_login and (kind in _CHANGES or _is_data(request)):
+        if caller.login.is_unconfirmed and (kind in _CHANGES or _is_data(request)):
             return self._repeated_failure() or self._retry(request, needs_index=True)
         action = self._check_in_order(request, check)
         if not isinstance(action, ErrorReply) or not self.may_be_obsolete(request, action):
@@ -159,7 +159,7 @@ class Freshness:
                 if isinstance(command, vtp.Atomic)
                 else type(command) in _LINEARIZABLE
             )
-            and caller.is_authenticated
+            and caller.login.is_authenticated
             and caller.transaction is None
         )
 
@@ -216,7 +216,7 @@ class Freshness:
 
     def _watch_login(self, login: Start, *, is_confirmed: bool) -> Start:
         caller = self._caller
-        caller.are_users_confirmed = is_confirmed
+        caller.login.are_users_confirmed = is_confirmed
 
         def begin(answer: Callable[[Reply | Exception], None]) -> None:
             def finish(reply: Reply | Exception) -> None:

@@ -177,7 +177,7 @@ class DataPath:
         if self.audit is not None or self._was_large or self._must_wait():
             return False
         started, now_ms = _monotonic(), self._direct_path.read_time_in(turn)
-        self._caller.refresh_rights()
+        self._caller.login.refresh_rights()
         try:
             answer = self._admission.execute_single_read(requests, self._keyspace, now_ms)
             if answer is None:
@@ -219,7 +219,7 @@ class DataPath:
 
     def read_bytes(self, command: object) -> int:
         """Return the size of the values that a request reads."""
-        if not self._caller.is_authenticated:
+        if not self._caller.login.is_authenticated:
             return 0
         if isinstance(command, vtp.Get):
             return self._value_bytes((command.key,))
@@ -259,7 +259,7 @@ class DataPath:
         if action.watch is not None:
             action.watch(result)
         replies.put_result(
-            request_id, command, readable_part(command, result, self._caller.readable)
+            request_id, command, readable_part(command, result, self._caller.login.readable)
         )
 
     def _answer(self, source: RunCursor, first: int, span: Span, now_ms: int) -> None:
@@ -313,9 +313,9 @@ class DataPath:
         run = self.run
         if run is None:
             assert self._owner is not None
-            run = self.run = Run(self._owner, self._caller.principal, started)
-            run.username = self._caller.username
-            run.readable = self._caller.readable
+            run = self.run = Run(self._owner, self._caller.login.principal, started)
+            run.username = self._caller.login.username
+            run.readable = self._caller.login.readable
             self._replies.waiting.append(run)
         assert run.cursor is None, "a native run takes no further command"
         return run

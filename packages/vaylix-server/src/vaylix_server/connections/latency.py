@@ -93,7 +93,7 @@ class Latency:
     def _note_slow(self, name: str, seconds: float, count: int) -> None:
         self._metrics.slow_commands += count
         caller = self._caller
-        user, port = caller.username or "", caller.port_name
+        user, port = caller.login.username or "", caller.port_name
         caller.services.slow_log.add(
             SlowCommand(user, caller.peer, port, caller.name, wall_ms(), seconds, name, count)
         )

@@ -55,9 +55,9 @@ async def open_local_socket(
     def make_session(uid: int) -> asyncio.Protocol:
         caller = Caller(services)
         # A login here would get around the certificates of clients.
-        caller.may_log_in = opens_data
+        caller.login.may_log_in = opens_data
         if uid in {0, os.geteuid()}:
-            caller.authenticate_local(f"local:{uid}", rights)
+            caller.login.authenticate_local(f"local:{uid}", rights)
         # It has the interface, but not the base class.
         return cast("asyncio.Protocol", Session(caller, registry))
 

@@ -57,7 +57,9 @@ class SessionMemory:
         """Tell the budget what the session holds; that may evict any session."""
         if size_bytes or self._reported_bytes:
             self._reported_bytes = size_bytes
-            self._budget.note_buffers(holder, size_bytes, has_login=self._caller.is_authenticated)
+            self._budget.note_buffers(
+                holder, size_bytes, has_login=self._caller.login.is_authenticated
+            )
 
     def note_flush(self, holder: Holder) -> None:
         """Let the throttle pass on a permit that was needed only for the replies just sent."""

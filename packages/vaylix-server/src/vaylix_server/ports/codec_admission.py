@@ -58,7 +58,7 @@ class CodecAdmission:
 
     def take(self, command: bytes) -> Span | None:
         """Return the span of an encoded log command, if no check would refuse it now."""
-        self._caller.refresh_rights()
+        self._caller.login.refresh_rights()
         return self._native.take(RunCursor(command, 1, _NO_SOURCE), 1, reads_apart=False)
 
     def admit_atomic(self, data: bytes) -> Command | None:

@@ -48,7 +48,7 @@ class CodecListing:
 
     def _read(self, confirmation: Confirmation) -> None:
         caller, services = self._caller, self._caller.services
-        caller.refresh_rights()
+        caller.login.refresh_rights()
         action = self._dispatcher.decide_internal(self._request, reads_freely=False)
         reply: Reply
         if isinstance(confirmation, ErrorReply):

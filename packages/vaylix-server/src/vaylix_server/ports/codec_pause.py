@@ -34,11 +34,11 @@ class CodecPause:
 
     def begin(self) -> bool:
         """Begin a `Pause`; return whether `refusal` can be believed without a read index."""
-        caller, rights = self._caller, self._caller.rights
+        caller, rights = self._caller, self._caller.login.rights
         self._records.paused_at = _monotonic()
         if rights is None:
             return True
-        if caller.has_unconfirmed_login:
+        if caller.login.is_unconfirmed:
             return False
         if not caller.routing.path.has_stale_refusals:
             return True

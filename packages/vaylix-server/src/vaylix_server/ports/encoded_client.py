@@ -48,14 +48,14 @@ class NativeClient:
     @property
     def username(self) -> str | None:
         """See `EncodedClient`."""
-        self._caller.refresh_rights()
-        return self._caller.username
+        self._caller.login.refresh_rights()
+        return self._caller.login.username
 
     @property
     def is_ready(self) -> bool:
         """See `EncodedClient`."""
-        self._caller.refresh_rights()
-        return self._caller.has_native_path and self._caller.is_authenticated
+        self._caller.login.refresh_rights()
+        return self._caller.has_native_path and self._caller.login.is_authenticated
 
     @property
     def is_leader(self) -> bool:
@@ -83,7 +83,7 @@ class NativeClient:
             result = results if isinstance(results, bytes) else results[0]
         else:
             owner = FutureOwner()
-            run = Run(owner, caller.principal)
+            run = Run(owner, caller.login.principal)
             run.hold(span, 1, 0, None, 0)
             result = await self._submit(run, owner)
         return result if isinstance(result, (bytes, Items, ErrorReply)) else None
@@ -93,7 +93,7 @@ class NativeClient:
         await self._wait_for_capacity()
         caller, owner = self._caller, FutureOwner()
         span = self._admission.take(atomic)
-        run = Run(owner, caller.principal)
+        run = Run(owner, caller.login.principal)
         run.reservation_id = self._pause.reservation_id
         if span is not None and span.write_count and not run.reservation_id:
             run.hold(span, 1, 1, None, 0)
@@ -121,7 +121,7 @@ class NativeClient:
     async def _submit(self, run: Run, owner: FutureOwner) -> object:
         """Return the outcome of the one command of a run; `bytes` if it is encoded."""
         caller = self._caller
-        run.username, run.readable = caller.username, caller.readable
+        run.username, run.readable = caller.login.username, caller.login.readable
         caller.routing.prepare(run)
         caller.routing.path.submit(run)
         outcome = await owner.outcome

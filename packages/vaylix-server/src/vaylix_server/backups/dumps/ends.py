@@ -17,10 +17,9 @@ if TYPE_CHECKING:
     from vaylix_storage.logical_backup.internal import CheckedDump
 
 
-class Client(Protocol):
-    """What backups must know of a connection."""
+class ClientLogin(Protocol):
+    """What backups must know of the user of a connection."""
 
-    presence: Callable[[], Presence]
     rights: Rights | None
 
     @property
@@ -34,12 +33,22 @@ class Client(Protocol):
         """Return the reply to a request that lacks its permission."""
 
 
+class Client(Protocol):
+    """What backups must know of a connection."""
+
+    presence: Callable[[], Presence]
+
+    @property
+    def login(self) -> ClientLogin:
+        """Its user."""
+
+
 def authorize_again(client: Client, permission: Permission) -> ErrorReply | None:
     """Return the refusal of a long command whose user has lost a permission on all keys."""
-    client.refresh_rights()
-    if client.rights is None:
+    client.login.refresh_rights()
+    if client.login.rights is None:
         return error_reply(ErrorCode.AUTH_REQUIRED)
-    return None if client.rights.permits_globally(permission) else client.denial()
+    return None if client.login.rights.permits_globally(permission) else client.login.denial()
 
 
 class Dump(Protocol):

@@ -150,7 +150,7 @@ class Restorer:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
         if (refusal := authorize_again(client, Permission.RESTORE)) is not None:
             return refusal
-        principal = client.principal
+        principal = client.login.principal
         async with self._lock, self._iteration_lock.gc_paused():
             result = await self.refusal(dump) or await self._advance_revisions(
                 dump.header, principal

@@ -72,7 +72,7 @@ def _atomic(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
         fault = _fault(command, command.once)
         if fault is not None:
             return error_reply(ErrorCode.INVALID_ATOMIC, detail=fault)
-        digest = request_digest(caller.username, command.guards, command.commands)
+        digest = request_digest(caller.login.username, command.guards, command.commands)
         once = msgspec.structs.replace(command.once, digest=digest)
         command = msgspec.structs.replace(command, once=once)
     return Submit(command, payload_bytes) if is_write(command) else Read(command)

@@ -41,7 +41,7 @@ def _close_client(caller: Caller, request: Request) -> Action:
     client = caller.services.clients.get(command.number)
     if client is not None:
         # Later, so that the answer comes first if it is the client's own connection.
-        caller.services.loop.call_soon(client.end, f"closed by {caller.actor}")
+        caller.services.loop.call_soon(client.end, f"closed by {caller.login.actor}")
     return vtp.Bool(client is not None)
 
 
@@ -64,7 +64,7 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     if services.cluster is not None:
         count += services.cluster.unlock_peers(command.username)
     name = services.authenticator.shown_name(command.username)
-    services.log.info("server.security", f"{caller.actor} unlocked {name}")
+    services.log.info("server.security", f"{caller.login.actor} unlocked {name}")
     return vtp.CountReply(count)
 
 

@@ -36,7 +36,9 @@ def _on(caller: Caller, request: Request) -> Action:
         if problem is not None:
             return problem
         why = f": {reason}" if reason else ""
-        services.log.warning("server.maintenance", f"{caller.actor} turned maintenance on{why}")
+        services.log.warning(
+            "server.maintenance", f"{caller.login.actor} turned maintenance on{why}"
+        )
         await services.tasks.wait_for_writes()
         return vtp.Ok()
 
@@ -50,7 +52,7 @@ def _off(caller: Caller, _request: Request) -> Action:
         problem = await services.maintenance.end()
         if problem is not None:
             return problem
-        services.log.info("server.maintenance", f"{caller.actor} turned maintenance off")
+        services.log.info("server.maintenance", f"{caller.login.actor} turned maintenance off")
         return vtp.Ok()
 
     return Start(lambda answer: services.tasks.start(end(), answer))
@@ -75,7 +77,7 @@ def _cluster_on(caller: Caller, request: Request) -> Action:
     """Log cluster maintenance behind all earlier writes; a repetition replaces the reason."""
     services, command = caller.services, request.command
     assert isinstance(command, vtp.ClusterMaintenanceOn)
-    change = SetMaintenance(caller.principal, enabled=True, reason=command.reason)
+    change = SetMaintenance(caller.login.principal, enabled=True, reason=command.reason)
 
     async def begin() -> Reply:
         if services.engine is not None and not await services.engine.detect_sharing():
@@ -89,7 +91,7 @@ def _cluster_on(caller: Caller, request: Request) -> Action:
         if problem is not None:
             return problem
         why = f": {change.reason}" if change.reason else ""
-        line = f"{caller.actor} turned cluster maintenance on{why}"
+        line = f"{caller.login.actor} turned cluster maintenance on{why}"
         services.log.warning("server.maintenance", line)
         return vtp.Ok()
 
@@ -98,13 +100,15 @@ def _cluster_on(caller: Caller, request: Request) -> Action:
 
 def _cluster_off(caller: Caller, request: Request) -> Action:
     services = caller.services
-    change = SetMaintenance(caller.principal, enabled=False, reason="")
+    change = SetMaintenance(caller.login.principal, enabled=False, reason="")
 
     async def end() -> Reply:
         problem = await _submit(caller, change, request)
         if problem is not None:
             return problem
-        services.log.info("server.maintenance", f"{caller.actor} turned cluster maintenance off")
+        services.log.info(
+            "server.maintenance", f"{caller.login.actor} turned cluster maintenance off"
+        )
         return vtp.Ok()
 
     return Start(lambda answer: services.tasks.start(end(), answer))

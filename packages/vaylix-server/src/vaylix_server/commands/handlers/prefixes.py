@@ -28,7 +28,7 @@ def beyond_grant(prefix: bytes) -> ErrorReply:
 
 def may_read(caller: Caller, prefix: bytes) -> bool:
     """Return whether a READ PREFIX will be served. One that is refused builds no index."""
-    services, readable = caller.services, caller.readable
+    services, readable = caller.services, caller.login.readable
     return (
         services.engine is None
         and caller.transaction is None

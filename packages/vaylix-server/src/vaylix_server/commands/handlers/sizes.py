@@ -33,8 +33,8 @@ def _scan_sizes(caller: Caller, request: vtp.Request) -> Action:
     command = request.command
     assert isinstance(command, vtp.ScanSizes)
     scan = log.Scan(command.cursor, command.pattern.encode(), _SCAN_KEYS)
-    if caller.rights is not None and not may_apply(scan, caller.rights):
-        return caller.denial()
+    if caller.login.rights is not None and not may_apply(scan, caller.login.rights):
+        return caller.login.denial()
     return Start(lambda answer: caller.services.tasks.start(_page(caller, scan), answer))
 
 
@@ -63,7 +63,7 @@ async def _page(caller: Caller, scan: log.Scan) -> vtp.Reply:
 
 def _next_keys(caller: Caller, scan: log.Scan, now_ms: int) -> tuple[ScanPage, int]:
     """Return keys that the user may read, and their cost: a whole shard, or else a page of SCAN."""
-    keyspace, readable = caller.services.keyspace, caller.readable
+    keyspace, readable = caller.services.keyspace, caller.login.readable
     prefix, star, rest = (scan.pattern or b"").partition(b"*")
     is_prefix = star and not rest and b"?" not in prefix
     is_covered = readable is not None and readable.has_prefix(prefix)

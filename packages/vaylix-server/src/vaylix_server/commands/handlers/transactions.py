@@ -55,7 +55,7 @@ def _exec(caller: Caller, _request: Request) -> Action:
         return refusal
     caller.set_transaction(None)
     command = Exec(tuple(transaction.commands))
-    if caller.rights is not None and not may_apply(command, caller.rights):
+    if caller.login.rights is not None and not may_apply(command, caller.login.rights):
         # Users or roles may have changed since the commands were queued.
         return error_reply(ErrorCode.PERMISSION_DENIED)
     return Submit(command, transaction.queued_bytes) if transaction.has_writes else Read(command)

@@ -54,20 +54,20 @@ def _refuse_rights(
     caller: Caller, selectors: tuple[vtp.Selector, ...], admitted_rights: Rights | None
 ) -> ErrorReply | None:
     """Check the rights that the user has now."""
-    caller.refresh_rights()
-    if not caller.is_authenticated:
+    caller.login.refresh_rights()
+    if not caller.login.is_authenticated:
         return error_reply(ErrorCode.AUTH_REQUIRED)
-    readable = caller.readable
+    readable = caller.login.readable
     if readable is not None and readable.is_everything:
         return None
     for selector in selectors:
         if selector.is_prefix:
             if readable is None or not readable.has_prefix(selector.name):
                 return prefixes.beyond_grant(selector.name)
-        elif caller.rights is not admitted_rights and (
+        elif caller.login.rights is not admitted_rights and (
             readable is None or not readable.has_all((selector.name,))
         ):
-            return caller.denial()
+            return caller.login.denial()
     return None
 
 
