@@ -216,12 +216,22 @@ async def test_a_connection_whose_outcome_needs_a_job_uses_jobs_for_a_while(tmp_
     assert (forms[:SKIPPED_CUT_COUNT].count(NATIVE), forms[0], forms[-1]) == (1, NATIVE, NATIVE)
 
 
-async def test_a_batch_has_no_more_keys_than_an_atomic_has_guards(tmp_path, forms):
+def on_all_guards(name):
+    return [*INCR[:2], vtp.GUARDS_MAX, *[f"{name}:{key}" for key in range(vtp.GUARDS_MAX)]]
+
+
+async def test_a_batch_of_a_standalone_server_has_up_to_1024_keys(tmp_path, monkeypatch, forms):
+    sizes = []
+
+    async def note(batch):
+        sizes.append(len(batch.keys))
+
+    before_each_message(monkeypatch, note)
     async with serve_resp(tmp_path) as server:
-        first, second = await server.login(), await server.login()
-        full = [*INCR[:2], vtp.GUARDS_MAX, *range(vtp.GUARDS_MAX)]
-        assert await asyncio.gather(first.ask(full), second.ask(INCR)) == [1, 1]
-    assert forms == [NATIVE] * 2
+        commands = [*map(on_all_guards, "abcd"), INCR]
+        asked = [(await server.login()).ask(command) for command in commands]
+        assert await asyncio.gather(*asked) == [1] * 5
+    assert (forms, sizes) == ([NATIVE] * 2, [1024, 1])
 
 
 async def test_jobs_word_the_refusals(tmp_path):
@@ -295,6 +305,9 @@ async def test_results_are_exact_through_a_lost_reply_and_a_deposed_leader(
             lost = forwarded_results(patch, others[0], are_lost=True)
             assert await at_follower.ask_all(INCR, *["SET k 1 NX"] * 2) == [1, "OK", None]
             assert lost
+            # Together they have more guards than a leader admits.
+            asked = [(await client_of(stack, others[1])).ask(on_all_guards(each)) for each in "ab"]
+            assert await asyncio.gather(*asked) == [1, 1]
             assert [await at_leader.ask(each) for each in (INCR, GET, INCR)] == [2, b"2", 3]
 
             # The leader reads without a read index now, and is replaced while its script runs.

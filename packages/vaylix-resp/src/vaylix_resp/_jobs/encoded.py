@@ -42,7 +42,7 @@ class EncodedAttempt(ABC):
         self.left: list[Pending | EncodedJob] = []
 
     @abstractmethod
-    def add(self, job: EncodedJob, keys_max: int) -> bool:
+    def add(self, job: EncodedJob) -> bool:
         """Take a job, unless it would exceed a bound of the batch. The first always fits."""
 
     @abstractmethod

@@ -35,9 +35,9 @@ _NO_SOURCE: Final = cast("RunSource", None)
 class CodecAdmission:
     """The native checks for one connection. They leave out the audit log."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, guards_max: int = vtp.GUARDS_MAX) -> None:
         self._caller = caller
-        self._native = NativeAdmission(caller, None)
+        self._native = NativeAdmission(caller, None, guards_max)
         self._native.begin(_REPLY_BYTES_MAX)
 
     def admit(self, command: vtp.Command) -> tuple[Command, int] | None:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_protocol import ErrorReply
+from vaylix_protocol import GUARDS_MAX, ErrorReply
 from vaylix_server.ports.checked_requests import NO_ID
+from vaylix_server.ports.codec_admission import CodecAdmission
 from vaylix_server.ports.submission import failure_of
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import AtomicResult, Items
@@ -21,10 +22,11 @@ from vaylix_storage.encoded import decode_results
 if TYPE_CHECKING:
     from vaylix_server.commands.audited import RequestAudit
     from vaylix_server.commands.caller import Caller
-    from vaylix_server.ports.codec_admission import CodecAdmission
     from vaylix_server.ports.codec_pause import CodecPause
 
 
+# Larger batches need fewer syncs. In a cluster any run may be forwarded, and a leader would refuse.
+_STANDALONE_GUARDS_MAX: Final = 1024
 # These commands without their last field, the array of keys.
 _READ: Final = msgspec.msgpack.encode(log.Read(()))[:-1]
 _DEL: Final = msgspec.msgpack.encode(log.Del(()))[:-1]
@@ -33,15 +35,10 @@ _DEL: Final = msgspec.msgpack.encode(log.Del(()))[:-1]
 class NativeClient:
     """The `EncodedClient` of `wire_protocols`."""
 
-    def __init__(
-        self,
-        caller: Caller,
-        admission: CodecAdmission,
-        pause: CodecPause,
-        audit: RequestAudit | None,
-    ) -> None:
+    def __init__(self, caller: Caller, pause: CodecPause, audit: RequestAudit | None) -> None:
         self._caller = caller
-        self._admission = admission
+        self.guards_max = _STANDALONE_GUARDS_MAX if caller.services.cluster is None else GUARDS_MAX
+        self._admission = CodecAdmission(caller, self.guards_max)
         self._pause = pause
         self._audit = audit
 

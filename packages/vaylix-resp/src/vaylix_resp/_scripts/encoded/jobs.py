@@ -75,7 +75,7 @@ class ScriptJob(EncodedJob):
 
     def new_attempt(self) -> EncodedAttempt:
         """See `EncodedJob`."""
-        return _Attempt(self.context)
+        return _Attempt(self.context, self.encoded.guards_max)
 
     @abstractmethod
     def answer(self) -> Iterator[None]:
@@ -83,16 +83,18 @@ class ScriptJob(EncodedJob):
 
 
 class _Attempt(EncodedAttempt):
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, guards_max: int) -> None:
         super().__init__()
         self._context = context
         self._batch = context.new_batch(context.limits.value_bytes_max)
         self._jobs: list[ScriptJob] = []
         self._size_bytes = 0
+        # A key with a new expiry takes two commands of the ATOMIC.
+        self._keys_max = min(guards_max, context.limits.keys_max, context.limits.commands_max // 2)
 
-    def add(self, job: EncodedJob, keys_max: int) -> bool:
+    def add(self, job: EncodedJob) -> bool:
         assert isinstance(job, ScriptJob)
-        if self._size_bytes >= BATCH_BYTES_MAX or not self._batch.add(job.calls, keys_max):
+        if self._size_bytes >= BATCH_BYTES_MAX or not self._batch.add(job.calls, self._keys_max):
             return False
         self._jobs.append(job)
         self._size_bytes += job.memory_bytes
