@@ -21,6 +21,22 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
     item        u32 length, key, u64 revision, u64 expires_at_ms, NOT_FOUND or VALUE
 
 Where a command fails, or an item is no string, a span returns its results as objects instead.
+
+`executor_capsule()` lets another native module apply a command to an entry that it holds itself.
+It returns a PyCapsule named `vaylix_storage.execute.1`, with a C function that needs the GIL:
+
+    typedef struct { const uint8_t *data; size_t size; } Slice;
+    typedef struct { Slice value; uint64_t expires_at_ms; uint8_t kind; } Entry;
+    int execute(Slice command, uint64_t now_ms, Entry *entry, Slice *result);
+
+The command must name one key, the empty one. `value.data` is NULL for an absent entry. The function
+updates `entry` and sets `result`; their new bytes are valid until the next call. It returns:
+
+    -1  MemoryError is set
+    0   the command fails, or is no native command on that key; nothing was set
+    1   the entry is unchanged
+    2   only its expiry was written
+    3   its value was written or deleted
 """
 
 from __future__ import annotations
@@ -42,6 +58,7 @@ __all__ = [
     "Cover",
     "Span",
     "decode_results",
+    "executor_capsule",
     "skip_command",
 ]
 
@@ -65,7 +82,13 @@ MAPS: Final = 32
 
 if TYPE_CHECKING or IS_NATIVE:
     # `_native.pyi` beside that module documents these.
-    from vaylix_storage.keyspace.native._native import Admission, Span, decode_results, skip_command
+    from vaylix_storage.keyspace.native._native import (
+        Admission,
+        Span,
+        decode_results,
+        executor_capsule,
+        skip_command,
+    )
 else:
 
     def _refuse(*_arguments: object, **_options: object) -> NoReturn:
@@ -84,4 +107,4 @@ else:
 
         __init__ = _refuse
 
-    decode_results = skip_command = _refuse
+    decode_results = executor_capsule = skip_command = _refuse

@@ -75,3 +75,11 @@ def execute_native(
         return ex.output_finish(&run.out)
     finally:
         ex.output_release(&run.out)
+
+
+cdef extern from "exported.h":
+    object new_executor_capsule()
+
+
+def executor_capsule():
+    return new_executor_capsule()
