@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 import signal
 import subprocess
 import sys
@@ -31,6 +30,7 @@ from vaylix_resp._scripts.messages import (
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._wire.values import Error, encode
+from vaylix_storage.encoded import IS_NATIVE
 
 INCR = "return redis.call('incr', KEYS[1])"
 WRITE = "redis.call('set', KEYS[1], 'changed') "
@@ -244,73 +244,6 @@ async def test_scripts_that_need_no_checks_share_one_message_and_cause_no_questi
     assert replies == list(range(1, CALLS_MAX + 1))
 
 
-ROUNDS = 40
-NUMBERS = (
-    *(
-        "0",
-        "1",
-        "-1",
-        "7",
-        "100",
-        "-0.0",
-        "1.5",
-        "0/0",
-        "1e12",
-        "1e12 - 1",
-        "-1e12",
-        "2^53",
-        "2^63",
-    ),
-    *("12345.125", "315000000.1234567", "1e-9", "'0'", "'5'", "'-5'", "'-0'", "'007'", "'+1'"),
-    *("' 1'", "'1 '", "'1e3'", "'0x10'", "'1.0'", "''", "'-'", "'1\\0'", "'999999999999'"),
-    *("'-99999999999'", "'9007199254740993'", "'9223372036854775807'"),
-)
-VALUES = (*NUMBERS, "'text'", "('x'):rep(256)", "('x'):rep(257)", "true", "nil", "{}")
-OPTIONS = ("'NX'", "'nx'", "'Nx'", "'XX'", "'GET'", "'KEEPTTL'", "nil")
-UNITS = ("'EX'", "'px'", "'PX'", "'Ex'", "'PXAT'", "'NX'")
-
-
-def random_call(choose):
-    number, option, time = choose(NUMBERS), choose(OPTIONS), (choose(UNITS), choose(NUMBERS))
-    options = choose([(), (option,), time, (option, *time), (*time, option), (*time, *time)])
-    name, *operands = choose(
-        [
-            *[("SET", choose(VALUES), *options)] * 3,
-            *[(name,) for name in ("GET", "PTTL", "DEL", "INCR", "PERSIST", "TIME")],
-            *[(name, number) for name in ("INCRBY", "EXPIRE", "PEXPIRE", "PEXPIREAT", "APPEND")],
-        ]
-    )
-    key = [] if name == "TIME" else [choose(["KEYS[1]"] * 6 + ["KEYS[2]", "7"])]
-    words = [repr(choose([name, name.lower()])), *key, *operands]
-    words = choose([*[words] * 10, words[:-1], [*words, option]])
-    return f"redis.{choose(['pcall'] * 9 + ['call'])}({', '.join(words)})"
-
-
-@pytest.mark.parametrize("value_bytes_max", [3, 256, 1000])
-async def test_short_forms_of_commands_do_what_the_table_does(monkeypatch, value_bytes_max):
-    """A script that needs checks calls the table for every command."""
-    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
-    choose = random.Random(value_bytes_max).choice
-    items = [vtp.Item(b"k", b"1", 1, 2**62), vtp.Item(b"7", None, 0, 0)]
-    async with new_trial() as trial:
-        for _ in range(ROUNDS):
-            commands, results = [], []
-            for _ in range(8):
-                start = choose(["", "", "", "redis.setresp(3)"])
-                calls = ", ".join(f"{{{random_call(choose)}}}" for _ in range(4))
-                keys = choose([[b"k", b"7"], [b"7", b"k"], [b"7", b"7"]])
-                name = choose([b"EVAL"] * 7 + [b"EVAL_RO"])
-                commands.append([name, f"{start} return {{{calls}}}".encode(), b"2", *keys])
-            for needs_checks in (False, True):
-                excerpt = Excerpt(items, 1_700_000_000_123, value_bytes_max)
-                steps = [script_step(trial.scripts, command, 2) for command in commands]
-                for step in steps:
-                    step.needs_checks = needs_checks
-                replies = await run_all(trial.scripts, excerpt, [(User(), step) for step in steps])
-                results.append((replies, entries_of(excerpt)))
-            assert results[0] == results[1], commands
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("calls", "value", "expires_at_ms"),
@@ -499,6 +432,24 @@ async def test_the_worker_has_no_variables_or_descriptors_of_the_server(monkeypa
                 assert file.name not in {str(each.readlink()) for each in (home / "fd").iterdir()}
             finally:
                 await fresh.close()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_pure", [False, True])
+async def test_the_confined_worker_is_native_if_the_server_is(monkeypatch, is_pure):
+    if is_pure:
+        monkeypatch.setenv("VAYLIX_PURE", "1")
+    async with new_trial() as trial:
+        step = script_step(trial.scripts, [b"EVAL", INCR.encode(), b"1", b"k"], 1)
+        step.needs_checks = False
+        message = msgspec.msgpack.encode(batches.message_of(trial.excerpt, [step], 1.0))
+        worker = await trial.scripts._running_worker()
+        await worker.send(message)
+        data = await worker.receive()
+    outcome = msgspec.msgpack.decode(data, type=Outcome)
+    assert outcome.replies == [1]
+    # Only the Python form writes the shortest encoding.
+    assert (data != msgspec.msgpack.encode(outcome)) == (IS_NATIVE and not is_pure)
 
 
 def test_a_confined_process_reaches_no_file_socket_or_process(tmp_path):

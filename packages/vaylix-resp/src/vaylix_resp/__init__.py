@@ -8,10 +8,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_server import hookimpl
-from vaylix_server.wire_protocols import WireProtocol, WireSetting
 
 if TYPE_CHECKING:
-    from vaylix_server.wire_protocols import Client, Codec, Service, ServiceContext
+    from vaylix_server.wire_protocols import Client, Codec, Service, ServiceContext, WireProtocol
 
 __all__ = ["vaylix_wire_protocols"]
 
@@ -19,6 +18,9 @@ __all__ = ["vaylix_wire_protocols"]
 @hookimpl
 def vaylix_wire_protocols() -> list[WireProtocol]:
     """Register the protocol `resp`."""
+    # The worker for scripts imports this package, and starts faster without the server's settings.
+    from vaylix_server.wire_protocols import WireProtocol, WireSetting  # noqa: PLC0415
+
     scripts = WireSetting(
         name="scripts",
         choices=("on", "off"),

@@ -3,7 +3,7 @@
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._direct import Direct, Shape, plain
 from vaylix_resp._commands._direct_hashes import HashShape
-from vaylix_resp._commands._entries import TYPE_NAMES, Entries, Entry, LastEntries, content_of
+from vaylix_resp._commands._entries import LAST_BYTES_MAX, TYPE_NAMES, Entries, Entry, content_of
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._numbers import parse_cursor, parse_integer
@@ -13,6 +13,7 @@ from vaylix_resp._commands._table import COMMANDS, DataCommand, find_command
 __all__ = [
     "COMMANDS",
     "DATABASE_COUNT",
+    "LAST_BYTES_MAX",
     "TYPE_NAMES",
     "DataCommand",
     "Direct",
@@ -20,7 +21,6 @@ __all__ = [
     "Entry",
     "Excerpt",
     "HashShape",
-    "LastEntries",
     "Shape",
     "content_of",
     "find_command",

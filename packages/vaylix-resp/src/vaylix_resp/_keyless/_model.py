@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client, ServerStatus
 
-# The release of Redis whose replies these are. Clients choose their commands by it.
-REDIS_VERSION: Final = "7.2.4"
 _QUOTED_BYTES_MAX: Final = 128
 
 # Yields requests one at a time, is sent the reply to each, and returns the reply for the client.

@@ -51,10 +51,11 @@ class Batch(msgspec.Struct, array_like=True):
     kinds: list[int]
     sources: list[bytes]
     # For each call: the index of its source; whether it only reads; the counts of its keys and
-    # arguments; the numbers of its keys, from 1; its arguments. One list is quickest for Lua.
+    # arguments; the numbers of its keys, from 1; its arguments.
     operands: list[Any]
     call_count: int
     # These two hold for a batch of one call: SCRIPT LOAD, and a script that needs checks.
+    # They stay the last fields, since the worker chooses its form by the end of the message.
     compiles_only: bool
     reports_commands: bool
 
