@@ -35,10 +35,13 @@ _DECODE_SESSION: Final = msgspec.json.Decoder(_Session).decode
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Holder:
-    """What the holder of a lock says about itself; `None` is unknown. `str()` is safe to print.
+    """Describes the holder of a lock. An unknown field is `None`. `str()` is safe to print.
 
-    - `host`, `pid`: a lock of a client may have either these or a `value`.
-    - `session`, `session_name`: of the HTTP port. `is_lock_delay` means that the session has ended.
+    - `host`, `pid`: the process that has called `Client.lock` with `identify=True`.
+    - `value`: the value given to `Client.lock`. A lock with `host` and `pid` has none.
+    - `session`, `session_name`: the id and name of the session that holds a lock of the HTTP port.
+      `host` is then the node of that session.
+    - `is_lock_delay`: that session has ended, and its lock delay still blocks the lock.
     - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
     """
 
@@ -52,7 +55,10 @@ class Holder:
 
     @classmethod
     def of(cls, item: Item) -> Holder | None:
-        """Return the holder if the item is a lock of a client."""
+        """Return the holder if `item` is a lock held through `Client.lock`, otherwise `None`.
+
+        A lock of the HTTP port gives `None`, too, since another key records its holder.
+        """
         if item.value is None or item.lock_value is None or item.ttl is None:
             return None
         if found := HOLDER_PATTERN.match(item.value):

@@ -1,5 +1,7 @@
 """Backup files: where they may be, and how they are made durable.
 
+The *sidecar* of a dump is the file `NAME.manifest.json` beside it, with its length and checksum.
+
 Paths are validated before anything is touched. A dump is written under a temporary name, synced and
 renamed, so a file with its name is always whole. Its sidecar follows it; the old one is removed
 first. So a crash leaves the old dump or the new one, with the sidecar that belongs to it or with
@@ -434,9 +436,10 @@ class BackupFile:
                     self._synced_bytes = self._size
 
     def commit(self, sidecar: Sidecar) -> None:
-        """Put the dump and its sidecar in place; when this returns, both are on the disk.
+        """Give the dump its final name, and write `sidecar` to `NAME.manifest.json` beside it.
 
-        Raises BackupFileError; then the old dump or the new one is in place, and whole.
+        When this returns, both files are on the disk. If it raises BackupFileError, any file with
+        the final name is a whole dump: the earlier one or the new one.
         """
         assert self._file is not None
         vfs, sidecar_path = self._vfs, _sidecar_path(self.path)
