@@ -27,6 +27,7 @@ RELEASES = {
     "0.14.0": "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882",
     "0.15.0": "66e35406176b6a485d0729cafb63efd58b9389ce",
     "0.16.0": "c286f3a109b7967a99c3fe962335bcb5c5d9eb3e",
+    "0.17.0": "c1dfe6dfc97a77548e0da734ab6d64a930280bf4",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys

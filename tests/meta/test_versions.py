@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import tomllib
+from datetime import date
 from importlib.metadata import version
 from pathlib import Path
 
@@ -53,7 +54,9 @@ def test_the_installed_version_is_the_written_one(name: str) -> None:
 @pytest.mark.parametrize("name", PROJECTS)
 def test_the_newest_version_in_the_changelog_is_the_written_one(name: str) -> None:
     changelog = (ROOT / "packages" / name / "CHANGELOG.md").read_text(encoding="utf-8")
-    versions = re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE)
+    headings = re.findall(r"^## (\d.*)$", changelog, re.MULTILINE)
+    versions, dates = map(list, zip(*(each.split(" - ") for each in headings), strict=True))
+    assert dates == sorted(dates, key=date.fromisoformat, reverse=True)
     assert versions[0] == PROJECTS[name]["project"]["version"]
     assert versions == sorted(set(versions), key=numbers, reverse=True)
 
