@@ -231,17 +231,16 @@ class Table:
         _print_row(name, *cells)
         return ratios
 
-    def add_mean(self, name: str, rows: list[Ratios]) -> list[Ratios]:
-        """Print the geometric mean of rows, and return it as a row; nothing without rows."""
+    def add_mean(self, name: str, rows: list[Ratios]) -> None:
+        """Print the geometric mean of rows; nothing without rows."""
         means = [
             {column: statistics.geometric_mean(row[column] for row in found) for column in found[0]}
             for found in zip(*rows, strict=True)
         ]
         if not means:
-            return []
+            return
         cells = [f"**{m[each]:.2f}**" if each in m else "" for m in means for each in self._columns]
         _print_row(name, *cells)
-        return [means]
 
 
 def _print_row(*cells: str) -> None:
@@ -266,11 +265,10 @@ def compare_servers(rows: list[Row], options: argparse.Namespace) -> None:
                 shapes = [measure(binary, able, row, shape, options) for shape in options.shape]
                 ratios[row] = table.add(row.name, shapes)
     scripts = [row for row in rows if row.workload in SCRIPTS]
-    counted = table.add_mean("scripts, geometric mean", [ratios[row] for row in scripts])
+    table.add_mean("scripts, geometric mean", [ratios[row] for row in scripts])
     table.add_mean("of these, on many keys", [ratios[row] for row in scripts if row.keys > 1])
     table.add_mean("of these, on one key", [ratios[row] for row in scripts if row.keys == 1])
-    # All scripts together count as one row, or they would be half of the mean.
-    counted += [ratios[row] for row in rows if row.is_in_mean]
+    counted = [ratios[row] for row in rows if row.is_in_mean]
     table.add_mean("geometric mean, 64 bytes uncompressed", counted)
 
 
