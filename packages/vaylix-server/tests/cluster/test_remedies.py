@@ -481,6 +481,7 @@ async def test_a_removal_that_waits_for_a_new_member_names_that_member(tmp_path,
         with monkeypatch.context() as patch:
             patch.setattr(membership, "CHANGE_TIMEOUT_SECONDS", 0.3)
             text = (await leader.ask(vtp.ClusterRemove(other.name))).message
+        assert "the members are not changed" in text
         for name in (re.search(r"or remove (\w+) first", text)[1], other.name):
             assert await leader.ask(vtp.ClusterRemove(name)) == vtp.Ok()
         await stop_all([new, other])

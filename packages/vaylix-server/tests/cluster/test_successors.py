@@ -69,7 +69,9 @@ async def test_a_leader_is_not_removed_after_its_successor_has_died(tmp_path, mo
         leader, *_ = await cluster.roles()
         requests = []
         monkeypatch.setattr(Membership, "handle_leave", lambda _, name: requests.append(name))
-        (await leader.connect()).send(vtp.ClusterRemove(leader.name))
+        monkeypatch.setattr(f"{Membership.__module__}.CHANGE_TIMEOUT_SECONDS", 600)
+        operator = await leader.connect()
+        operator.send(vtp.ClusterRemove(leader.name))
         await until(lambda: requests)
         successor, *rest = await cluster.roles()
         (other,) = set(rest) - {leader}
@@ -77,3 +79,10 @@ async def test_a_leader_is_not_removed_after_its_successor_has_died(tmp_path, mo
         monkeypatch.undo()
         await other.wait_for_line(f"{successor.name} cannot be reached; bring that back")
         assert await other.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
+
+        # The former leader cannot know whether a successor has logged its removal.
+        leader.server.services.cluster._member.membership._time_out()
+        text = (await operator.receive()).message
+        assert "the outcome is unknown: timed out" in text
+        assert "not changed" not in text
+        assert "leads now" not in text
