@@ -76,6 +76,9 @@ class DataPath:
         services = caller.services
         self._owner: RunOwner | None = owner
         self._caller = caller
+        self._login = caller.login
+        self._capabilities = caller.capabilities
+        self._routing = caller.routing
         self._replies = replies
         self._latency = latency
         self._value_gate = value_gate
@@ -107,7 +110,7 @@ class DataPath:
     def admit(self, requests: RunCursor, now_ms: int) -> Span | None:
         """Return the next commands for `serve`; None if the first is one for the dispatcher."""
         span = self._admission.take(requests, self._capacity(), reads_apart=not self._must_wait())
-        if span is None or self._caller.capabilities.speaks_vtp2 or not span.each_count:
+        if span is None or self._capabilities.speaks_vtp2 or not span.each_count:
             return span
         bytes_max = TRANSACTION_VALUE_BYTES_MAX
         return span if span.limit_values(self._keyspace, now_ms, bytes_max) < bytes_max else None
@@ -143,7 +146,7 @@ class DataPath:
             self.last_kind = KINDS[span.last_tag]
             self._latency.kind = requests.name or self.last_kind
         self._count(count)
-        if not self._caller.capabilities.speaks_vtp2 and (each_count := span.each_count):
+        if not self._capabilities.speaks_vtp2 and (each_count := span.each_count):
             self._count_parts(each_count, span.each_part_count)
         # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):
@@ -177,7 +180,7 @@ class DataPath:
         if self.audit is not None or self._was_large or self._must_wait():
             return False
         started, now_ms = _monotonic(), self._direct_path.read_time_in(turn)
-        self._caller.login.refresh_rights()
+        self._login.refresh_rights()
         try:
             answer = self._admission.execute_single_read(requests, self._keyspace, now_ms)
             if answer is None:
@@ -219,7 +222,7 @@ class DataPath:
 
     def read_bytes(self, command: object) -> int:
         """Return the size of the values that a request reads."""
-        if not self._caller.login.is_authenticated:
+        if not self._login.is_authenticated:
             return 0
         if isinstance(command, vtp.Get):
             return self._value_bytes((command.key,))
@@ -259,7 +262,7 @@ class DataPath:
         if action.watch is not None:
             action.watch(result)
         replies.put_result(
-            request_id, command, readable_part(command, result, self._caller.login.readable)
+            request_id, command, readable_part(command, result, self._login.readable)
         )
 
     def _answer(self, source: RunCursor, first: int, span: Span, now_ms: int) -> None:
@@ -307,15 +310,15 @@ class DataPath:
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
-        return bool(self._replies.waiting) or not self._caller.routing.path.read_gate.is_open
+        return bool(self._replies.waiting) or not self._routing.path.read_gate.is_open
 
     def _open_run(self, started: float = 0.0) -> Run:
         run = self.run
         if run is None:
             assert self._owner is not None
-            run = self.run = Run(self._owner, self._caller.login.principal, started)
-            run.username = self._caller.login.username
-            run.readable = self._caller.login.readable
+            run = self.run = Run(self._owner, self._login.principal, started)
+            run.username = self._login.username
+            run.readable = self._login.readable
             self._replies.waiting.append(run)
         assert run.cursor is None, "a native run takes no further command"
         return run
