@@ -31,6 +31,7 @@ pytestmark = pytest.mark.medium
 
 INCR = ["EVAL", "return redis.call('incr', KEYS[1])", 1, "n"]
 GET = ["EVAL", "return redis.call('get', KEYS[1])", 1, "n"]
+HGET = ["EVAL", "return redis.call('hget', KEYS[1], 'f')", 1, "h"]
 NATIVE, JOBS = "run_encoded", "run"
 
 
@@ -178,6 +179,16 @@ async def test_a_second_conflict_or_a_slow_one_is_left_to_a_job(
     assert forms == expected
 
 
+async def test_a_slow_conflict_delays_no_write_to_the_keys_of_other_scripts(tmp_path, monkeypatch):
+    monkeypatch.setattr(edit_gate, "SLOW_ATTEMPT_MS", 0)
+    async with serve_resp(tmp_path) as server:
+        first, second, other = [await server.login() for _ in range(3)]
+        # The second attempt waits for the edit, so the edit must not wait for that attempt.
+        rivals = iter(["INCR n", "HSET h f 1"])
+        before_each_message(monkeypatch, lambda _: other.ask(next(rivals, "PING")))
+        assert await asyncio.gather(first.ask(INCR), second.ask(HGET)) == [2, b"1"]
+
+
 async def test_the_commands_behind_the_last_reply_of_the_worker_run_once(tmp_path, monkeypatch):
     monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 0)
     async with serve_resp(tmp_path) as server:
@@ -293,6 +304,19 @@ async def test_the_native_form_does_not_trust_the_worker(tmp_path, monkeypatch, 
 
 async def client_of(stack, node):
     return (await connect_twice(stack, node.server.listener_of("resp").address.split(":")))[0]
+
+
+async def test_a_slow_script_that_writes_nothing_delays_no_write(tmp_path, monkeypatch):
+    monkeypatch.setattr(edit_gate, "SLOW_ATTEMPT_MS", 0)
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, *_ = await cluster.roles()
+        with ExitStack() as stack:
+            client, other = [await client_of(stack, leader) for _ in range(2)]
+            # After a write, the leader reads without a read index.
+            assert await client.ask(INCR) == 1
+            before_each_message(monkeypatch, lambda _: other.ask("HINCRBY h f 1"))
+            assert await client.ask(HGET) == b"1"
+            assert await other.ask("HGET h f") == b"2"
 
 
 async def test_results_are_exact_through_a_lost_reply_and_a_deposed_leader(

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._jobs import edit_gate
@@ -22,6 +21,7 @@ from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.batches import BATCH_BYTES_MAX
 from vaylix_resp._wire.values import Error, error_of
 from vaylix_server.wire_protocols import AllowanceError
+from vaylix_storage.encoded import decode_results
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._scripts.encoded._native import Calls, EncodedBatch
     from vaylix_server.wire_protocols import Allowance, Client, EncodedClient
-    from vaylix_storage import Items
+    from vaylix_storage import AtomicResult, Items
 
 # The second conflict reserves the keys, so the first attempt of the decoded jobs succeeds.
 _CONFLICTS_MAX: Final = 2
@@ -127,7 +127,6 @@ class _Attempt(EncodedAttempt):
         if dropped := set(batch.load(items)):
             self.left += [job for job in self._jobs if job.calls in dropped]
             self._jobs = [job for job in self._jobs if job.calls not in dropped]
-        read_at = monotonic()
         replies = await context.scripts.run_encoded(
             batch, self._may_run, lambda size: allowance.cover(_COPY_COUNT * size)
         )
@@ -140,13 +139,14 @@ class _Attempt(EncodedAttempt):
                 return self._fail(result, was_in_vain=True)
             if result.succeeded:
                 return self._succeed(replies, result.results)
+            self._leave_if_slow(_decoded(items), result)
         else:
             current = await client.read(keys, BATCH_BYTES_MAX) if may_be_stale else items
             if current is None or isinstance(current, ErrorReply):
                 return self._fail(current)
             if current is items or _without_time(current) == _without_time(items):
                 return self._succeed(replies, ())
-        self._repeat(int(1000 * (monotonic() - read_at)))
+        self._repeat()
         return []
 
     def _may_run(self) -> bool:
@@ -172,22 +172,33 @@ class _Attempt(EncodedAttempt):
             return [self._jobs.pop(0).decoded().fail(error_of(error))]
         return [pending.fail(error_of(error)) for pending in self.decode_all()]
 
-    def _repeat(self, attempt_ms: int) -> None:
-        """Leave the jobs for another attempt after a conflict."""
-        for job in self._jobs:
-            job.conflict_count += 1
-        is_slow = attempt_ms >= edit_gate.SLOW_ATTEMPT_MS
-        if not is_slow and self._jobs[0].conflict_count < _CONFLICTS_MAX:
-            self.left[:0], self._jobs = self._jobs, []
+    def _leave_if_slow(self, read: Items, conflict: AtomicResult) -> None:
+        """Decode the jobs of a slow attempt, and let other writers wait for the contended ones.
+
+        The reference would do that only after a further slow attempt.
+        """
+        attempt_ms = conflict.now_ms - read.now_ms
+        if attempt_ms < edit_gate.SLOW_ATTEMPT_MS:
             return
+        changed = {item.key for item in set(conflict.items).difference(read.items)}
+        deadline = asyncio.get_running_loop().time() + self._context.limits.timeout_seconds
         jobs = self.decode_all()
         self.left[:0] = jobs
-        if is_slow:
-            # Otherwise it would take a further slow attempt until other writers wait for these.
-            deadline = asyncio.get_running_loop().time() + self._context.limits.timeout_seconds
-            for pending in jobs:
+        for pending in jobs:
+            if not changed.isdisjoint(pending.job.keys):
                 pending.deadline = deadline
                 self._context.gate.note_conflict(pending, attempt_ms)
+
+    def _repeat(self) -> None:
+        """Leave the jobs for another native attempt, unless they have conflicted too often."""
+        for job in self._jobs:
+            job.conflict_count += 1
+        if self._jobs and self._jobs[0].conflict_count < _CONFLICTS_MAX:
+            self.left[:0], self._jobs = self._jobs, []
+
+
+def _decoded(items: bytes | Items) -> Items:
+    return cast("Items", decode_results(items)[0]) if isinstance(items, bytes) else items
 
 
 def _without_time(items: bytes | Items) -> object:
