@@ -319,6 +319,18 @@ async def test_a_slow_script_that_writes_nothing_delays_no_write(tmp_path, monke
             assert await other.ask("HGET h f") == b"2"
 
 
+async def test_a_follower_leaves_the_attempt_that_reserves_to_a_job(tmp_path, monkeypatch, forms):
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, follower, _ = await cluster.roles()
+        with ExitStack() as stack:
+            client, other = [await client_of(stack, node) for node in (follower, leader)]
+            assert await client.ask(INCR) == 1
+            rivals = iter(["INCR n"] * 2)
+            before_each_message(monkeypatch, lambda _: other.ask(next(rivals, "PING")))
+            assert await client.ask(INCR) == 4
+    assert forms[1:] == [NATIVE, JOBS, JOBS]
+
+
 async def test_results_are_exact_through_a_lost_reply_and_a_deposed_leader(
     tmp_path, monkeypatch, forms
 ):

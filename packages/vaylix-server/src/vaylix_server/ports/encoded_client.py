@@ -60,6 +60,11 @@ class NativeClient:
         path = self._caller.routing.path
         return path.is_served and not path.has_stale_refusals and path.read_refusal() is None
 
+    @property
+    def is_follower(self) -> bool:
+        """See `EncodedClient`."""
+        return self._caller.routing.path.has_stale_refusals
+
     async def read(
         self, keys: bytes, bytes_max: int, *, may_be_stale: bool = False
     ) -> bytes | Items | ErrorReply | None:

@@ -1,7 +1,8 @@
 """Carries out usual scripts without Python code for each: READ, one message, one ATOMIC.
 
 An attempt words no refusal. If anything is unusual and nothing has changed, its jobs are decoded,
-and go on in the same queue. That also follows a second conflict, or the first of a slow attempt.
+and go on in the same queue. That also follows a second conflict, or the first one on a follower or
+in a slow attempt.
 
 A leader reads without a read index while its batches write, since the guards confirm the read.
 If such a batch writes nothing, a second read confirms the first.
@@ -140,6 +141,10 @@ class _Attempt(EncodedAttempt):
             if result.succeeded:
                 return self._succeed(replies, result.results)
             self._leave_if_slow(_decoded(items), result)
+            if client.is_follower:
+                # A second conflict holds back other writers, and a READ from here could outlast
+                # that reservation. The reference goes on with the items of the conflict instead.
+                return []
         else:
             current = await client.read(keys, BATCH_BYTES_MAX) if may_be_stale else items
             if current is None or isinstance(current, ErrorReply):
