@@ -15,6 +15,7 @@ from vaylix_resp._connection.encoded import CUT_BYTES_MAX, SKIPPED_CUT_COUNT
 from vaylix_resp._jobs import edit_gate
 from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.cache import digest_of
+from vaylix_resp._scripts.encoded import jobs
 from vaylix_resp._scripts.messages import Batch, Outcome, Tokens, Write
 from vaylix_resp._scripts.process import WorkerProcess
 from vaylix_server.ports.server_status import LiveStatus
@@ -41,6 +42,7 @@ def forms(monkeypatch):
     # A busy machine must not make a batch slow.
     monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
     monkeypatch.setattr(edit_gate, "SLOW_ATTEMPT_MS", 3_600_000)
+    monkeypatch.setattr(jobs, "RECENT_COMMIT_SECONDS", 3600)
     names = []
 
     def noting(method):
@@ -317,6 +319,17 @@ async def test_a_slow_script_that_writes_nothing_delays_no_write(tmp_path, monke
             before_each_message(monkeypatch, lambda _: other.ask("HINCRBY h f 1"))
             assert await client.ask(HGET) == b"1"
             assert await other.ask("HGET h f") == b"2"
+
+
+async def test_a_leader_that_was_cut_off_while_idle_executes_no_script(tmp_path, monkeypatch):
+    monkeypatch.setattr(jobs, "RECENT_COMMIT_SECONDS", 0)
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, *_ = await cluster.roles()
+        with ExitStack() as stack, monkeypatch.context() as partition:
+            client = await client_of(stack, leader)
+            assert await client.ask(INCR) == 1
+            lose_messages(partition, leader, lambda _: True)
+            assert "SRV-037" in str(await client.ask(INCR))
 
 
 async def test_a_follower_leaves_the_attempt_that_reserves_to_a_job(tmp_path, monkeypatch, forms):

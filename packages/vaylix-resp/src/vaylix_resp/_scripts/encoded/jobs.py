@@ -4,14 +4,15 @@ An attempt words no refusal. If anything is unusual and nothing has changed, its
 and go on in the same queue. That also follows a second conflict, or the first one on a follower or
 in a slow attempt.
 
-A leader reads without a read index while its batches write, since the guards confirm the read.
-If such a batch writes nothing, a second read confirms the first.
+A leader reads without a read index right after a batch has written, since the guards confirm the
+read. If such a batch writes nothing, a second read confirms the first.
 """
 
 from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -38,6 +39,10 @@ _CONFLICTS_MAX: Final = 2
 _FIRST_ALLOWANCE_BYTES: Final = 64 * 1024
 # A message or outcome exists as bytes, as its origin, and as the next thing that is made of it.
 _COPY_COUNT: Final = 3
+# For so long, a commit stands for the read index of the next batch. A leader that has lost its
+# majority since then must refuse a script as not executed, instead of logging it with an unknown
+# outcome. Not Final: tests change it.
+RECENT_COMMIT_SECONDS = 0.01
 
 
 class Context:
@@ -54,8 +59,8 @@ class Context:
         self.limits = limits
         self.gate = gate
         self.new_batch = new_batch
-        # Of the last batch.
-        self.has_written = False
+        # The monotonic time until which the next batch needs no read index.
+        self.confirmed_until = 0.0
 
 
 class ScriptJob(EncodedJob):
@@ -121,7 +126,8 @@ class _Attempt(EncodedAttempt):
     async def _attempt(self, allowance: Allowance) -> Replies:
         """Remove the jobs that are answered or repeated. The others are for the reference."""
         context, batch, client = self._context, self._batch, self._jobs[0].encoded
-        keys, may_be_stale = batch.keys(), context.has_written and client.is_leader
+        may_be_stale = client.is_leader and monotonic() < context.confirmed_until
+        keys, context.confirmed_until = batch.keys(), 0.0
         items = await client.read(keys, BATCH_BYTES_MAX, may_be_stale=may_be_stale)
         if items is None or isinstance(items, ErrorReply):
             return self._fail(items)
@@ -133,11 +139,11 @@ class _Attempt(EncodedAttempt):
         )
         if not replies:
             return self._fail(None, was_in_vain=replies is None)
-        context.has_written = bool(batch.atomic)
         if batch.atomic:
             result = await client.commit(batch.atomic)
             if result is None or isinstance(result, ErrorReply):
                 return self._fail(result, was_in_vain=True)
+            context.confirmed_until = monotonic() + RECENT_COMMIT_SECONDS
             if result.succeeded:
                 return self._succeed(replies, result.results)
             self._leave_if_slow(_decoded(items), result)
