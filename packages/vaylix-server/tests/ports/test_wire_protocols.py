@@ -303,16 +303,35 @@ async def in_pause(directory):
 
 
 @pytest.mark.parametrize("line_count", [0, 1, 3])
-async def test_input_during_a_pause_stops_the_reading_and_waits_for_its_end(tmp_path, line_count):
+async def test_input_during_a_pause_arrives_in_one_piece_after_its_end(tmp_path, line_count):
     async with in_pause(tmp_path) as (client, resume, inputs, served):
         for _ in range(line_count):
             client.send("APPEND k x")
         client.writer.write_eof()
         await served.server.login()
-        unread_bytes = client.writer.transport.get_write_buffer_size()
-        assert (inputs, unread_bytes) == ([], max(0, line_count - 1) * len("APPEND k x\n"))
+        assert inputs == []
         resume([Answer(b"first\n")])
         assert await client.reader.read() == b"first\n" + b"OK\n" * line_count
+        assert max(inputs, key=len, default=b"") == b"APPEND k x\n" * line_count
+
+
+@pytest.mark.parametrize(("size", "unread_bytes"), [(2**16 - 1, 0), (2**16, 1)])
+async def test_a_pause_stops_the_reading_at_64_kib(tmp_path, size, unread_bytes) -> None:
+    async with in_pause(tmp_path) as (client, resume, inputs, served):
+        for data in (b"x" * size, b"\n"):
+            client.writer.write(data)
+            await served.server.login()
+        assert (inputs, client.writer.transport.get_write_buffer_size()) == ([], unread_bytes)
+        resume([])
+
+
+async def test_input_at_the_end_of_a_pause_does_not_overtake_earlier_input(tmp_path) -> None:
+    async with in_pause(tmp_path) as (client, resume, _, served):
+        client.send("GET k")
+        await served.server.login()
+        asyncio.get_running_loop().call_soon(resume, [])
+        client.send("APPEND k x")
+        assert [await client.receive(), await client.receive()] == ["NONE", "OK"]
 
 
 async def test_another_hold_during_a_pause_stops_the_reading(tmp_path) -> None:

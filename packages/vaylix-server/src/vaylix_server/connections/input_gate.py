@@ -1,8 +1,9 @@
 """Stops and resumes the input of a connection, if possible without system calls.
 
 Most clients send nothing while they wait for a reply. So a lazy pause leaves the socket in the
-event loop. Input that does arrive is kept here, and reading then stops. The session gets that input
-when it resumes, as if it had waited in the socket.
+event loop. Input that does arrive is kept here, up to a bound. The session gets that input in one
+piece when it resumes, as if it had waited in the socket. This matters for a client that closes
+without reading its replies: a failed reply to one piece would discard the next.
 
 All later pauses of such a connection stop reading at once: its requests then gather in the socket,
 and share one read and one sync.
@@ -10,10 +11,12 @@ and share one read and one sync.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     import asyncio
+
+_KEPT_BYTES_MAX: Final = 64 * 1024
 
 
 class Receiver(Protocol):
@@ -38,7 +41,7 @@ class InputGate:
         self._may_be_lazy = True
         self._is_paused = False
         self._is_reading = True
-        # The input of one read of the socket at most.
+        # It exceeds `_KEPT_BYTES_MAX` by one read of the socket at most.
         self.kept = b""
         self._has_kept_eof = False
 
@@ -54,12 +57,15 @@ class InputGate:
     def pause(self) -> None:
         """Stop reading."""
         self._is_paused = True
+        self._stop_reading()
+
+    def _stop_reading(self) -> None:
         if self._is_reading and self._transport is not None:
             self._is_reading = False
             self._transport.pause_reading()
 
     def pause_lazily(self) -> None:
-        """Stop reading when input arrives."""
+        """Let the session keep its input here, or else stop reading."""
         if self._may_be_lazy:
             self.is_lazy = True
         else:
@@ -72,12 +78,14 @@ class InputGate:
         else:
             self.kept += data
         self._may_be_lazy = False
-        self.pause()
+        if data is None or len(self.kept) >= _KEPT_BYTES_MAX:
+            self.pause()
 
     def resume(self) -> None:
         """Read again. Kept input comes first, in a later turn of the loop."""
         self._is_paused = self.is_lazy = False
         if self.kept or self._has_kept_eof:
+            self._stop_reading()
             self._loop.call_soon(self._deliver)
         elif not self._is_reading and self._transport is not None:
             self._is_reading = True
