@@ -1,5 +1,8 @@
 """A second start does not open the backend of a running server."""
 
+import errno
+import os
+
 import pytest
 
 from vaylix_server import hookimpl
@@ -8,6 +11,7 @@ from vaylix_server.errors import StartupError
 from vaylix_server.interfaces import StorageBackend
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import RealVfs
 from vaylix_storage.backend import memory_storage
 
 
@@ -51,6 +55,21 @@ async def test_servers_with_their_own_audit_logs_share_a_directory_without_data(
         assert len(plugin.calls) == 1
         async with plugin.serve(tmp_path, audit_log_path=tmp_path / "other.log") as second:
             assert second.server.is_started
+
+
+@pytest.mark.parametrize("number", [errno.EROFS, errno.EACCES])
+async def test_a_directory_without_data_may_be_read_only(tmp_path, monkeypatch, number):
+    def refuse(*_):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(RealVfs, "hold_lock_file", refuse)
+    (tmp_path / "data" / "..data").mkdir(parents=True)
+    async with Plugin().serve(tmp_path, audit_log_path=tmp_path / "other.log") as server:
+        assert server.server.is_started
+    (tmp_path / "data" / "journal").touch()
+    with pytest.raises(StartupError, match=os.strerror(number)):
+        async with Plugin().serve(tmp_path):
+            pass
 
 
 async def test_a_backend_may_lock_the_directory_itself(tmp_path):

@@ -5,10 +5,12 @@ server. So the server holds a lock file. That is neither `LOCK` nor the director
 may lock these itself, as `wal` does.
 
 Servers with separate audit logs may share a directory in which the backend keeps nothing.
+Such a directory may also be read-only, as a mounted secret with the audit key is.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
 from typing import TYPE_CHECKING, Final
 
@@ -31,7 +33,10 @@ if TYPE_CHECKING:
 _OWN_PREFIXES: Final = (
     *("audit", "backups", "lost+found", "maintenance.mode", "storage-backend"),
     *(SERVER_LOCK_NAME, "server.sock"),
+    # Kubernetes keeps the versions of a mounted secret under such names.
+    "..",
 )
+_HELD_OR_READ_ONLY: Final = (errno.EAGAIN, errno.EACCES, errno.EROFS)
 
 
 def open_backend(backend: StorageBackend, request: StorageRequest, locks: ExitStack) -> Storage:
@@ -63,17 +68,18 @@ def _lock(request: StorageRequest) -> Callable[[], None]:
     try:
         vfs.make_directory(directory)
         return vfs.hold_lock_file(directory / SERVER_LOCK_NAME)
-    except BlockingIOError as error:
-        if _may_share(directory, request.settings.audit_log_path or directory / LOG_NAME):
+    except OSError as error:
+        audit_log = request.settings.audit_log_path or directory / LOG_NAME
+        if error.errno in _HELD_OR_READ_ONLY and _may_share(directory, audit_log):
             return lambda: None
+        if not isinstance(error, BlockingIOError):
+            raise refusal(error) from error
         in_use = DirectoryLockedError(
             "another server has this data directory open",
             path=directory,
             remedy="stop that server, or choose another --data-dir",
         )
         raise refusal(in_use) from error
-    except OSError as error:
-        raise refusal(error) from error
 
 
 def _may_share(directory: Path, audit_log: Path) -> bool:
