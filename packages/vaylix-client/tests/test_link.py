@@ -90,9 +90,9 @@ async def test_no_task_is_made_for_a_request() -> None:
     await asyncio.gather(*tasks)
 
 
-def test_no_read_of_the_standard_loop_is_large_enough_to_map_memory(monkeypatch) -> None:
+def test_only_large_replies_get_reads_that_are_large_enough_to_map_memory(monkeypatch) -> None:
     sizes, receive = [], socket.socket.recv
-    value = random.Random(1).randbytes(500_000)
+    value = random.Random(1).randbytes(3_000_000)
 
     def recv(sock, size, *flags):
         sizes.append((sock.getpeername(), size))
@@ -104,7 +104,10 @@ def test_no_read_of_the_standard_loop_is_large_enough_to_map_memory(monkeypatch)
             with monkeypatch.context() as patch:
                 patch.setattr(socket.socket, "recv", recv)
                 assert await client.get("k") == value
+                for _ in range(2):
+                    await client.get("absent")
             return [size for peer, size in sizes if peer == ("127.0.0.1", server.port)]
 
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-        assert max(runner.run(read_sizes())) < 128 * 1024
+        first, *middle, last = runner.run(read_sizes())
+    assert max(first, last) < 128 * 1024 < max(middle)
