@@ -149,8 +149,8 @@ def format_of(head: str) -> str | None:
     text = head.lstrip()
     if not text.startswith(("[", "{")):
         return "env" if text else "jsonl"
-    first_field = re.match(r'\{[ \t]*"(\w+)"', text)
-    if first_field and first_field[1] in Line.__struct_fields__:
+    first_field = re.match(r'\{[ \t]*("(?:\w|\\u00[0-9a-fA-F]{2})+")', text)
+    if first_field and msgspec.json.decode(first_field[1]) in Line.__struct_fields__:
         return "jsonl"
     return "jsonl" if re.match(r"\{.*\}[ \t\r]*\n\s*\{", text) else None
 
