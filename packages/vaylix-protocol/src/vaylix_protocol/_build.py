@@ -6,5 +6,5 @@ from typing import Final
 
 from vaylix_protocol import _frames
 
-# Whether the hot modules are extension modules, made by mypyc, or run as they are written.
+# True if mypyc has compiled the performance-critical modules; false if they run as plain Python.
 IS_COMPILED: Final = not str(_frames.__file__).endswith(".py")

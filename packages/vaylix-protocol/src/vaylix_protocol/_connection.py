@@ -1,5 +1,8 @@
 """One end of a VTP2 connection as a state machine without I/O.
 
+Each end first sends a *hello*, its handshake message. Every message travels in a *frame*: a header
+and a *payload*. The payload is the *body* of the message, compressed or not.
+
 The two directions of a connection end independently.
 
 Input goes through these states:
@@ -123,11 +126,13 @@ class Connection:
     holds the input that it has not decoded yet. Decompression adds less than 16 MiB to the data of
     one call; if more would come out, the call stops and sets `has_more`. Decoded objects can be
     much larger than their bytes: a frame of 8 MiB with `Entries` of 6 bytes each takes up to 100
-    MiB. All other lists are no longer than a request can ask for, or has asked for.
+    MiB. Every other list in a message is bounded by the number of elements that a request can ask
+    for, or has asked for.
 
-    While `one_at_a_time` is set, a call returns one message at most, and what stands behind it is
-    neither decompressed nor decoded. For owners that may have to stop behind any message and must
-    not hold what comes after it. A hello is followed by the first message in the same call.
+    While `one_at_a_time` is set, a call returns one message at most, and later input is neither
+    decompressed nor decoded. Set it if you may have to pause after any message, and must not hold
+    later ones in decoded form. As an exception, one call can return both the hello and the first
+    message.
     """
 
     __slots__ = (
@@ -176,17 +181,20 @@ class Connection:
 
     @property
     def role(self) -> Role:
-        """Which end this is."""
+        """Whether this end is the client or the server."""
         return self._role
 
     @property
     def negotiation(self) -> Negotiation | None:
-        """What was agreed on; None before the hello of the peer, and if it was rejected."""
+        """The compression, capabilities and frame size that both ends have agreed on.
+
+        None until the peer's hello has come, and after the server has rejected the client.
+        """
         return self._negotiation
 
     @property
     def is_rejected(self) -> bool:
-        """Whether the server has rejected the client, or must do so."""
+        """Whether the server has rejected the client, or will for its protocol version."""
         return self._rejected
 
     @property
@@ -201,7 +209,7 @@ class Connection:
 
     @property
     def buffered_bytes(self) -> int:
-        """How much input waits for the rest of its message, or for the next call."""
+        """The bytes received but not decoded: an incomplete frame, or input left by `has_more`."""
         return self._reader.buffered_bytes
 
     # Input.
@@ -209,8 +217,8 @@ class Connection:
     def limit_input(self, frame_bytes_max: int) -> None:
         """Accept no larger frame than this from now on, nor a larger one than was negotiated.
 
-        For a server that trusts a client with more once it has logged in. Frames that are still
-        buffered are checked when they are decoded.
+        A server can thus set a low limit at first, and raise it once the client has logged in.
+        Frames that are still buffered are checked when they are decoded.
         """
         self._input_frame_bytes_max = frame_bytes_max
         negotiation = self._negotiation
@@ -228,10 +236,10 @@ class Connection:
         return events
 
     def receive_eof(self) -> list[Event]:
-        """Return what follows from the end of the peer's stream.
+        """Note that the peer's stream has ended, and return the resulting events.
 
-        With `has_more`, nothing does yet: the end is reported behind the events that are still to
-        come from `receive_data`.
+        While `has_more` is true, the list is empty. `receive_data` then reports the end, after the
+        remaining events.
         """
         self._eof = True
         return [] if self.has_more else self.receive_data(b"")
@@ -339,14 +347,15 @@ class Connection:
     # For an owner that reads and writes some frames itself.
 
     def decompress(self, payload: bytes) -> bytes:
-        """Return the body in a compressed payload, within the limit of the input.
+        """Decompress the payload of a frame, for a caller that parses frames itself.
 
-        Raise RemoteProtocolError TRN-011 or TRN-017, which does not break the connection.
+        Raise RemoteProtocolError (TRN-011, TRN-017) if the payload is damaged, or its body exceeds
+        the size limit for incoming frames. The connection stays usable.
         """
         return self._reader.decompress(payload)
 
     def compress(self, body: bytes) -> bytes | None:
-        """Return the compressed payload for the next body; None if it is to be sent as it is."""
+        """Compress a body, for a caller that builds frames itself; None: send it uncompressed."""
         return self._writer.compress(body)
 
     # Output of a client.
@@ -364,14 +373,15 @@ class Connection:
         command: Command | LocalCommand,
         metadata: Metadata = NO_METADATA,
     ) -> bytes:
-        """Return the bytes of a request, and remember what its response will be.
+        """Return the bytes of a request, and remember which kind of reply to expect.
 
         `request_id` is 16 raw bytes, unique among the requests without a response. Raise
-        LocalProtocolError, after which nothing has happened: TRN-004 for a local command and one
-        that is not among the `extensions`, TRN-006
-        for a request over the negotiated limit or `request_bytes_max`, TRN-008 and TRN-012 for
-        fields that cannot be encoded, TRN-018 before the server's hello and beyond
-        `outstanding_max`.
+        LocalProtocolError, which leaves the connection unchanged:
+
+        - TRN-004 for `Help`, `Exit`, and an extension whose opcode is not in `extensions`.
+        - TRN-006 for a request over the negotiated size limit or `request_bytes_max`.
+        - TRN-008 and TRN-012 for fields that cannot be encoded.
+        - TRN-018 before the server's hello, or if `outstanding_max` requests are unanswered.
         """
         assert self._role is Role.CLIENT
         if isinstance(command, Exit | Help):
@@ -395,10 +405,10 @@ class Connection:
     # Output of a server.
 
     def accept(self, hello: ClientHello, server_id: bytes) -> bytes:
-        """Return the server's hello, which accepts or, by its version, rejects the client.
+        """Return the server's hello. It accepts the client unless its protocol version differs.
 
-        `server_id` is 16 raw bytes, new for each connection. See `is_rejected` afterwards; then
-        send what was returned and close.
+        `server_id` is 16 raw bytes, new for each connection. Send the result in either case. If
+        `is_rejected` is true afterwards, then close the connection.
         """
         if hello.protocol_version != PROTOCOL_VERSION:
             detail = "unsupported protocol version"

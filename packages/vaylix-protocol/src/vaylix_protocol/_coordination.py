@@ -1,4 +1,9 @@
-"""The values that READ, WAIT and ATOMIC carry, and their limits."""
+"""The values that READ, WAIT and ATOMIC carry, and their limits.
+
+READ returns keys as items. WAIT blocks until keys change. ATOMIC runs commands in one step if all
+its *guards*, which are conditions on keys, hold. A *revision* is a number that a key gets with each
+new value, above all its earlier revisions.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +20,10 @@ WAIT_MS_MAX: Final = 60_000
 
 
 class Tag(msgspec.Struct, frozen=True, gc=False):
-    """The highest revision and the number of the live entries of a key or a prefix.
+    """A fingerprint of one key, or of all keys that begin with a prefix.
 
-    Equal tags mean equal keys and values, on every node. `Tag(0, 0)` means that there are none.
+    `count` is how many of those keys exist, and `revision` the highest of their revisions. Equal
+    tags mean equal keys and values, on every node. `Tag(0, 0)` means that no such key exists.
     """
 
     revision: int
@@ -47,7 +53,10 @@ class Item(msgspec.Struct, frozen=True, gc=False):
 
 
 class TypedItem(Item, frozen=True, gc=False):
-    """An item that is no string. A subclass, since programs unpack the four fields of `Item`."""
+    """An item whose value is not a string, such as a hash.
+
+    `kind` is a field of this subclass alone, since programs unpack `Item` into exactly four fields.
+    """
 
     kind: int
 
@@ -62,14 +71,20 @@ def make_item(
 
 
 class ItemGroup(msgspec.Struct, frozen=True, gc=False):
-    """Some of the items below a prefix. Equal digests mean equal items, on every node."""
+    """A part of the items of a prefix, which `ReadChanges` sends or skips as a whole.
+
+    `digest` identifies its content: equal digests mean equal items, on every node.
+    """
 
     digest: int
     items: tuple[Item, ...]
 
 
 class Selector(msgspec.Struct, frozen=True, gc=False):
-    """A key or a literal prefix that WAIT compares, and the tag that the client has seen."""
+    """A key, or a prefix without wildcards, that WAIT watches.
+
+    `tag` is the last one that the client has seen. WAIT returns once the present tag differs.
+    """
 
     name: bytes
     tag: Tag
@@ -77,7 +92,10 @@ class Selector(msgspec.Struct, frozen=True, gc=False):
 
 
 class RevisionGuard(msgspec.Struct, frozen=True, gc=False):
-    """Holds if the key has this revision (0: is absent) and, if given, this expiry (0: none)."""
+    """A guard that holds if the key has this revision; 0 requires the key to be absent.
+
+    Unless `expires_at_ms` is None, the key must also have that expiry; 0 requires that it has none.
+    """
 
     key: bytes
     revision: int
@@ -85,7 +103,7 @@ class RevisionGuard(msgspec.Struct, frozen=True, gc=False):
 
 
 class ValueGuard(msgspec.Struct, frozen=True, gc=False):
-    """Holds if the key is a string with this value."""
+    """A guard that holds if the key has this string as its value."""
 
     key: bytes
     value: bytes
@@ -95,7 +113,10 @@ Guard: TypeAlias = RevisionGuard | ValueGuard
 
 
 class Once(msgspec.Struct, frozen=True, gc=False):
-    """The key under which ATOMIC records its outcome, and for how long, so that a retry is safe."""
+    """The key under which ATOMIC records its outcome for `ttl_ms`.
+
+    A repeat of the request within that time gets the recorded outcome, and is not applied again.
+    """
 
     key: bytes
     ttl_ms: int
@@ -104,7 +125,7 @@ class Once(msgspec.Struct, frozen=True, gc=False):
 class ExpireMs(msgspec.Struct, frozen=True, gc=False):
     """Let a key expire after `ms`, or with `is_absolute` at the Unix time `ms`.
 
-    It works only within ATOMIC. Its result is a `Bool`.
+    It works only within ATOMIC. Its result is a `Bool`: whether the key existed.
     """
 
     key: bytes

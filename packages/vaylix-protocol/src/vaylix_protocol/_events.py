@@ -36,7 +36,7 @@ NO_METADATA: Final = Metadata()
 class ClientHello(msgspec.Struct, frozen=True, gc=False):
     """First message of a client.
 
-    `capabilities` holds all bits that came, unknown ones included.
+    `capabilities` holds all `Capabilities` bits that the client sent, unknown ones included.
     """
 
     protocol_version: int
@@ -51,7 +51,7 @@ class ClientHello(msgspec.Struct, frozen=True, gc=False):
 class ServerHello(msgspec.Struct, frozen=True, gc=False):
     """Answer to the client hello.
 
-    A status other than OK is a rejection, and only then there are code, name and message.
+    A status other than OK is a rejection, and only then are the three `error_` fields set.
     """
 
     protocol_version: int
@@ -66,7 +66,10 @@ class ServerHello(msgspec.Struct, frozen=True, gc=False):
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A request as the server sees it. `payload_bytes` counts the opcode payload only."""
+    """A request as the server sees it.
+
+    `payload_bytes` is the size of the command's arguments, without request id, opcode and metadata.
+    """
 
     request_id: bytes
     command: Command | InvalidPayload
@@ -126,8 +129,8 @@ class ConnectionClosed(msgspec.Struct, frozen=True, gc=False):
 class ConnectionBroken(msgspec.Struct, frozen=True):
     """The peer violated the protocol, or was lost inside a message. Always the last event.
 
-    Nothing that comes later is read. Exceptions can be part of reference cycles, so unlike all
-    other events this one is known to the garbage collector.
+    Nothing that comes later is read. This event holds an exception, which can be part of a
+    reference cycle. So unlike all other events, it is tracked by the garbage collector.
     """
 
     error: RemoteProtocolError

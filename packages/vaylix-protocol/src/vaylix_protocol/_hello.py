@@ -38,7 +38,7 @@ _OPTIONAL: Final = Capabilities.RECOVERY | Capabilities.CERTIFICATE_LOGIN
 
 
 class Negotiation(msgspec.Struct, frozen=True, gc=False):
-    """What both ends have agreed on. `max_frame_bytes` counts for both directions."""
+    """What both ends agreed on in the handshake. `max_frame_bytes` limits both directions."""
 
     compression: Compression
     capabilities: Capabilities

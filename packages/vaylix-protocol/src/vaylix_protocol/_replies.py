@@ -80,7 +80,10 @@ class ScanPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class ExecResults(msgspec.Struct, frozen=True, gc=False):
-    """One reply for each command of a transaction: anything but errors, JSON and EXEC itself."""
+    """The reply to EXEC: one reply for each command of the transaction, in order.
+
+    On the wire, none of them can be an `ErrorReply`, a `Json` or another `ExecResults`.
+    """
 
     kind: ClassVar[ReplyKind] = ReplyKind.EXEC_RESULTS
 
@@ -106,10 +109,10 @@ class Json(msgspec.Struct, frozen=True, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, gc=False):
-    """The command waits for EXEC.
+    """The server has queued the command in the open transaction, to run at EXEC.
 
-    On the wire it is a value `QUEUED`; a client's connection tells the two apart by following the
-    transaction.
+    On the wire this equals a `Value` with the text `QUEUED`. A client's `Connection` tells the two
+    apart by tracking whether a transaction is open.
     """
 
     kind: ClassVar[ReplyKind] = ReplyKind.QUEUED
@@ -134,11 +137,11 @@ class Items(msgspec.Struct, frozen=True, gc=False):
 
 
 class ItemPage(msgspec.Struct, frozen=True, gc=False):
-    """One page of the sorted items below a prefix.
+    """One page of the items whose keys begin with a prefix, sorted by key.
 
-    If several pages have equal tags, no key or value of the prefix has changed between them.
-
-    `tag` is that of the whole prefix; None if it has more than `PREFIX_KEYS_MAX` keys.
+    `tag` is a fingerprint of the whole prefix: if several pages have equal tags, no key or value of
+    the prefix has changed between them. It is None if the prefix has more than `PREFIX_KEYS_MAX`
+    keys.
     """
 
     kind: ClassVar[ReplyKind] = ReplyKind.ITEM_PAGE
@@ -167,7 +170,10 @@ class Changes(msgspec.Struct, frozen=True, gc=False):
 
 
 class Changed(msgspec.Struct, frozen=True, gc=False):
-    """The positions of the selectors of a WAIT whose tags differ; none after a timeout."""
+    """The reply to `Wait`: which of the watched keys or prefixes have changed.
+
+    Each is given by its index in `Wait.selectors`. After a timeout there are none.
+    """
 
     kind: ClassVar[ReplyKind] = ReplyKind.CHANGED
 
@@ -175,11 +181,13 @@ class Changed(msgspec.Struct, frozen=True, gc=False):
 
 
 class AtomicResult(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of ATOMIC.
+    """The outcome of ATOMIC, which runs commands if all its guards (conditions on keys) hold.
 
-    If it `succeeded` there is a result for each command, and `revision` is that of its writes (0
-    without any). Otherwise `items` has one item for each guard. With `is_repeat` nothing ran: this
-    is the outcome that ONCE had recorded, which holds no items.
+    If it `succeeded`, there is a result for each command, and `revision` is the one that the
+    written keys got (0 if it wrote none). Otherwise `items` has the state of each guard's key.
+
+    With `is_repeat` nothing ran: this is the outcome of an earlier attempt, as recorded under the
+    key of `Atomic.once`. Such a record holds no items.
     """
 
     kind: ClassVar[ReplyKind] = ReplyKind.ATOMIC_RESULT

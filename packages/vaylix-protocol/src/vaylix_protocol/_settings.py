@@ -24,22 +24,23 @@ _OUTSTANDING_MAX: Final = 65_536
 class ConnectionSettings:
     """Settings of one end of a connection, client or server.
 
-    - `client_name`, `client_version`, `auth_intent`: what a client says about itself in its
-      hello; servers ignore them in their own settings.
-    - `capabilities`: what a client offers. A server always accepts those of `ALL`, and
-      `RECOVERY` if it is among its own.
+    - `client_name`, `client_version`, `auth_intent`: what a client says about itself in its hello
+      (handshake message); servers ignore them in their own settings.
+    - `capabilities`: what a client offers. A server always accepts those of `ALL`, and `RECOVERY`
+      and `CERTIFICATE_LOGIN` if its own settings have them.
     - `compression`: what this end would like. ZSTD is used only if both ends want it.
-    - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end accepts
-      or sends; 1 to 8 MiB. The smaller one of both ends counts for both directions.
-    - `compression_threshold_bytes`: bodies below it are sent as they are, even with ZSTD.
-    - `outstanding_max`: requests of a client that may wait for their replies at a time.
-    - `groups_runs`: a server gets GETs and SETs without options as `GetRun` and `SetRun`.
-    - `take_plain`: replaces that fast path by the server's own. It gets all unconsumed input, the
-      largest frame, the largest value that a reply holds uncompressed, and the list of events. It
-      appends any events for the GETs and SETs without options that the input begins with, and
-      returns the offset of the rest.
+    - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end accepts or
+      sends; 1 byte to 8 MiB. The smaller one of both ends counts for both directions.
+    - `compression_threshold_bytes`: smaller messages are sent uncompressed, even with ZSTD.
+    - `outstanding_max`: the most requests of a client that may be unanswered at a time.
+    - `groups_runs`: a server gets consecutive GETs, or SETs without options, as one `GetRun` or
+      `SetRun` event, instead of a `Request` for each.
+    - `take_plain`: with `groups_runs`, a function of the server that decodes these requests
+      instead. It gets all unconsumed input, the size limit of a frame, the size of the largest
+      value that a reply holds uncompressed, and the list of events. It appends any events for the
+      GETs and SETs without options that the input begins with, and returns the offset of the rest.
     - `expanded_bytes_max`: a call of `receive_data` ends with `has_more` once it has decompressed
-      this much; at least one frame.
+      this many bytes. It always decodes at least one frame.
 
     Raises ValueError for a number out of range or a text of more than 65 535 bytes.
     """

@@ -17,7 +17,10 @@ def listed_name(name: str) -> str:
 
 
 def client_fields(text: str) -> dict[str, str]:
-    """Return the fields of an entry. Only the first, the name of the user, can hold spaces."""
+    """Parse the text `user=... address=... ...` that describes one client into its fields.
+
+    Only the first field, the name of the user, can hold spaces.
+    """
     user, separator, rest = text.rpartition(" address=")
     pairs = (part.partition("=") for part in (separator + rest).split(" "))
     return {"user": user.removeprefix("user=")} | {key: value for key, sign, value in pairs if sign}

@@ -1,6 +1,8 @@
 """The keys that the HTTP port stores beside a key `K`: `K␛meta` and `K␛lock`.
 
-They are a stored format. The HTTP port shares it with the import and the locks of the client.
+The server's HTTP port offers Consul's API, in which a *session* can lock a key. `␛` is the
+character U+241B. These keys are a stored format, which the import and the locks of vaylix-client
+use, too.
 """
 
 from __future__ import annotations
@@ -17,9 +19,9 @@ META: Final = "␛meta".encode()
 LOCK: Final = "␛lock".encode()
 """The suffix of the key that exists while a session holds the lock, and during its lock delay."""
 SESSIONS: Final = b"@consul/sessions/"
-"""The prefix of the sessions by their ids. Each is a JSON object with `name` and `node`."""
+"""A session is stored under this prefix plus its id, as a JSON object with `name` and `node`."""
 CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
-"""How the value of `K` begins while a lock of the client holds it, in all releases."""
+"""The owner id that begins the value of `K` while `Client.lock` holds that key, in all releases."""
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -48,7 +50,7 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def meta_of(value: bytes | None) -> Meta | None:
-    """Return the content of `K␛meta`, or None if that is absent or damaged."""
+    """Decode the value of a key `K␛meta`. Return None if `value` is None or malformed."""
     try:
         return None if value is None else _DECODE_META(value)
     except (ValueError, msgspec.DecodeError, RecursionError):

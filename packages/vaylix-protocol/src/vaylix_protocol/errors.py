@@ -8,9 +8,9 @@ what a client may do about it, which decides about retries:
 - UNKNOWN: the request may or may not have been executed. Repeating a read is harmless, repeating
   a write is for the caller to decide.
 
-TRN-007 and TRN-013 are how a lost connection looks from inside, so they are UNKNOWN for requests
-that wait for their reply. As the code of an error *reply*, TRN-007 means that the payload of the
-request was cut short, and nothing was executed.
+TRN-007 and TRN-013 are what a client itself reports when it loses its connection, so they are
+UNKNOWN for requests that wait for their reply. As the code of an error *reply*, TRN-007 means that
+the payload of the request was cut short, and nothing was executed.
 """
 
 from __future__ import annotations
@@ -419,7 +419,7 @@ class ErrorCode(enum.Enum):
 
     @property
     def outcome_unknown(self) -> bool:
-        """Whether a request that ended so may have been executed all the same."""
+        """Whether a request that failed with this code may still have been executed."""
         return self.aftermath is Aftermath.UNKNOWN
 
     def message(self, **fields: object) -> str:
@@ -431,7 +431,7 @@ class ErrorCode(enum.Enum):
         return ErrorReply(self.code, self.title, message)
 
     def describe(self, message: str) -> str:
-        """Code, name and message in the form that users know: `[CODE] Name: message`."""
+        """Return `message` with this code and its name, as `[CODE] Name: message`."""
         return f"[{self.code}] {self.title}: {message}"
 
 
@@ -464,7 +464,7 @@ class LocalProtocolError(ProtocolError):
 
 
 class RemoteProtocolError(ProtocolError):
-    """The peer violated the protocol, or was lost in the middle of something."""
+    """The peer violated the protocol, or its stream ended within a message or the handshake."""
 
 
 class CommandError(ProtocolError):
@@ -475,7 +475,10 @@ _ENGINE_PREFIX: Final = "engine failure: "
 
 
 def error_reply(error_code: ErrorCode, **fields: object) -> ErrorReply:
-    """Return the reply for a failed request. Engine codes get the prefix `engine failure: `."""
+    """Return the reply for a failed request, with `fields` filled into the code's template.
+
+    The message of an `ENG-` code gets the prefix `engine failure: `.
+    """
     message = error_code.message(**fields)
     if error_code.code.startswith("ENG-"):
         message = _ENGINE_PREFIX + message

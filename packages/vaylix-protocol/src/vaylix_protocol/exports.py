@@ -1,4 +1,8 @@
-"""The lines of an export, which the client and `vaylix backup export` both write."""
+"""The lines of an export, which the client and `vaylix backup export` both write.
+
+Each line is a JSON object for one key. `kind` is the type of a value: 0 for a string, or
+`hashes.KIND` for a hash.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +34,14 @@ def value_field(value: bytes, kind: int) -> tuple[str, object]:
 
 
 def fields_of(value: bytes, kind: int) -> dict[bytes, bytes]:
-    """Return the fields of a value that is no string. Raises ValueError as `value_field` does."""
+    """Return the fields of a hash. Raises ValueError for a malformed hash or any other kind."""
     if kind != hashes.KIND:
         raise ValueError(f"the value has the unknown kind {kind}; use a newer release")
     return hashes.decode_hash(value)
 
 
 def encode_line(key: bytes, value: bytes, kind: int, expires_at_ms: int) -> bytes:
-    """Return a line without its end. Raises ValueError as `value_field` does."""
+    """Return the line for one key, without a newline. Raises ValueError as `value_field` does."""
     name, content = value_field(value, kind)
     line = {"key": key.decode(), name: content}
     if expires_at_ms:

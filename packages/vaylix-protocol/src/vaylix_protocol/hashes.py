@@ -1,7 +1,10 @@
-"""The value of a key that holds a Redis hash. Only the kind of an entry says that it is one.
+"""The encoding of the value of a key that holds a Redis hash.
 
-It is a stored format, in MessagePack. A *page* is a map from `bin` to `bin` with at least one
-field. A small hash is one page, in the order in which its fields were created.
+The bytes do not show that a value is a hash. Only its *kind* does, a type number that is stored
+with the key.
+
+The encoding is a stored format, in MessagePack. A *page* is a map from `bin` to `bin` with at least
+one field. A small hash is one page, in the order in which its fields were created.
 
 A larger hash is `[[start ...], [page as bin ...]]`. The starts ascend from 0, and a field lies in
 the last page whose start is at most the CRC-32 of its name. So a command decodes only the pages of
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = ["KIND", "Hash", "checked_pages", "decode_hash", "encode_hash"]
 
 KIND: Final = 1
-"""The kind of an entry whose value is a hash. That of a string is 0."""
+"""The kind (type number) of a value that is a hash. That of a string is 0."""
 
 # A page with more fields is split.
 _PAGE_FIELDS_MAX: Final = 128
@@ -73,7 +76,10 @@ def checked_pages(value: bytes) -> Iterator[dict[bytes, bytes]]:
 
 
 class Hash:
-    """An immutable view of a valid value, which decodes pages on demand. b"" has no fields."""
+    """An immutable view of an encoded hash, which decodes pages on demand.
+
+    The caller must pass a valid encoding, or `b""` for a hash without fields.
+    """
 
     __slots__ = ("_pages", "_starts", "_value", "size")
 
@@ -87,7 +93,7 @@ class Hash:
 
     @property
     def value(self) -> bytes:
-        """The stored form, which is encoded once."""
+        """The encoded hash, as it is stored. It is computed at most once."""
         if self.size and not self._value:
             self._value = _ENCODE((self._starts, self._pages))
         return self._value
@@ -116,7 +122,7 @@ class Hash:
         return map(_DECODE_PAGE, self._pages)
 
     def compactions(self) -> Iterator[bytes]:
-        """Yield shorter values with the same fields, each with half the pages, down to one page."""
+        """Yield ever shorter encodings of this hash, each with half the pages, down to one."""
         starts, pages = self._starts, list(self.pages())
         while len(pages) > 1:
             pairs = zip(pages[::2], [*pages[1::2], {}], strict=False)
@@ -124,7 +130,10 @@ class Hash:
             yield _ENCODE((starts, list(map(_ENCODE, pages))) if len(pages) > 1 else pages[0])
 
     def updated(self, changes: Mapping[bytes, bytes | None]) -> tuple[Hash, int]:
-        """Return the hash after changes, where None deletes, and how many fields it has gained."""
+        """Return a new hash with `changes` applied, and the net change in its number of fields.
+
+        A value of None deletes its field.
+        """
         # The usual write, which sets fields of a small hash, needs no paging.
         if len(self._pages) == 1 and None not in changes.values():
             fields: dict[bytes, Any] = _DECODE_PAGE(self._pages[0])

@@ -1,5 +1,6 @@
 """Builds and parses the field `reason` of HEALTH, which lists the problems of a node.
 
+The form is `some_name: explanation; other_name: explanation`, where an explanation is optional.
 Released clients read this text, and released servers send it. So its form may not change.
 """
 
@@ -32,7 +33,10 @@ _BOUNDARY: Final = re.compile(r"; (?=\w+_\w+(?::|;|$))")
 
 
 def describe(name: str, explanation: str) -> str:
-    """Return the text of one problem. Its name needs an underscore, by which `split` finds it."""
+    """Return `name: explanation`, the text of one problem.
+
+    `name` must contain an underscore, since `split` recognizes the start of a problem by it.
+    """
     return f"{name}: {explanation}"
 
 
@@ -62,6 +66,6 @@ def explain_memory(held_bytes: int, limit_bytes: int) -> str:
 
 
 def memory_use(reason: str) -> tuple[int, int] | None:
-    """Return the bytes held and their limit, if the reason includes `MEMORY_LOW`."""
+    """Return the server's memory use and limit in bytes; None unless `reason` has `MEMORY_LOW`."""
     found = _MEMORY_USE.search(split(reason).get(MEMORY_LOW, ""))
     return (int(found[1]), int(found[2])) if found else None

@@ -1,7 +1,8 @@
 """The entries that answer `Recover`: a request id in hex, and the body of its response.
 
-The server knows the results, but not the commands. So inside the results of EXEC and ATOMIC it tags
-every number as INTEGER, and `read_entry` restores the counts.
+The server has kept the results of the requests, but not their commands. So inside the results of
+EXEC and ATOMIC it sends every number as an `Integer`. `read_entry` turns that back into a
+`CountReply` where the command answers with one.
 
 After a lost connection, a client sends `Recover` to learn which of its requests were applied. That
 also *closes* the connection's *origin*, its id in the cluster, so that no further request of it is
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = ["NO_REQUEST", "UNRECOVERABLE", "entry_key", "read_entry", "write_entry"]
 
-# The `first_id` of a `Recover` that only closes its origin.
+# The `first_id` of a `Recover` that asks for no replies, and only closes the origin.
 NO_REQUEST: Final = b"\xff" * 16
 # How the error message begins if a node cannot know the outcomes, however long the client waits.
 UNRECOVERABLE: Final = "the outcome cannot be recovered: "
@@ -45,9 +46,10 @@ def write_entry(request_id: bytes, reply: Reply) -> tuple[bytes, bytes]:
 
 
 def read_entry(value: bytes, command: Command, queued: Sequence[Command] = ()) -> Reply:
-    """Return the reply to a command; `queued` are the commands of an EXEC.
+    """Decode the value of an entry into the reply to `command`, the request that it answers.
 
-    Raise RemoteProtocolError for a value of another form.
+    If `command` is EXEC, `queued` are the commands of its transaction. Raise RemoteProtocolError if
+    `value` is not a valid reply to `command`.
     """
     parts: Sequence[Command | AtomicPart] = queued if isinstance(command, Exec) else (command,)
     if isinstance(command, Atomic):

@@ -29,7 +29,7 @@ __all__ = [
 ]
 
 DATABASE_COUNT: Final = 16
-# By database; that of database 0 is empty.
+# The key prefix of each Redis database, indexed by its number. That of database 0 is empty.
 PREFIXES: Final = (b"", *[b"@db%d/" % number for number in range(1, DATABASE_COUNT)])
 ESCAPE: Final = "␛".encode()
 
@@ -45,7 +45,7 @@ def stored_key(database: int, key: bytes) -> bytes:
 
 
 def prefixed(database: int, key: bytes) -> bytes:
-    """Return an escaped key in its database, by the second and third rule of the mapping."""
+    """Return the stored key for a result of `escaped`, by rules 2 and 3 of the mapping."""
     if database:
         return PREFIXES[database] + key
     return ESCAPE + b"40" + key[1:] if _PREFIX.match(key) else key
@@ -66,9 +66,10 @@ def database_of(stored: bytes) -> int:
 
 
 def client_key(stored: bytes) -> bytes | None:
-    """Return the key that `stored_key` maps to this one, within `database_of` it.
+    """Return the Redis key of a stored key: with `database_of`, the inverse of `stored_key`.
 
-    Returns None if there is none: a client of VTP2 can store a `␛` that is no escape.
+    Returns None if no Redis key maps to it. That happens if a client of Vaylix's own protocol has
+    stored a key with a `␛` that is not a valid escape.
     """
     database = database_of(stored)
     key = stored[len(PREFIXES[database]) :]

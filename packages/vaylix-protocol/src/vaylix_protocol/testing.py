@@ -111,18 +111,18 @@ def drip(connection: Connection, data: bytes, chunk_bytes: int = 1) -> list[Even
 
 
 def request_ids() -> st.SearchStrategy[bytes]:
-    """Any request id; the protocol does not look into them."""
+    """Return a Hypothesis strategy for request ids, which are 16 arbitrary bytes."""
     return st.binary(min_size=REQUEST_ID_BYTES, max_size=REQUEST_ID_BYTES)
 
 
 def metadata() -> st.SearchStrategy[Metadata]:
-    """Metadata with any of its fields."""
+    """Return a Hypothesis strategy for `Metadata`, with each field present or absent."""
     number = st.none() | _u64()
     return st.just(NO_METADATA) | st.builds(Metadata, number, st.none() | request_ids(), number)
 
 
 def commands() -> st.SearchStrategy[c.Command]:
-    """Any command that has an opcode."""
+    """Return a Hypothesis strategy for the commands that can be sent to a server."""
     values = _field_values()
     return st.one_of(
         # SET without options has a codec of its own, and random options would rarely reach it.
@@ -135,14 +135,17 @@ def commands() -> st.SearchStrategy[c.Command]:
 
 
 def replies() -> st.SearchStrategy[Reply]:
-    """Any reply that can be sent."""
+    """Return a Hypothesis strategy for the replies that a server can send."""
     return st.sampled_from([kind for kind in ReplyKind if kind is not ReplyKind.QUEUED]).flatmap(
         replies_of_kind
     )
 
 
 def replies_of_kind(kind: ReplyKind) -> st.SearchStrategy[Reply]:
-    """Any reply of one kind, except QUEUED, which is a value on the wire."""
+    """Return a Hypothesis strategy for the replies of one kind.
+
+    QUEUED is not supported, since on the wire that reply is an ordinary `Value`.
+    """
     simple = _simple_replies()
     if kind in simple:
         return simple[kind]

@@ -21,7 +21,10 @@ _MARKS = (
 
 
 class TextFileError(ValueError):
-    """A file is not the text it should be. The message names file, cause and remedy, no content."""
+    """A text file is unusable, for example too large or in an unsupported encoding.
+
+    The message names the file, the cause and a remedy. It never quotes the content.
+    """
 
 
 def read_limited(stream: BinaryIO, name: str) -> bytes:
@@ -36,7 +39,10 @@ def read_limited(stream: BinaryIO, name: str) -> bytes:
 
 
 def marked_encoding(data: bytes) -> tuple[str, int]:
-    """Return the encoding that `data` begins with, and the length of its byte order mark."""
+    """Return the encoding that the byte order mark of `data` names, and the mark's length.
+
+    Without a mark, these are UTF-8 and 0.
+    """
     return next(
         ((encoding, len(mark)) for mark, encoding in _MARKS if data.startswith(mark)), ("utf-8", 0)
     )
@@ -46,7 +52,7 @@ def decode_text(data: bytes, name: str) -> str:
     r"""Return the text of a file without byte order mark, each line ended by `\n`.
 
     `name` is what messages call the file, such as "the password file /run/secrets/vaylix". Raise
-    `TextFileError` when the content is neither UTF-8 nor marked UTF-16.
+    `TextFileError` when the content is neither UTF-8 nor UTF-16 with a byte order mark.
     """
     encoding, mark_bytes = marked_encoding(data)
     try:
@@ -66,7 +72,8 @@ def decode_secret(data: bytes, name: str) -> str:
     """Return the first line of a file that holds a password.
 
     Raise `TextFileError` as `decode_text` does, and when the line is empty or has white space
-    around it: an editor may have left that there, or it may belong to the password.
+    around it. Such white space is ambiguous: an editor may have left it there, or it may belong to
+    the password.
     """
     secret = decode_text(data, name).partition("\n")[0].removesuffix("\r")
     if not secret.strip():

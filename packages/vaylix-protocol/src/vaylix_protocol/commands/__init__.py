@@ -339,12 +339,15 @@ COMMAND_TYPES: Final[Mapping[Opcode, type[Command]]] = MappingProxyType(
 assert len(COMMAND_TYPES) == len(get_args(Command)) == len(Opcode), "one class for each opcode"
 assert all(hasattr(kind, "spec") for kind in COMMAND_TYPES.values()), "a spec for each command"
 
-# What a client answers itself.
+# The commands that the shell handles itself, and never sends to a server.
 LocalCommand: TypeAlias = Exit | Help
 
 
 def reply_kind_of(command: Command) -> ReplyKind:
-    """Return the kind of a successful reply, NOT_FOUND aside. SET has three."""
+    """Return the kind of the command's reply, unless that is an error or `NotFound`.
+
+    For SET it is VALUE with `return_previous`, else BOOL with a condition or `if_version`, else OK.
+    """
     if isinstance(command, Set):
         if command.return_previous:
             return ReplyKind.VALUE

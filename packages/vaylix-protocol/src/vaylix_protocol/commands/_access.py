@@ -1,4 +1,8 @@
-"""Commands about users, roles and grants."""
+"""Commands about users, roles and grants.
+
+A *grant* is a permission, such as `read`, on the keys that match a pattern. Roles hold grants, and
+users get them through their roles.
+"""
 
 from __future__ import annotations
 
@@ -223,7 +227,7 @@ class ShowRoles(CommandBase, frozen=True, gc=False):
 
 
 class ShowGrants(CommandBase, frozen=True, gc=False):
-    """List the grants of the session."""
+    """List the grants of the user who is logged in on this connection."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS
     spec: ClassVar[Spec] = Spec(
@@ -269,7 +273,7 @@ class ShowGrantsForRole(CommandBase, frozen=True, gc=False):
 
 
 class WhoAmI(CommandBase, frozen=True, gc=False):
-    """Ask for the name and the permissions of the session."""
+    """Ask for the name and the permissions of the user who is logged in on this connection."""
 
     opcode: ClassVar[Opcode] = Opcode.WHOAMI
     spec: ClassVar[Spec] = Spec(

@@ -1,4 +1,9 @@
-"""Commands for locks, compare-and-set and watches. They are extensions; only ADD can be queued."""
+"""Commands for locks, compare-and-set and watches.
+
+They are extensions, which Vaylix 0.9 lacks. Only ADD can be queued between MULTI and EXEC. An
+*item* is a key with its value, revision and expiry. A *linearizable* read sees every write that was
+acknowledged before the read began.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +54,10 @@ class Read(CommandBase, frozen=True, gc=False):
 
 
 class ReadPrefix(CommandBase, frozen=True, gc=False):
-    """Read a page of the sorted items below a literal prefix. Linearizable on every node."""
+    """Read a page of the sorted items whose keys begin with `prefix`, which has no wildcards.
+
+    Linearizable on every node. The page begins after the key `after`, and has up to `count` items.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.READ_PREFIX
     spec: ClassVar[Spec] = Spec(
@@ -75,9 +83,11 @@ class ReadPrefix(CommandBase, frozen=True, gc=False):
 
 
 class ReadChanges(CommandBase, frozen=True, gc=False):
-    """Read the groups of items below a prefix, except those whose digests are `known`.
+    """Read what has changed among the keys that begin with `prefix`.
 
-    Linearizable on every node. The digests are those of earlier replies for that prefix.
+    The server divides the items into `ItemGroup`s, each with a digest of its content. It leaves out
+    the groups whose digests are in `known`, which the client takes from earlier replies for that
+    prefix. Linearizable on every node.
     """
 
     opcode: ClassVar[Opcode] = Opcode.READ_CHANGES
@@ -95,7 +105,10 @@ class ReadChanges(CommandBase, frozen=True, gc=False):
 
 
 class Wait(CommandBase, frozen=True, gc=False):
-    """Wait until the tag of a selector differs. The next request of the connection ends it."""
+    """Wait until a key or prefix of `selectors` differs from the state that the client has seen.
+
+    The server also answers after `timeout_ms`, or when the connection sends its next request.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.WAIT
     spec: ClassVar[Spec] = Spec(
@@ -139,7 +152,9 @@ class Add(CommandBase, frozen=True, gc=False):
 
 
 class SetTyped(CommandBase, frozen=True, gc=False):
-    """Replace a key with a value that is no string: see `vaylix_protocol.hashes`.
+    """Set a key to a value of another type than string, which `kind` names.
+
+    `vaylix_protocol.hashes` has the kind and the encoding of a hash.
 
     `expires_at_ms` is Unix time: 0 means never, None keeps the expiry, and a past time deletes.
     """
@@ -202,7 +217,9 @@ PARTS: Final = repeated_within(_part_field(), _key_count, U16_MAX)
 
 
 class Atomic(CommandBase, frozen=True, gc=False):
-    """Carry out commands as EXEC does if all guards hold, and nothing otherwise.
+    """Run commands as one transaction if all `guards` (conditions on keys) hold, else run none.
+
+    With `once`, the server records the outcome, so that a repeated request is not applied twice.
 
     The user needs `read` on each guarded key, the permission of each command, and both `read` and
     `write` on the key of `once`.
@@ -224,7 +241,7 @@ class Atomic(CommandBase, frozen=True, gc=False):
 
     @property
     def reads_only(self) -> bool:
-        """Whether it has no ONCE, and all its commands are reads."""
+        """Whether all its commands are reads, and it has no `once`, which writes a record."""
         return self.once is None and all(
             not isinstance(part, ExpireMs) and part.reads_only for part in self.commands
         )

@@ -58,7 +58,10 @@ class GetDel(CommandBase, frozen=True, gc=False):
 
 
 class GetEx(CommandBase, frozen=True, gc=False):
-    """Read the value of a key and set or drop its expiration; an expiration beats `persist`."""
+    """Read the value of a key, and set its `expiration` or, with `persist`, remove it.
+
+    If both are given, `persist` is ignored.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.GETEX
     spec: ClassVar[Spec] = Spec(
@@ -94,8 +97,10 @@ class Set(CommandBase, frozen=True, gc=False):
     """Write a value.
 
     The write happens only if `condition` holds and, when given, `if_version` is the version of the
-    key. An `expiration` beats `keep_ttl`. `reply_kind` is the one of a SET without condition,
-    version or `return_previous`; `reply_kind_of` knows all three.
+    key: the count of its writes since it was created. With an `expiration`, `keep_ttl` is ignored.
+
+    The kind of the reply depends on the options, so use `reply_kind_of`. The attribute `reply_kind`
+    is right only without `condition`, `if_version` and `return_previous`.
     """
 
     opcode: ClassVar[Opcode] = Opcode.SET

@@ -1,4 +1,9 @@
-"""Commands about the session, transactions, diagnostics, snapshots and backups."""
+"""Commands about the session, transactions, diagnostics, snapshots and backups.
+
+A *snapshot* is a file with all data in the server's data directory, which the server loads at its
+start. A *dump*, or *logical dump*, is a JSON document with all keys, without users and roles. In
+*maintenance* mode, a node refuses writes.
+"""
 
 from __future__ import annotations
 
@@ -145,7 +150,7 @@ class Health(CommandBase, frozen=True, gc=False):
 
 
 class MaintenanceOn(CommandBase, frozen=True, gc=False):
-    """Refuse writes until maintenance is over."""
+    """Make this node refuse writes until `MaintenanceOff`."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON
     spec: ClassVar[Spec] = Spec(
@@ -309,7 +314,7 @@ class RestoreFrom(CommandBase, frozen=True, gc=False):
 
 
 class RestoreCheck(CommandBase, frozen=True, gc=False):
-    """Say how many entries a dump would restore."""
+    """Say how many keys a dump would restore, without restoring it."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_CHECK
     spec: ClassVar[Spec] = Spec(
@@ -325,7 +330,7 @@ class RestoreCheck(CommandBase, frozen=True, gc=False):
 
 
 class RestoreCheckFrom(CommandBase, frozen=True, gc=False):
-    """Say how many entries a dump in a file of the server would restore."""
+    """Say how many keys a dump in a file of the server would restore, without restoring it."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_CHECK_FROM
     spec: ClassVar[Spec] = Spec(

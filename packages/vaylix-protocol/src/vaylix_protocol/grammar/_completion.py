@@ -11,7 +11,8 @@ def completions(line: str) -> tuple[str, ...]:
     """Return the keywords that can stand at the end of `line`, sorted.
 
     Only words of the command table are offered, never operands. The last word, if no space follows
-    it yet, is taken as the beginning of a keyword. A command of Redis is offered if no other fits.
+    it yet, is taken as the beginning of a keyword. Redis commands that the shell translates, such
+    as SETEX, are offered only if no Vaylix command fits.
     """
     words = fold(line).split()
     prefix = words.pop() if words and not line[-1].isspace() else ""
@@ -44,9 +45,10 @@ def usage_hint(line: str) -> str:
 
 
 def command_phrase(line: str) -> str:
-    """Return the part of `line` that is a command name, the longest one that fits, else nothing.
+    """Return the longest command name with which `line` begins, as typed; empty if none.
 
-    The words of the name are separated by single spaces, and the line goes on with a space or ends.
+    A name matches only if single spaces separate its words, and a space or the end of the line
+    follows it.
     """
     folded = fold(line) + " "
     names = (name for name in (*USAGE, *REDIS_FORMS) if folded.startswith(f"{name} "))

@@ -16,7 +16,7 @@ _SIGNIFICANT_DIGITS_MAX: Final = 20
 
 
 class Conflict(enum.Enum):
-    """Why options exclude each other, in the words of CMD-006."""
+    """Which options of a command exclude each other. The values are texts for error CMD-006."""
 
     ONE_CONDITION = "only one of NX or XX may be specified"
     CONDITION_WITH_VERSION = "NX or XX cannot be combined with IF VERSION"
@@ -33,7 +33,7 @@ class Conflict(enum.Enum):
     ONE_COUNT = "COUNT can only be specified once"
 
     def message(self, command: str) -> str:
-        """Return the message of CMD-006 for `command`."""
+        """Return the error message for this conflict of options in `command`."""
         return ErrorCode.CONFLICTING_OPTIONS.message(command=command, detail=self.value)
 
 

@@ -41,9 +41,11 @@ Row: TypeAlias = tuple[str, str]
 
 
 class OutputMode(enum.Enum):
-    """How replies are shown. PLAIN, TABLE and JSON differ only for entries and items.
+    """How replies are shown.
 
-    JSONL is one line of JSON for any reply. RAW asks for values as bytes; as text it is PLAIN.
+    PLAIN, TABLE and JSON differ only for replies that list `Entries` or `Item`s. JSONL is one line
+    of JSON for any reply. RAW tells the caller to write values as unchanged bytes; `format_reply`,
+    which returns text, treats it as PLAIN.
     """
 
     PLAIN = "plain"

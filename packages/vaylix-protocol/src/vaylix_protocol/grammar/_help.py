@@ -41,8 +41,9 @@ _SAMPLES: Final[Mapping[str, str]] = {
 def help_text(topic: str = "") -> str:
     """Return the text of HELP, without a newline at the end.
 
-    With a topic, explain the commands whose names begin with its words. It is empty when there are
-    none. The topic `redis` lists the commands of Redis that stand for a command here.
+    With a topic, explain the commands whose names begin with its words. The text is empty when
+    there are none. The topic `redis` lists the Redis commands that the shell translates into Vaylix
+    commands.
     """
     if not topic:
         table = format_table(("command", "usage"), [(spec.name, spec.usage) for spec in COMMANDS])

@@ -37,7 +37,7 @@ def fold(text: str) -> str:
 def tokenize(line: str, *, is_lenient: bool = False) -> list[str]:
     """Split `line` into tokens; raise CommandError CMD-008 if a quoted string does not end.
 
-    If it is lenient, a token may also be a JSON object or array, or stand in single quotes.
+    With `is_lenient`, a token may also be a JSON object or array, or stand in single quotes.
     """
     return [token for token, _ in scan_tokens(line, is_lenient=is_lenient)]
 

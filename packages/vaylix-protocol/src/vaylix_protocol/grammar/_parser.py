@@ -42,18 +42,21 @@ def parse_command(line: str) -> ParsedCommand:
     """Return the command that `line` asks for.
 
     Raise CommandError, whose message is meant for the user: CMD-001 to CMD-006 and CMD-008, or
-    TRN-012 for a lone surrogate, which no byte stands for.
+    TRN-012 for a lone Unicode surrogate that cannot be encoded as bytes.
     """
     _check_encoding(line)
     return parse_tokens(tokenize(line))
 
 
 def parse_typed_line(line: str) -> ParsedCommand:
-    """Return what `parse_command` does, and understand more of what people write in scripts.
+    """Parse a line as `parse_command` does, but accept further forms.
 
-    In a line that `parse_command` refuses, a JSON object or array needs no quotes, and a token may
-    stand in single quotes. So no line of an older script changes its meaning. Some commands of
-    Redis, such as SETEX, stand for a command here; KEYS for the first page of a SCAN.
+    If `parse_command` refuses the line, it is parsed again leniently: a JSON object or array needs
+    no quotes, and a token may stand in single quotes. Since the strict rules come first, no line of
+    an older script changes its meaning.
+
+    Some Redis commands, such as SETEX, are translated into Vaylix commands. KEYS becomes the first
+    page of a SCAN.
     """
     _check_encoding(line)
     try:

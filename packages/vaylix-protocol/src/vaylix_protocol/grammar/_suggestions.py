@@ -55,9 +55,10 @@ _WORD_LENGTH_MAX: Final = 32
 
 
 def suggestion(line: str) -> str:
-    """Return advice for a line, or a topic of `help`, whose keywords are those of no command.
+    """Return advice, such as `did you mean "get"?`, for an unknown command or topic of `help`.
 
-    It is empty if the keywords are right, or nothing is near. It never repeats an operand.
+    The advice is empty if the keywords are right, or no command is similar. It never quotes an
+    operand of the line.
     """
     words = [fold(word[:_WORD_LENGTH_MAX]) for word in line.split(maxsplit=3)[:3]]
     if words[:1] == ["help"]:

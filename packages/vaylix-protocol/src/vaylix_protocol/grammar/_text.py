@@ -27,7 +27,7 @@ def format_data(data: bytes) -> str:
 def escape_controls(text: str, *, kept: str = "") -> str:
     r"""Return `text` with control characters as `\n` or `\u001b`, except those in `kept`.
 
-    These are the escapes of JSON, which therefore keeps its meaning.
+    JSON has the same escapes, so a JSON string in `text` keeps its meaning.
     """
 
     def escaped(control: re.Match[str]) -> str:

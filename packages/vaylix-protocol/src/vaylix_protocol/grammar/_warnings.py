@@ -27,10 +27,13 @@ _CANDIDATES_MAX: Final = 16
 
 
 def line_warnings(line: str) -> list[str]:
-    """Return warnings of a trailing comment and of dropped backslashes in a typed line.
+    """Return warnings about two likely mistakes in a typed line.
 
-    They repeat no part of the line, which may hold a password. A line that is no command is split
-    leniently, as for `parse_typed_line`; raise CommandError CMD-008 if that fails, too.
+    One is a trailing `# comment`, which is parsed as operands. The other is a backslash in double
+    quotes that begins no escape, and is dropped.
+
+    The warnings quote no part of the line, which may hold a password. A line that is no command is
+    split leniently, as for `parse_typed_line`; raise CommandError CMD-008 if that fails, too.
     """
     if "#" not in line and not has_unknown_escape(line):
         return []
