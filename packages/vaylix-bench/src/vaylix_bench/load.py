@@ -40,8 +40,8 @@ async def run(
 ) -> Report:
     """Run a plan. `progress` is called with the elapsed seconds, once a second.
 
-    `stop` ends the run at once, with a report of what was answered until then. Raises OSError or
-    `ClientError` when the server cannot be reached or refuses the login.
+    Setting `stop` ends the run at once, with a report of what was answered until then. Raises
+    OSError or `ClientError` when the server cannot be reached or refuses the login.
     """
     tally, leader, stop = Tally(), Leader(target), stop or asyncio.Event()
     await _first_of(_load(plan, leader, tally, progress), stop.wait())

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Workload(enum.StrEnum):
-    """What one operation is."""
+    """The kind of operation that a run repeats and times."""
 
     GET = "get"
     SET = "set"
@@ -24,7 +24,7 @@ class Workload(enum.StrEnum):
 
     @property
     def is_plain(self) -> bool:
-        """Whether it consists of single requests, which can be pipelined."""
+        """Whether each operation is a single request, so that operations can be pipelined."""
         return self not in (self.TRANSACTION_FLOW, self.BACKUP_RESTORE, self.AUTH_RBAC_CHURN)
 
 
@@ -34,10 +34,12 @@ DEPTHS: Final = {Workload.GET: 16, Workload.PING: 16, Workload.MIXED: 4}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """A server: `protocol` is `vtp2` or `resp`. Without user and password there is no login.
+    """The server to measure. Without `username` and `password` there is no login.
 
-    `address` is its label in the report. `other_hosts` are further nodes of its cluster.
-    `tls_name` is the name that its certificate must have; `None` stands for the host.
+    `protocol` is `vtp2` for Vaylix's own protocol, or `resp` for that of Redis.
+
+    `address` is its label in the report. `other_hosts` are further nodes of its cluster. `tls_name`
+    is the name that its certificate must have; `None` stands for `host`.
     """
 
     address: str
@@ -55,11 +57,14 @@ class Target:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A run. Raises ValueError for invalid parameters.
+    """The parameters of a benchmark run. Raises ValueError for invalid ones.
 
-    With `rate`, operations start at that many a second however slow the server is, and a latency
-    counts from when its operation should have started. Without it, each connection sends as soon as
-    it has its replies.
+    - `profile`: the name of the run in the JSON report.
+    - `keyspace`, `value_size`: the number of distinct keys, and the bytes of each value.
+    - `seed_keys`: how many keys are written before the measurement.
+    - `rate`: how many operations start each second, however slow the server is. A latency then
+      counts from when its operation should have started. Without `rate`, each connection sends as
+      soon as it has its replies.
     """
 
     profile: str

@@ -25,7 +25,7 @@ class Report:
     latencies: Summary
     errors: tuple[str, ...] = ()
     leader: str | None = None
-    """Where the load went last, if the run had to look for the leader."""
+    """The address of the last leader that got the load, if the run had to look for a leader."""
     interrupted_after_seconds: float | None = None
 
     @property
@@ -40,7 +40,10 @@ class Report:
         return self.completed / self.seconds if self.seconds else 0.0
 
     def as_json(self, rival: Report | None = None) -> str:
-        """Return the report with its published names, in their order; a comparison comes last."""
+        """Return the report as JSON, whose fields keep their released names and order.
+
+        With `rival`, a last field `compared` holds the `ratios` to that run, and its report.
+        """
         fields = self._fields()
         if rival is not None:
             rate, p99 = self.ratios(rival)

@@ -51,8 +51,8 @@ _TRANSACTION_CONTROL: Final = (Multi, Exec, Discard)
 class Call(Generic[T_co]):
     """A command, the decoder of its reply, and whether it can change anything.
 
-    `decode` raises the `ServerError` that an error reply stands for. `reads_only` is what makes a
-    call eligible for `retry_reads`.
+    `decode` raises the `ServerError` that an error reply stands for. The connection option
+    `retry_reads` repeats only calls with `reads_only`.
     """
 
     command: Command
@@ -68,7 +68,10 @@ class Call(Generic[T_co]):
             raise _refused(self.command, "auth() of a client")
 
     def result(self, outcome: Outcome) -> T_co:
-        """Return what the call gives back, or raise the error that `outcome` is or stands for."""
+        """Decode `outcome`, the server's reply, into the result of the call.
+
+        If `outcome` is a `ClientError`, raise it. If it is an error reply, raise its `ServerError`.
+        """
         if isinstance(outcome, ClientError):
             raise outcome
         try:
@@ -98,12 +101,18 @@ class Missing(Enum):
 
 
 MISSING: Final = Missing.MISSING
-"""What `ttl()` returns for a key that does not exist. In `update()` it deletes the key."""
+"""What `ttl()` returns for a key that does not exist.
+
+If the function given to `update()` returns it, the key is deleted.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One page of a scan. `cursor` continues it and is opaque; 0 means that this was the last."""
+    """One page of the keys of a scan.
+
+    Pass `cursor`, an opaque number, to `scan_page` for the next page. It is 0 on the last page.
+    """
 
     cursor: int
     keys: list[str]

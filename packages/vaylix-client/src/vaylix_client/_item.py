@@ -28,10 +28,13 @@ class Guarded(Protocol):
 class Item:
     """A key as of one moment.
 
-    - `value`: `None` if the key is absent, or holds a hash and the option `kinds` is off.
-    - `revision`: of the write that stored the value, above all earlier ones; 0 if absent.
+    - `value`: `None` if the key is absent, or holds a hash and the connection option `kinds` is
+      off.
+    - `revision`: a number that the key gets with each new value, above all its earlier revisions; 0
+      if the key is absent.
     - `ttl`: the seconds that it had left then; `None` if it is absent or does not expire.
-    - `expires_at_ms`: Unix time by the clock of the server; 0 means never.
+    - `expires_at_ms`: when the key expires, in Unix milliseconds by the clock of the server; 0
+      means never.
     """
 
     key: str
@@ -42,19 +45,22 @@ class Item:
 
     @classmethod
     def of(cls, item: vtp.Item, now_ms: int) -> Self:
-        """Return the item of a reply that was made at the server's time `now_ms`."""
+        """Convert an item of `vaylix_protocol`; `now_ms` is the server's time in its reply."""
         ttl = max(0, item.expires_at_ms - now_ms) / 1000 if item.expires_at_ms else None
         fields = item.key.decode(), item.value, item.revision, ttl, item.expires_at_ms
         return cast("Self", _TypedItem(*fields, item.kind)) if item.kind else cls(*fields)
 
     @property
     def kind(self) -> int:
-        """0 for a string; `vaylix_protocol.hashes` has the kind of a hash, and decodes it."""
+        """The type of the value: 0 for a string, or `vaylix_protocol.hashes.KIND` for a hash.
+
+        `decode_hash` of that module decodes the value of a hash.
+        """
         return 0
 
     @property
     def lock_value(self) -> bytes | None:
-        """The `value` that the holder of this lock gave; `None` if the key is no held lock."""
+        """The `value` that the holder gave to `Client.lock`; `None` unless the key is a lock."""
         value = self.value or b""
         owner = HOLDER_PATTERN.match(value) or CLIENT_LOCK_OWNER.match(value)
         return None if owner is None else value[owner.end() :]
@@ -79,10 +85,13 @@ class _TypedItem(Item):
 
 @dataclass(frozen=True, slots=True)
 class ItemPage:
-    """Sorted items below a prefix. If it `has_more`, the next page begins after the last key.
+    """One page of the items whose keys begin with a prefix, sorted by key.
 
-    If several pages have equal tags, no key or value of the prefix has changed between them. A
-    prefix of more than 10 000 keys has no `tag`.
+    If `has_more` is true, pass the last key as `after` of `read_prefix_page` for the next page.
+
+    `tag` stands for the state of the whole prefix: if several pages have equal tags, no key or
+    value of the prefix has changed between them. It is `None` for a prefix of more than 10 000
+    keys.
     """
 
     items: list[Item]
@@ -92,7 +101,10 @@ class ItemPage:
 
 @dataclass(frozen=True, slots=True)
 class Sum:
-    """The number after `add`, and the seconds that its key has left; `None` without an expiry."""
+    """The result of `add`: `value` is the new number.
+
+    `ttl` is the seconds until the key expires, or `None` if it does not expire.
+    """
 
     value: int
     ttl: float | None

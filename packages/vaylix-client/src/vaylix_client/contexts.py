@@ -52,14 +52,17 @@ class Context:
 
 @dataclass(frozen=True, kw_only=True)
 class Contexts:
-    """What the file says; nothing, if there is no file."""
+    """The contexts of the configuration file, and the name of the default one.
+
+    If the file does not exist, there are no contexts.
+    """
 
     file: Path
     by_name: Mapping[str, Context]
     default: str | None = None
 
     def find(self, name: str | None = None) -> Context | None:
-        """Return the context of this name, or the default one, if there is one.
+        """Return the context `name`. Without a name, return the default context, or else `None`.
 
         Raise `ConfigurationError` for a name that the file does not have.
         """
@@ -73,7 +76,7 @@ class Contexts:
 
 
 def config_file(environment: Mapping[str, str]) -> Path | None:
-    """Return where the file of this user is expected; `None` for a user without a home."""
+    """Return the path of the user's `config.toml`; `None` for a user without a home directory."""
     if Path(environment.get("XDG_CONFIG_HOME", "")).is_absolute():
         return Path(environment["XDG_CONFIG_HOME"], "vaylix", "config.toml")
     home = environment.get("HOME") or environment.get("USERPROFILE")
@@ -81,7 +84,7 @@ def config_file(environment: Mapping[str, str]) -> Path | None:
 
 
 def read_contexts(file: Path | None = None) -> Contexts:
-    """Read the file of this user, or another one.
+    """Read the contexts from the given file, by default from the user's `config_file`.
 
     Raise `ConfigurationError` for a file that cannot be read or has an entry that is not known:
     a misspelt `read_only` must not be ignored.

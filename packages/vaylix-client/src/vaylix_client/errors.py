@@ -1,9 +1,10 @@
 """Every error that this package raises: one hierarchy, one class per decision a caller makes.
 
-Each error carries the catalogue's `code` and `name`, the full `message`, and `retryable`: whether
-the same call may be repeated and can be expected to succeed some time.
+Each error carries a `code` such as SRV-008 and a `name`, both from the *catalogue*
+`vaylix_protocol.ErrorCode`. It also has the full `message`, and `retryable`: whether the same call
+may be repeated and can be expected to succeed some time.
 
-What an interruption means is decided by one question, whether bytes of the request left:
+What an interruption means is decided by one question, whether bytes of the request left the client:
 
 - `NotSentError`: none left, or a cluster has not executed it. Nothing happened; repeating is safe.
 - `OutcomeUnknownError`: some left and no answer came. A write may or may not have been applied.
@@ -113,8 +114,8 @@ class ClientError(Exception):
 class ConfigurationError(ClientError, ValueError):
     """The URL or an option is unusable.
 
-    CLI-008, or CLI-003 for a URL that does not parse, a name that no host can have and a
-    certificate file that cannot be used.
+    The code is CLI-003 for a URL that does not parse, an invalid host name or an unusable
+    certificate file. Otherwise it is CLI-008.
     """
 
 
@@ -123,7 +124,7 @@ class InvalidCallError(ClientError, ValueError):
 
 
 class ConnectError(ClientError):
-    """No connection came about: refused, unreachable, TLS or hello failed, or too slow."""
+    """Connecting failed: refused, unreachable, timed out, or a failed TLS or VTP2 handshake."""
 
 
 class NotSentError(ClientError):
@@ -131,7 +132,7 @@ class NotSentError(ClientError):
 
 
 class NotSentTimeoutError(NotSentError, TimeoutError):
-    """The time of the call ran out while it was still queued to be sent."""
+    """The call timed out while it was still queued to be sent."""
 
 
 class OutcomeUnknownError(ClientError):
@@ -142,11 +143,11 @@ class OutcomeUnknownError(ClientError):
 
 
 class CallTimeoutError(OutcomeUnknownError, TimeoutError):
-    """Outcome unknown: no answer within the time of the call."""
+    """Outcome unknown: the request was sent, and no answer came within the call's timeout."""
 
 
 class LockTimeoutError(ClientError, TimeoutError):
-    """CLI-010 the lock was not acquired within `wait`."""
+    """CLI-010 the lock was not acquired within the `wait` given to `Client.lock`."""
 
 
 class WatchTimeoutError(ClientError, TimeoutError):
@@ -154,11 +155,11 @@ class WatchTimeoutError(ClientError, TimeoutError):
 
 
 class LockLostError(ClientError):
-    """CLI-011 the lock was lost within its block; another owner may have had it."""
+    """CLI-011 the lock was lost before its release; another owner may have held it since."""
 
 
 class NotALockError(ClientError):
-    """CLI-012 the key of a lock holds another value, which is left as it is."""
+    """CLI-012 the key to be locked holds a value that is not a lock. The value is unchanged."""
 
 
 class ServerError(ClientError):
@@ -166,15 +167,15 @@ class ServerError(ClientError):
 
 
 class AuthenticationError(ServerError):
-    """SRV-007 no identity yet; SRV-008 wrong user or password."""
+    """SRV-007 the connection has not logged in; SRV-008 wrong user or password."""
 
 
 class AuthenticationLockedError(AuthenticationError):
-    """SRV-031 too many failures; locked out for a while."""
+    """SRV-031 after too many failed logins, the server refuses further ones for a while."""
 
 
 class PermissionDeniedError(ServerError):
-    """SRV-017 the identity lacks the permission."""
+    """SRV-017 the user lacks a permission that the command needs."""
 
 
 class RateLimitedError(ServerError):
@@ -182,11 +183,14 @@ class RateLimitedError(ServerError):
 
 
 class QuotaExceededError(ServerError):
-    """SRV-013 a key, value, batch or transaction is larger than the server allows."""
+    """SRV-013 a key, value, batch or transaction is larger than the server allows.
+
+    The server also sends this code for a write at its memory limit, or at a memory quota.
+    """
 
 
 class TransactionStateError(ServerError):
-    """SRV-014 already open; SRV-015 none open."""
+    """SRV-014 a transaction is already open on the connection; SRV-015 none is open."""
 
 
 class TransactionExpiredError(ServerError):
@@ -194,7 +198,7 @@ class TransactionExpiredError(ServerError):
 
 
 class UnsupportedCommandError(ServerError):
-    """SRV-016, ENG-017 not possible here, for instance inside a transaction."""
+    """SRV-016, ENG-017 the command cannot run on this server, or not inside a transaction."""
 
 
 class InvalidPermissionError(ServerError):
@@ -226,15 +230,15 @@ class BackupError(ServerError):
 
 
 class MaintenanceModeError(ServerError):
-    """SRV-033 the server is in maintenance mode."""
+    """SRV-033 the server refuses writes, since an administrator has turned maintenance on."""
 
 
 class NotLeaderError(ServerError):
-    """SRV-037 this node is a follower; write to the leader."""
+    """SRV-037 this node did not execute the request, usually since it is not the leader."""
 
 
 class PromotionDeniedError(ServerError):
-    """SRV-038 the follower cannot be promoted."""
+    """SRV-038 `promote_follower` could not make this node the leader."""
 
 
 class InvalidIntegerError(ServerError):
@@ -246,25 +250,28 @@ class NumericOverflowError(ServerError):
 
 
 class ConflictError(ServerError):
-    """CLI-009 a check of a transaction failed, and nothing was applied."""
+    """CLI-009 a key was not as a transaction's check or `update` expected. Nothing was applied."""
 
     items: Sequence[Item] = ()
-    """The present item of each check, in order."""
+    """The present state of each checked key, in the order of the checks."""
 
     @classmethod
     def with_items(cls, items: Sequence[Item]) -> Self:
-        """Return the error for checks that found these items."""
+        """Return a `ConflictError` whose `items` are these states of the checked keys."""
         error = cls.of(ErrorCode.CHECK_FAILED, ErrorCode.CHECK_FAILED.message())
         error.items = items
         return error
 
 
 class OnceKeyInUseError(ServerError):
-    """ENG-018 the once key holds the record of another request, or another value."""
+    """ENG-018 the key given as `once` holds the outcome of another request, or ordinary data."""
 
 
 class WrongKindError(ServerError):
-    """ENG-020 a command for strings on a hash, ENG-021 a value that does not fit its kind."""
+    """ENG-020 a command for strings was used on a hash.
+
+    ENG-021 the value given to `set_typed` is not a valid encoding of its `kind` (data type).
+    """
 
 
 class StorageError(ServerError):

@@ -37,8 +37,8 @@ _TLS_FLAGS: Final = (
 def tls_flags(function: _Function) -> _Function:
     """Add the options `ssl`, `tls_ca_cert`, `tls_client_cert` and `tls_client_key` to a command.
 
-    The value of `--ssl` is optional. So any other than "true" or "false" is an argument that
-    followed the bare flag.
+    The value of `--ssl` is optional. So click takes a positional argument after a bare `--ssl` as
+    its value. The command must treat any value but "true" or "false" as such an argument.
     """
     for option in reversed(_TLS_FLAGS):
         function = option(function)

@@ -78,7 +78,10 @@ _LAYER: Final = re.compile(r"^(engine|transport) failure: | \(outcome unknown\)$
 
 
 def login_hint(code: str, *, is_default: bool) -> str:
-    """Return what to add to the refusal of a login with this code; empty if nothing."""
+    """Return `DEFAULT_LOGIN_HINT` if a login with the default password was refused, else "".
+
+    `code` is the error code. `is_default` says that the user gave no password.
+    """
     is_refused = code in {ErrorCode.AUTH_FAILED.code, ErrorCode.LOCKED_OUT.code}
     return DEFAULT_LOGIN_HINT if is_default and is_refused else ""
 

@@ -44,8 +44,9 @@ class Pool(AsyncCommands):
     lent, and replaced if that fails. For one event loop at a time, which may be another one after
     `asyncio.run` has ended; not thread-safe. In a forked process it opens connections of its own.
 
-    `ConnectOptions` lists the other options. Waiting for a connection may take up to
-    `call_timeout_seconds` by itself, then it raises `NotSentTimeoutError`.
+    `ConnectOptions` lists the other options. A caller waits up to `call_timeout_seconds` for a free
+    connection, and then gets `NotSentTimeoutError`. Once it has a connection, the call has its own
+    `call_timeout_seconds`.
     """
 
     def __init__(
@@ -107,7 +108,7 @@ class Pool(AsyncCommands):
                 await self._watch_connections.close()
 
     def after_fork(self) -> None:
-        """Leave all connections to the parent. Called in a child process."""
+        """Stop using the parent's connections, which stay open there. Called in a forked child."""
         self._start_empty()
         self._watch_connections.after_fork()
 

@@ -33,7 +33,11 @@ _BACKUP_PROBLEMS: Final = (reasons.BACKUP_FAILED, reasons.BACKUP_HISTORY_LOST)
 
 
 class NodeReply(NamedTuple):
-    """HEALTH of a node, and its reply to the command of a report, or why there is none."""
+    """What one node contributes to a report.
+
+    `health` is its reply to HEALTH, and `entries` its reply to the report's command, such as SHOW
+    CLIENTS. If that reply is missing, `failure` says why.
+    """
 
     node: str
     health: Mapping[str, str]
@@ -51,7 +55,11 @@ class Report(Generic[_Row]):
 
 
 class ClientRow(NamedTuple):
-    """A connection. `id` is valid only at its node, and `port` names the protocol."""
+    """One client connection of a node.
+
+    `id` is unique only within that node. `port` is the name of the protocol, not a number.
+    `unread_bytes` is the size of the replies that the client has not read yet.
+    """
 
     node: str
     id: int
@@ -86,7 +94,12 @@ class SlowRow(NamedTuple):
 
 
 class BackupRow(NamedTuple):
-    """The continuous backup of a node. Times are as `--to-time` of a restore takes them."""
+    """The state of a node's continuous backup, which it uploads to `--backup-url`.
+
+    `lag_seconds` is the time since the backup last held all acknowledged writes, or since the node
+    started. `oldest_time` and `newest_time` bound the period that can be restored, in the format of
+    `vaylix backup restore --to-time`.
+    """
 
     node: str
     lag_seconds: int
@@ -95,7 +108,11 @@ class BackupRow(NamedTuple):
 
 
 class DumpRow(NamedTuple):
-    """A dump in the backup directory of a node."""
+    """A dump (a JSON file with all keys) in the backup directory of a node.
+
+    `manifest` is `fits` if the dump has the length that the file `NAME.manifest.json` beside it
+    states. `time_ms`, the time of creation, and `keys` come from that file.
+    """
 
     node: str
     file: str
@@ -106,7 +123,7 @@ class DumpRow(NamedTuple):
 
 
 def clients_report(replies: Sequence[NodeReply]) -> Report[ClientRow]:
-    """Merge replies to SHOW CLIENTS, the highest rate first."""
+    """Merge replies to SHOW CLIENTS; the connection with most requests per second is first."""
     rows = [
         ClientRow(
             node=node,
@@ -158,7 +175,10 @@ def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
 
 
 def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
-    """Describe the continuous backup, from the HEALTH in replies to SHOW BACKUPS."""
+    """Describe the continuous backup of each node, from the `health` of its `NodeReply`.
+
+    `replies` are those to SHOW BACKUPS; `dump_rows` lists the dumps in them.
+    """
     healths = {reply.node: reply.health for reply in replies if reply.health}
     rows = [
         BackupRow(node, lag, health.get("backup_from"), health.get("backup_to"))

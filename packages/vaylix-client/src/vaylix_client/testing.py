@@ -59,7 +59,7 @@ _HEALTH = Entries(((b"status", b"ready"), (b"extensions", _EXTENSIONS)))
 
 
 class Fault(Enum):
-    """What goes wrong with a request."""
+    """A failure that the toy server simulates for a request; see `faults` of `ToyServer`."""
 
     DROP = "the connection is closed without executing it"
     SWALLOW = "it is executed, then the connection is closed without an answer"
@@ -116,7 +116,7 @@ class ToyServer:
 
     @property
     def port(self) -> int:
-        """Where it listens, on 127.0.0.1. The same again after `stop` and `start`."""
+        """The TCP port on 127.0.0.1. It stays the same after `stop` and `start`."""
         return self._port
 
     @property
@@ -153,18 +153,21 @@ class ToyServer:
             session.abort()
 
     def release(self) -> None:
-        """Send all answers that were held back, and hold back no more."""
+        """Send the answers that `Fault.HOLD` has held back, and remove that fault."""
         self.faults = {key: fault for key, fault in self.faults.items() if fault is not Fault.HOLD}
         for session in self.sessions:
             session.release()
 
     def advance(self, seconds: float) -> None:
-        """Let that much time pass for the keys: locks and others expire, and watches see it."""
+        """Advance the server's clock: keys and locks that are due expire, and watches see it."""
         self.store.advance(seconds)
         self.wake()
 
     def wake(self) -> None:
-        """Answer the WAITs whose keys have changed. Call it after `store.apply`."""
+        """Notify the watches and lock waiters whose keys have changed.
+
+        A test calls this after it has changed keys directly, with `store.apply`.
+        """
         for session in list(self.sessions):
             session.end_wait_if_changed()
 
@@ -195,13 +198,13 @@ class ToyServer:
             await self._departed
 
     def depart(self, session: _ToySession) -> None:
-        """Forget a connection. Called by sessions."""
+        """Forget a closed connection. The server's handler of that connection calls this."""
         self.sessions.discard(session)
         if self._departed is not None and not self._departed.done():
             self._departed.set_result(None)
 
     def note(self, command: Command) -> None:
-        """Remember a request. Called by sessions."""
+        """Add a request to `received`. The server's handler of its connection calls this."""
         self.received.append(command)
         for count, future in self._awaited:
             if len(self.received) >= count and not future.done():

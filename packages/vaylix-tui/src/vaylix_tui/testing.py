@@ -1,4 +1,8 @@
-"""Fake nodes and a headless driver, for tests of the console and of its panels."""
+"""Fake nodes and a headless driver, for tests of the console and of its panels.
+
+The *facts* of a node or cluster (`NodeFacts`, `ClusterFacts`) are what the console has learned by
+polling it. The functions here make up facts and replies, without a server.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +98,7 @@ class ConsoleDriver:
             raise AssertionError(f"no {text!r} on the screen:\n{self.screen}") from None
 
 
-Hands = ConsoleDriver  # An alias that existing tests import.
+Hands = ConsoleDriver  # The former name of `ConsoleDriver`, which existing tests import.
 
 
 @asynccontextmanager
@@ -146,7 +150,11 @@ class ToyCluster:
         requests: int = 0,
         **others: Any,  # noqa: ANN401 - those of `replication`
     ) -> None:
-        """Set the answers to HEALTH, SHOW REPLICATION, METRICS, INFO and WHOAMI."""
+        """Set what node `name` answers to HEALTH, SHOW REPLICATION, METRICS, INFO and WHOAMI.
+
+        `said` overrides fields of HEALTH, `requests` is the request count in METRICS, and `others`
+        are passed to `replication`.
+        """
         replies = self.nodes[name].replies
         shown = replication(name, leader=leader, addresses=self.addresses, **others)
         replies[vtp.Health] = entries(health(name, leader=leader, **(said or {})))
@@ -163,7 +171,7 @@ def _unreachable_address(position: int) -> str:
 
 
 def entries(pairs: Mapping[str, str]) -> vtp.Entries:
-    """Return a reply made of pairs."""
+    """Return an `Entries` reply with these names and values."""
     return vtp.Entries(tuple((key.encode(), value.encode()) for key, value in pairs.items()))
 
 
@@ -177,9 +185,9 @@ def replication(
     addresses: Mapping[str, str] | None = None,
     silences: Mapping[str, int] | None = None,
 ) -> dict[str, str]:
-    """Return SHOW REPLICATION of a node.
+    """Return the fields of a fake reply of node `name` to SHOW REPLICATION.
 
-    For each follower, `lags` has its lag in entries and `silences` its idle time in ms.
+    For each follower, `lags` has its lag in log entries and `silences` its idle time in ms.
     """
     pairs = {
         "node_id": name,
@@ -204,7 +212,7 @@ def replication(
 
 
 def health(name: str, *, leader: str | None = "node-1", **others: str) -> dict[str, str]:
-    """Return HEALTH of a node; `others` replaces parts of it."""
+    """Return the fields of a fake reply of node `name` to HEALTH; `others` override them."""
     pairs = {
         "status": "ready",
         "ready": "true",
@@ -252,12 +260,12 @@ def electing(name: str) -> NodeFacts:
 
 
 def silent(name: str, seconds: float = 41.0, **others: Any) -> NodeFacts:  # noqa: ANN401
-    """Return the facts of a node that stopped answering."""
+    """Return the facts of a node whose last answer came `seconds` ago."""
     fields: dict[str, Any] = {"age_seconds": seconds, "failure": "connection refused"}
     return node(name, **(fields | {"failing_seconds": seconds - 1} | others))
 
 
 def cluster(*nodes: NodeFacts, **others: Any) -> ClusterFacts:  # noqa: ANN401 - as above
-    """Return the facts of these nodes, as the user ada sees them."""
+    """Return the facts of a cluster of these nodes, for a console logged in as the user `ada`."""
     fields: dict[str, Any] = {"user": "ada", "leading_seconds": 3600.0}
     return ClusterFacts(nodes=nodes, **(fields | others))

@@ -38,9 +38,13 @@ class _LostEvent(asyncio.Event):
 class Lock(LockBase):
     """A lock that renews itself: `async with client.lock(name) as lock:`.
 
-    Entering is `acquire`, and leaving is `release`; if the lock was lost and the block raises, that
-    exception gets the `LockLostError` as a note. The block is never interrupted: watch `lost`, and
-    guard writes with `token` or `tx.check(lock)`. A blocked event loop renews nothing.
+    Entering the block calls `acquire`. Leaving it releases the lock, and raises `LockLostError` if
+    the lock was lost, for example by expiring. If the block raises an exception of its own, that
+    exception gets the `LockLostError` as a note instead.
+
+    Losing the lock never interrupts the block, so check the event `lost`. Protect writes to Vaylix
+    with `check(lock)` of a transaction, and writes to other systems with the fencing `token`. While
+    the event loop is blocked, the lock is not renewed.
     """
 
     def __init__(
@@ -63,15 +67,20 @@ class Lock(LockBase):
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when a renewal finds the lock gone, or none was confirmed for 0.9 of `ttl`."""
+        """An event that is set once the lock must be considered lost.
+
+        That is when a renewal finds the lock gone, or when the server has confirmed no renewal for
+        90 % of the lock's `ttl`.
+        """
         self._acquired()
         return self._lost
 
     async def acquire(self) -> Self:
         """Wait for the lock, and hold it until `release`. A cancellation leaves no lock behind.
 
-        Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
-        once within an `async with` block of the same lock.
+        Raise `NotALockError` if the key holds a value that is not a lock, and the errors of
+        `Client.execute`. Raise `LockTimeoutError` after the `wait` given to `Client.lock`, or at
+        once if the caller is already within an `async with` block of the same lock.
         """
         lease = self._new_lease(asyncio.current_task())
         has_turn, queue = False, self._keeper.join(lease)
@@ -109,10 +118,12 @@ class Lock(LockBase):
         await self.__aexit__(None, None, None)
 
     async def set_value(self, value: Value) -> None:
-        """Change what others see as `lock_value`, until the release. The token stays.
+        """Change the value that readers of the lock's key see as `Item.lock_value`.
 
-        A transaction that has called `check(lock)` before, and runs after, gets `ConflictError`.
-        Raise `LockLostError`, and the errors of any call.
+        The value lasts until the release, and `token` does not change. A transaction that called
+        `check(lock)` before this change, and is sent after it, gets `ConflictError`.
+
+        Raise `LockLostError` if the lock was lost, and the errors of `Client.execute`.
         """
         await self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
 

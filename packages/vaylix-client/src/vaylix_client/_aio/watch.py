@@ -26,8 +26,11 @@ T = TypeVar("T")
 class Watch(AsyncGenerator[T, None]):
     """The states of a key or a prefix: `async for state in client.watch(key):`.
 
-    A wait that is cancelled or times out loses no state. The watch ends when it is closed or
-    dropped, at the end of its `async with` block, or with the error of a refusal.
+    A *state* is the `Item` of the key, or the list of the items whose keys begin with the prefix.
+
+    A wait that is cancelled or times out loses no state: the next wait gets it. The watch ends when
+    it is closed or garbage-collected, at the end of its `async with` block, or with an error if the
+    server refuses it.
     """
 
     def __init__(self, follower: Follower[T], connections: WatchConnections) -> None:
@@ -48,16 +51,17 @@ class Watch(AsyncGenerator[T, None]):
 
     @property
     def is_connected(self) -> bool:
-        """Whether a server answers this watch, as far as this side knows.
+        """Whether a server answers this watch, as far as the client knows.
 
         It is false before the first state. While it is false, the last state may be out of date.
         """
         return not self._follower.is_closed and self._subscription.is_connected
 
     async def next(self, timeout: Lifetime | None = None) -> T:  # noqa: ASYNC109 - as in `blocking`
-        """Return the present state the first time, and then the next one.
+        """Return the present state at the first call; later calls wait until it has changed.
 
-        Raise `WatchTimeoutError` after `timeout` seconds, and `NotSentError` once it is closed.
+        Raise `WatchTimeoutError` after `timeout` seconds, and `NotSentError` once the watch is
+        closed.
         """
         check_fork()
         follower = self._follower
@@ -95,7 +99,7 @@ class Watch(AsyncGenerator[T, None]):
                 self._loop.call_soon_threadsafe(self._release)
 
     async def aclose(self) -> None:
-        """Close it, as `contextlib.aclosing` does."""
+        """Close the watch. This is `close` as a coroutine, which `contextlib.aclosing` calls."""
         self.close()
 
     async def asend(self, value: None, /) -> T:  # noqa: ARG002 - a watch takes no values

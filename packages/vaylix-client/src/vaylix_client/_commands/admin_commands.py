@@ -99,13 +99,13 @@ class AdminCommands:
     @command
     @staticmethod
     def save() -> Call[None]:
-        """Take a physical snapshot; returns when it is durable."""
+        """Write a snapshot of all data to the server's disk, and return when it is durable."""
         return call_of(Save(), reply.nothing)
 
     @command
     @staticmethod
     def snapshot() -> Call[None]:
-        """Take a physical snapshot (the same as `save`)."""
+        """Write a snapshot of all data to the server's disk (the same as `save`)."""
         return call_of(Snapshot(), reply.nothing)
 
     @command
@@ -249,7 +249,7 @@ class AdminCommands:
     @command
     @staticmethod
     def maintenance_on(reason: str | None = None) -> Call[None]:
-        """Make this one node read-only; refusals name the reason."""
+        """Make this one node read-only. The error for each refused write includes `reason`."""
         asked = MaintenanceOn() if reason is None else MaintenanceOnFor(reason)
         return call_of(asked, reply.nothing)
 
@@ -292,15 +292,16 @@ class AdminCommands:
     @command
     @staticmethod
     def close_client(number: int) -> Call[bool]:
-        """Close a connection. Return whether there was one of that number."""
+        """Close the connection `number` of `show_clients`. Return whether it existed."""
         return call_of(CloseClient(number), reply.flag)
 
     @command
     @staticmethod
     def show_audit(*, after: int | None = None, count: int | None = None) -> Call[dict[str, str]]:
-        """Return records of the audit log by their numbers, as JSON: past `after`, or the newest.
+        """Return records of the audit log as JSON texts, keyed by their record numbers.
 
-        20 of them unless `count` says otherwise, and at most 1000.
+        They follow the record number `after`; without it, they are the newest. `count` says how
+        many: by default 20, and at most 1000.
         """
         return call_of(ShowAudit(after, count), reply.text_entries)
 
@@ -331,7 +332,7 @@ class AdminCommands:
     @command
     @staticmethod
     def cluster_maintenance_on(reason: str | None = None) -> Call[None]:
-        """Make all nodes read-only, also across failovers; refusals name the reason."""
+        """Make all nodes read-only, also across failovers. Errors for writes include `reason`."""
         return call_of(ClusterMaintenanceOn("" if reason is None else reason), reply.nothing)
 
     @command
@@ -355,7 +356,7 @@ class AdminCommands:
     @command
     @staticmethod
     def pause_replication() -> Call[None]:
-        """Stop following the leader for a while."""
+        """Make this follower stop replicating from the leader; see `resume_replication`."""
         return call_of(PauseReplication(), reply.nothing)
 
     @command

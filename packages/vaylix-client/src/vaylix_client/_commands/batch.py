@@ -172,7 +172,7 @@ class TransactionCommands(Batch, DataCommands):
         self._add_guard(guard)
 
     def check_value(self, key: Key, value: Value | None) -> None:
-        """Run only if `key` has this value, or with `None` is absent; else as `check`."""
+        """Run only if `key` has this value (`None`: is absent); else raise `ConflictError`."""
         name = to_bytes(key)
         self._add_guard(
             RevisionGuard(name, 0) if value is None else ValueGuard(name, to_bytes(value))
@@ -182,8 +182,8 @@ class TransactionCommands(Batch, DataCommands):
     def revision(self) -> int | None:
         """The revision of the transaction's writes, or 0 if it has none.
 
-        It is `None` until the transaction has run, and unless it has a check, a once key or
-        `set_typed`.
+        It is `None` until the transaction has run. It stays `None` if the transaction uses none of
+        `check`, `check_value`, `once` and `set_typed`.
         """
         return None if self._result is None else self._result.revision
 

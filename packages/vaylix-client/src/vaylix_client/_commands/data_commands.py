@@ -180,7 +180,7 @@ class DataCommands:
         """SET IF VERSION: write only if `key` exists in `version`. Return whether it was written.
 
         A new key has version 1 and every write adds 1, so a version can recur after a delete.
-        `update` and `check` of a transaction compare revisions, which cannot.
+        `update` and `check` of a transaction compare revisions, which never recur.
         """
         return call_of(
             _set(key, value, ex=ex, px=px, keep_ttl=keep_ttl, if_version=version), reply.flag
@@ -292,8 +292,8 @@ class DataCommands:
 
         With `once` the outcome is recorded under that key for `once_ttl`, and the same call again
         only returns it. A client or pool then repeats the call after an unknown outcome, for half
-        of that time: 30 minutes by default. `once_timeout` ends the whole call earlier. Raise
-        `OnceKeyInUseError` if the key belongs to another request.
+        of `once_ttl`: 30 minutes by default. `once_timeout` ends the whole call earlier. Raise
+        `OnceKeyInUseError` if the key `once` belongs to another request.
         """
         expiration = expiration_of("add", ex, px)
         ttl_ms = None if expiration is None else expiration.amount

@@ -36,9 +36,10 @@ class ReadCommands:
     def read_prefix_page(
         prefix: Key, *, after: Key | None = None, count: int | None = None
     ) -> Call[ItemPage]:
-        """Return up to `count` (1 to 10 000) sorted items below a literal prefix of any size.
+        """Return up to `count` (1 to 10 000) sorted items whose keys begin with `prefix`.
 
-        The page begins behind the key `after`.
+        The prefix has no wildcards, and may cover any number of keys. The page begins with the
+        first key that sorts after `after`.
         """
         if count is not None:
             count = in_range("count", whole_number("count", count), PREFIX_KEYS_MAX, minimum=1)

@@ -1,4 +1,4 @@
-"""The result of a call that was queued in a batch."""
+"""The result of a call that was queued in a *batch*: a pipeline or a transaction."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Pending(Generic[T_co]):
-    """Where the result of a queued call appears once its batch has run."""
+    """A placeholder for the result of a call, filled once its pipeline or transaction has run."""
 
     __slots__ = ("_outcome", "call")
 
@@ -25,8 +25,8 @@ class Pending(Generic[T_co]):
     def result(self) -> T_co:
         """Return the result, or raise the error of this call.
 
-        Raise `RuntimeError` while the batch has not run, or when it was dropped or interrupted;
-        one that was interrupted may have been executed.
+        Raise `RuntimeError` while the batch has not run, or if it was dropped unsent or was
+        interrupted. An interrupted batch may have been executed.
         """
         if self._outcome is None:
             raise RuntimeError("the batch of this call has not run to its end")
@@ -34,7 +34,7 @@ class Pending(Generic[T_co]):
 
     @property
     def is_settled(self) -> bool:
-        """Whether the outcome is known."""
+        """Whether the call has its result or its error."""
         return self._outcome is not None
 
     def settle(self, outcome: Reply | ClientError) -> None:

@@ -1,4 +1,7 @@
-"""Who holds a lock of the client or of the HTTP port. Pure."""
+"""Finds out who holds a lock. It does no I/O itself.
+
+A lock is held either through `Client.lock`, or by a Consul *session* on the server's HTTP port.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +43,9 @@ class Holder:
     - `host`, `pid`: the process that has called `Client.lock` with `identify=True`.
     - `value`: the value given to `Client.lock`. A lock with `host` and `pid` has none.
     - `session`, `session_name`: the id and name of the session that holds a lock of the HTTP port.
-      `host` is then the node of that session.
-    - `is_lock_delay`: that session has ended, and its lock delay still blocks the lock.
+      `host` is then the node name that the session was created with.
+    - `is_lock_delay`: that session has ended, and nobody can acquire the lock until the session's
+      waiting period, its *lock delay*, is over.
     - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
     """
 
@@ -90,7 +94,11 @@ def session_holder(companion: Item) -> Holder | None:
 
 
 def find_holder(item: Item) -> Steps[Holder | None]:
-    """Return the operation that finds the holder of an item, as far as the user may read it."""
+    """Return an operation, for `tools.run`, that finds who holds the lock on the key of `item`.
+
+    Its result is `None` if the key is not locked. If the user may not read the record of a holding
+    session, `host` and `session_name` are `None`.
+    """
     if (holder := Holder.of(item)) is not None:
         return holder
     # A name without room for the suffix is no key of the HTTP port.

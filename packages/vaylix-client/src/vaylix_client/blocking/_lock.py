@@ -52,10 +52,13 @@ class _LostEvent(threading.Event):
 class Lock(LockBase):
     """A lock that a thread renews: `with client.lock(name) as lock:`.
 
-    Entering is `acquire`, and leaving is `release`; if the lock was lost and the block raises, that
-    exception gets the `LockLostError` as a note. The block is never interrupted: watch `lost`, and
-    guard writes with `token` or `tx.check(lock)`. A process that is forked meanwhile neither renews
-    nor releases it.
+    Entering the block calls `acquire`. Leaving it releases the lock, and raises `LockLostError` if
+    the lock was lost, for example by expiring. If the block raises an exception of its own, that
+    exception gets the `LockLostError` as a note instead.
+
+    Losing the lock never interrupts the block, so check the event `lost`. Protect writes to Vaylix
+    with `check(lock)` of a transaction, and writes to other systems with the fencing `token`. A
+    child process that is forked while the lock is held neither renews nor releases it.
     """
 
     def __init__(
@@ -78,15 +81,20 @@ class Lock(LockBase):
 
     @property
     def lost(self) -> threading.Event:
-        """Set when a renewal finds the lock gone, or none was confirmed for 0.9 of `ttl`."""
+        """An event that is set once the lock must be considered lost.
+
+        That is when a renewal finds the lock gone, or when the server has confirmed no renewal for
+        90 % of the lock's `ttl`.
+        """
         self._acquired()
         return self._lost
 
     def acquire(self) -> Self:
         """Wait for the lock, and hold it until `release`. An interrupt leaves no lock behind.
 
-        Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
-        once within a `with` block of the same lock.
+        Raise `NotALockError` if the key holds a value that is not a lock, and the errors of
+        `Client.execute`. Raise `LockTimeoutError` after the `wait` given to `Client.lock`, or at
+        once if the caller is already within a `with` block of the same lock.
         """
         return self._acquire(None)
 
@@ -119,10 +127,12 @@ class Lock(LockBase):
         self.__exit__(None, None, None)
 
     def set_value(self, value: Value) -> None:
-        """Change what others see as `lock_value`, until the release. The token stays.
+        """Change the value that readers of the lock's key see as `Item.lock_value`.
 
-        A transaction that has called `check(lock)` before, and runs after, gets `ConflictError`.
-        Raise `LockLostError`, and the errors of any call.
+        The value lasts until the release, and `token` does not change. A transaction that called
+        `check(lock)` before this change, and is sent after it, gets `ConflictError`.
+
+        Raise `LockLostError` if the lock was lost, and the errors of `Client.execute`.
         """
         self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
 

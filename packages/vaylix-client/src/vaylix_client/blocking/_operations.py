@@ -55,10 +55,11 @@ class BlockingOperations(BlockingExecutor):
     ) -> Item:
         """Write `change(old value or None)`, and return the new item.
 
-        If `change` returns `MISSING`, the key is deleted. It keeps its expiry, unless `ex` gives it
-        a new lifetime in seconds.
+        If `change` returns `MISSING`, the key is deleted. Otherwise the key keeps its expiry,
+        unless `ex` gives it a new lifetime in seconds.
 
-        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
+        If the key is changed between the read and the write, `change` is called again with the new
+        value. If that goes on for `call_timeout_seconds`, raise `ConflictError`.
 
         The write is applied at most once, although it is sent again after a lost answer. If the key
         has changed by then, or was absent, the client cannot tell whether its first write was
@@ -83,9 +84,10 @@ class BlockingOperations(BlockingExecutor):
 
         It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
         extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
-        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant.
-        Waiters that share this client or pool get it in the order of their arrival.
-        With `identify`, a lock without a `value` tells operators its host and process.
+        ever. Others see `value` as `lock_value` of the key's item. The lock is not reentrant.
+        Waiters that share this client or pool get it in the order of their arrival. With
+        `identify`, a lock without a `value` stores the host name and process id of its holder, for
+        operators.
         """
         runtime, keeper = self._runtime(), self._lock_keeper
         return Lock(
@@ -100,7 +102,7 @@ class BlockingOperations(BlockingExecutor):
         )
 
     def read_prefix(self, prefix: Key) -> list[Item]:
-        """Return the sorted items below a literal prefix, all as of one moment.
+        """Return the sorted items whose keys begin with `prefix`, all as of one moment.
 
         Raise `QuotaExceededError` for more than 10 000 keys; `read_prefix_page` reads any number.
         """

@@ -39,8 +39,9 @@ class Pool(BlockingCommands):
     served. Before a connection is used, one that the server has closed meanwhile is noticed and
     replaced. In a forked process the pool opens connections of its own.
 
-    `ConnectOptions` lists the other options. Waiting for a connection may take up to
-    `call_timeout_seconds` by itself, then it raises `NotSentTimeoutError`.
+    `ConnectOptions` lists the other options. A caller waits up to `call_timeout_seconds` for a free
+    connection, and then gets `NotSentTimeoutError`. Once it has a connection, the call has its own
+    `call_timeout_seconds`.
     """
 
     def __init__(

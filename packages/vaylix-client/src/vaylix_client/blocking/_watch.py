@@ -1,6 +1,7 @@
 """The watch of the blocking client and pool.
 
-Each step has a thread, so that a timeout or `close` ends the wait at once, even during a dial.
+A background thread fetches each state, so that a timeout or `close` ends the caller's wait at once,
+even while a connection is being opened.
 """
 
 from __future__ import annotations
@@ -49,8 +50,11 @@ class _Step(Generic[T]):
 class Watch(Generator[T, None, None]):
     """The states of a key or a prefix: `for state in client.watch(key):`. Thread-safe.
 
-    A wait that is interrupted or times out loses no state. The watch ends when it is closed or
-    dropped, at the end of its `with` block, or with the error of a refusal.
+    A *state* is the `Item` of the key, or the list of the items whose keys begin with the prefix.
+
+    A wait that is interrupted or times out loses no state: the next wait gets it. The watch ends
+    when it is closed or garbage-collected, at the end of its `with` block, or with an error if the
+    server refuses it.
     """
 
     def __init__(self, follower: Follower[T], connections: WatchConnections) -> None:
@@ -71,16 +75,17 @@ class Watch(Generator[T, None, None]):
 
     @property
     def is_connected(self) -> bool:
-        """Whether a server answers this watch, as far as this side knows.
+        """Whether a server answers this watch, as far as the client knows.
 
         It is false before the first state. While it is false, the last state may be out of date.
         """
         return not self._follower.is_closed and self._subscription.is_connected
 
     def next(self, timeout: Lifetime | None = None) -> T:
-        """Return the present state the first time, and then the next one.
+        """Return the present state at the first call; later calls wait until it has changed.
 
-        Raise `WatchTimeoutError` after `timeout` seconds, and `NotSentError` once it is closed.
+        Raise `WatchTimeoutError` after `timeout` seconds, and `NotSentError` once the watch is
+        closed.
         """
         follower, waiter = self._follower, Waiter()
         deadline = follower.deadline(timeout)

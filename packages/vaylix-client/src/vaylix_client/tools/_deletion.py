@@ -21,8 +21,9 @@ _BATCH_KEYS: Final = 256
 class PrefixDeletion:
     """The deletion of the keys that begin with a literal prefix. It is not atomic.
 
-    `counted` and `deleted` are the keys so far, also after an error. `advance` is called with each
-    increase. An empty prefix raises `InvalidCallError`.
+    `count` and `delete` return an *operation*, which sends nothing until `tools.run` executes it.
+    `counted` and `deleted` are the numbers of keys so far, also after an error. Whenever one grows,
+    the operation calls `advance` with the increase. An empty prefix raises `InvalidCallError`.
     """
 
     def __init__(self, prefix: str) -> None:

@@ -28,7 +28,12 @@ _PAGE_KEYS: Final = 1024
 
 
 async def run(operation: Steps[T], execute: Callable[[Call[object]], Awaitable[object]]) -> T:
-    """Return the result of an operation, whose calls go to `execute`. Raise `ClientError`."""
+    """Execute an operation, such as `PrefixDeletion.delete()`, and return its result.
+
+    An *operation* is a generator that yields calls, and does no I/O itself. `execute` sends each
+    call: pass the `execute` of an asyncio client or pool. Raise the `ClientError` of a call that
+    the operation does not handle.
+    """
     # Imported here, so that the shell starts without asyncio.
     from vaylix_client._aio.driver import run_steps  # noqa: PLC0415
 

@@ -39,7 +39,11 @@ _LARGEST_MAX: Final = 10
 
 @dataclass(slots=True)
 class UsageGroup:
-    """The keys of a prefix. Unless it `is_exact`, the figures are lower bounds."""
+    """The number of the keys that begin with `prefix`, and the bytes of their names and values.
+
+    `Usage` forgets small groups to bound its memory. A group that it creates after that may lack
+    earlier keys: `is_exact` is then false, and the figures are lower bounds.
+    """
 
     prefix: str
     depth: int
@@ -51,17 +55,20 @@ class UsageGroup:
 
     @property
     def label(self) -> str:
-        """Its name in a tree, indented. Control characters are not escaped."""
+        """The prefix as a line of a tree, indented by depth. Control characters are unescaped."""
         return (
             "  " * self.depth + (self.prefix or "(all keys)") + " (at least)" * (not self.is_exact)
         )
 
 
 class Usage:
-    """The keys and bytes below a literal prefix, by up to three levels of `/` and `:`.
+    """Counts the keys that begin with a prefix, and their bytes, in a tree of groups.
+
+    Each of the first three `/` or `:` after the prefix ends the name of a group. For example,
+    `shop/cart:7` counts in `shop/` and in `shop/cart:`.
 
     - `scanned`: the share of the keys that the figures cover; 1 when all pages are read.
-    - `lacks`: why the server tells only the numbers of keys; empty if it tells all.
+    - `lacks`: a sentence for the user if the server reports no sizes and expiries; otherwise empty.
     - `largest`: name, bytes and whether it expires, of the largest keys.
     """
 
@@ -75,7 +82,10 @@ class Usage:
         self._is_exact = True
 
     def next_page(self) -> Steps[None]:
-        """Return the operation that adds a page of keys. It may be cancelled, and begun again."""
+        """Return an operation, for `tools.run`, that adds the next page of keys to the figures.
+
+        Repeat it until `scanned` is 1. After a cancellation, the next one reads the same page.
+        """
         if self.scanned == 1:
             return
         prefix = self.total.prefix

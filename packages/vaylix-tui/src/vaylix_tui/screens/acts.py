@@ -24,6 +24,9 @@ class Action:
     """A key binding. It calls the screen's `do_<method>`; `does` is its help text.
 
     One without a label appears in the help but not in the footer.
+
+    `permission` is the server permission that the action needs. `changes` says that it changes
+    something on the server, so that a read-only console does not offer it.
     """
 
     key: str
@@ -39,11 +42,11 @@ class Action:
         return _SHOWN.get(self.key, self.key)
 
     def is_offered(self, rights: Rights) -> bool:
-        """Whether the user may do it, as far as is known."""
+        """Whether `rights` allow the action. Permissions that are not known count as granted."""
         return rights.allow(self.permission, changes=self.changes)
 
 
-Act = Action  # An alias that existing panels import.
+Act = Action  # The former name of `Action`, which existing plugins import.
 
 COMMON: Final = (
     Action("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),

@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 
 
 class PanelContext:
-    """A panel's access to the console. It has no connection, so confirmation cannot be skipped."""
+    """What a panel, the screen of a plugin, may use of the console.
+
+    It exposes no connection. Commands go through `run`, which asks the user to confirm them where
+    the console itself would.
+    """
 
     def __init__(self, console: ScreenContext) -> None:
         self._console = console
@@ -29,14 +33,18 @@ class PanelContext:
         self._console.say(text)
 
     def work(self, coroutine: Coroutine[None, None, None]) -> None:
-        """Run a coroutine in the background. An exception is reported and ends nothing else."""
+        """Run a coroutine in the background. If it raises, the console reports that and goes on."""
         self._console.work(coroutine)
 
     async def run(self, command: Command, title: str, lines: Sequence[str] = ()) -> Reply | None:
-        """Run a command on the node that the console would choose, after any confirmation.
+        """Run a command, after a confirmation dialog if it needs one, and return its reply.
 
-        `title` and `lines` describe it in the dialog. Call it in `work`, as it waits for the user.
-        Return `None` if it was cancelled or failed; a failure has been reported to the user.
+        A command about one node goes to the selected node. Other reads go to a node that answers,
+        and other changes to the leader.
+
+        `title` and `lines` describe the command in the dialog. This method waits for the user, so
+        call it in a coroutine given to `work`. Return `None` if the command was cancelled or
+        failed; a failure has been reported to the user.
         """
         node = self._console.node_for(command)
         if node is None:

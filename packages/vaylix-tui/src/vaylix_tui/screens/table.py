@@ -33,15 +33,17 @@ T = TypeVar("T")
 
 
 class TableScreen(ConsoleScreen):
-    """A title, a table, and below it what belongs to the selected row.
+    """A screen with a title, a table, and a pane with the details of the selected row.
 
-    `load` fills it when the screen is opened, with `r`, and when a node stops or starts answering.
+    A subclass implements `load`. The console calls it when the screen is opened, when the user
+    presses `r`, when the leader changes, and when a node stops or starts answering.
     """
 
     columns: ClassVar[Sequence[Column]]
-    # The protocol extension that the screen needs, if 0.9 servers lack its command.
+    # The command that the screen needs, as HEALTH lists it under `extensions`; empty if all servers
+    # have it. If the node lacks it, the title says so, and the table is not loaded.
     extension: ClassVar[str] = ""
-    # The wall-clock time of the last load.
+    # When the rows were last fetched, in Unix seconds. The title shows it.
     read_at: float | None = None
     # Whether the table is also loaded at each polling interval.
     _is_polled = False
@@ -53,7 +55,7 @@ class TableScreen(ConsoleScreen):
     _loaded_from: tuple[str, ...] | None = None
 
     def body(self) -> Iterable[Widget]:
-        """Return title, table and details."""
+        """Yield the widgets of the screen: health warning, title, table and detail pane."""
         yield Lines(id="alert")
         yield Paragraphs(id="title")
         yield Rows(self.columns)
@@ -64,7 +66,7 @@ class TableScreen(ConsoleScreen):
         """Fetch the rows and show them."""
 
     def show_facts(self, cluster: ClusterFacts) -> None:
-        """Do nothing: the table changes only when it is loaded."""
+        """Ignore a newly polled state of the cluster, since only `load` changes the table."""
 
     def on_screen_resume(self) -> None:
         """Reload the table."""
@@ -74,7 +76,7 @@ class TableScreen(ConsoleScreen):
     def refresh_all(self) -> None:
         """Redraw, with any warning about the cluster's health.
 
-        Reload the table if the set of nodes that answer has changed.
+        Reload the table if the leader or the set of nodes that answer has changed.
         """
         super().refresh_all()
         for alert in self.query("#alert").results(Lines):
@@ -139,7 +141,11 @@ class TableScreen(ConsoleScreen):
         box.show(lines)
 
     async def ask(self, node: NodeFacts | None, call: Call[T]) -> T | None:
-        """Return the result of a call; on failure, `None`, with the error in the title."""
+        """Send a call to `node`, and return its result.
+
+        If it fails, show the error in the screen's title, and return `None`. Without a node, only
+        return `None`.
+        """
         if node is None:
             return None
         try:

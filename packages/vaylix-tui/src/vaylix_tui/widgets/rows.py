@@ -44,7 +44,7 @@ class Row:
 
     @property
     def text(self) -> str:
-        """All cells, for the filter."""
+        """The text of all cells, which the user's row filter searches."""
         return " ".join(cell if isinstance(cell, str) else cell[0] for cell in self.cells)
 
 
