@@ -33,8 +33,9 @@ class ClusterProcesses:
             with cluster.admin(name) as client:
                 ...
 
-    `addresses` are where nodes reach each other, if that is not where they listen. `tls` is for
-    clients, where the flags turn it on. `wrapper` is a command that runs the nodes.
+    `addresses` are where nodes reach each other, if that is not where they listen. If the flags
+    turn TLS on, pass the context for clients as `tls`. `wrapper` is put before the command line of
+    each node.
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class ClusterProcesses:
                     node.__exit__(kind, error, traceback)
 
     def start(self, name: str, *flags: str) -> ServerProcess:
-        """Start a node, the first time or again, with flags of its own."""
+        """Start or restart a node; `flags` are added to those that all nodes have."""
         if name in self._watchers:
             self._watchers.pop(name).close()
         peers = ",".join(f"{peer}@{address}" for peer, address in self._peers.items())
@@ -107,7 +108,11 @@ class ClusterProcesses:
         return node
 
     def add(self, name: str, *, upstream: str | None = None) -> str:
-        """Start a node that waits for CLUSTER JOIN, or a read replica; return its address."""
+        """Start a further node, and return its address.
+
+        With `upstream`, it joins as a read replica through the node of that name. Otherwise it
+        waits until the caller adds it with CLUSTER JOIN.
+        """
         if name not in self._ports:
             (self._ports[name],) = free_ports(1)
         address = f"127.0.0.1:{self._ports[name]}"
@@ -166,7 +171,7 @@ class ClusterProcesses:
         return {key.decode(): value.decode() for key, value in reply.pairs}
 
     def wait_for_leader(self, *, but: str | None = None) -> str:
-        """Return the name of a leader that answers, and is not `but`."""
+        """Wait until a node other than `but` answers as the leader, and return its name."""
         end = time.monotonic() + _TIMEOUT_SECONDS
         while time.monotonic() < end:
             for name in self.nodes:
@@ -179,7 +184,10 @@ class ClusterProcesses:
         raise TimeoutError(f"no leader within {_TIMEOUT_SECONDS} s: {lines}")
 
     def wait_until_current(self, name: str) -> None:
-        """Return once a node follows a leader, and has applied the entries that it lagged by."""
+        """Wait until a node follows a leader and has caught up.
+
+        The goal is the end of the log when the lag is first measured. Later writes do not count.
+        """
         end, goal = time.monotonic() + _TIMEOUT_SECONDS, inf
         while time.monotonic() < end:
             with suppress(OSError):

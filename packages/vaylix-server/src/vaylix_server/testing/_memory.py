@@ -53,7 +53,7 @@ class WireClient(asyncio.Protocol):
         self._has_input = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport; the test says when the hello goes out."""
+        """Keep the transport, and send nothing: the test starts the handshake with `say_hello`."""
         # The transports of uvloop have the interface, but not the base class.
         self.transport = cast("asyncio.Transport", transport)
 

@@ -24,8 +24,11 @@ _SWEPT_MAX: Final = 100
 class MemoryEngine:
     """A plugin with the data engine `in-memory`; servers that are given one object share its keys.
 
-    To inject faults, override `meet`, which is awaited at each step of a call. A subclass has
-    revisions only if it sets `stores_revisions` again.
+    To inject faults, override `meet`, which is awaited at each step of a call. The server ignores
+    inherited feature flags, so a subclass that is to store the revisions of keys must set
+    `stores_revisions = True` itself.
+
+    `vaylix_server.interfaces` has the contracts of the methods.
     """
 
     stores_kinds = True
@@ -53,7 +56,10 @@ class MemoryEngine:
         ]
 
     async def meet(self, step: str) -> None:
-        """Yield to the event loop. Steps are `read`, `begin`, `commit`, `scan` and `tend`."""
+        """Yield to the event loop at a step of a call; override this to delay or fail that step.
+
+        The steps are `read`, `begin`, `commit`, `scan` and `tend`.
+        """
         del step
         await asyncio.sleep(0)
 
@@ -87,13 +93,13 @@ class MemoryEngine:
                 self.entries[key] = entry
 
     async def scan(self, position: int, count: int) -> EngineView:
-        """Return the next entries from a position on."""
+        """Return the next entries in the order of their keys' hashes, from the hash `position`."""
         await self.meet("scan")
         ordered = sorted((position_of(key), key) for key in self.entries)
         return self._view([key for own, key in ordered if own >= position][:count])
 
     async def read_shared(self, known_revision: int) -> SharedRow:
-        """Return the row of shared users."""
+        """Return the `SharedRow`, which has the users and roles of all servers on this engine."""
         return (
             SharedRow(known_revision)
             if self.shared_row.revision == known_revision
@@ -101,7 +107,7 @@ class MemoryEngine:
         )
 
     async def swap_shared(self, expected_revision: int, row: SharedRow) -> bool:
-        """Replace that row if it has the expected revision."""
+        """Replace the `SharedRow` if it has the expected revision; return whether it did."""
         await self.meet("commit")
         if is_expected := self.shared_row.revision == expected_revision:
             self.shared_row = row
@@ -117,7 +123,7 @@ class MemoryEngine:
         return len(expired[:_SWEPT_MAX])
 
     async def close(self) -> None:
-        """Do nothing: another server may still use it."""
+        """Do nothing, since another server may still use this engine."""
 
     def _new_revisions(self, count: int) -> range:
         self._revision += count

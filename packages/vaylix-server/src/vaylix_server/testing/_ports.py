@@ -20,8 +20,9 @@ _PORTS = range(10_000, 32_768)
 def free_ports(count: int) -> list[int]:
     """Return free ports of the loopback address; raises OSError if there are too few.
 
-    A port is unbound while its server starts, which takes seconds on a busy machine. So all
-    processes of a user take ports in sequence, and share the last one in a temporary file.
+    A port is unbound while its server starts, which takes seconds on a busy machine. Another test
+    could pick the same port meanwhile. To prevent that, all processes of an operating system user
+    take ports in sequence, and note the last number in a shared temporary file.
     """
     with _lock_sequence() as sequence:
         last = int.from_bytes(sequence.read(2))

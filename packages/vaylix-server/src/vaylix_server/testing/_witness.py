@@ -17,7 +17,9 @@ _LOST = frozenset({"ENG-002", "SRV-005"})
 
 
 class Witness(threading.Thread):
-    """Writes until the connection breaks, and remembers what is certain and what is possible.
+    """A thread that writes until its connection breaks, and tracks the values each key may have.
+
+    A key must have its last acknowledged value, or that of a write that was still unanswered.
 
     It works on keys of its own. Set `client` and `start` it; after the crash `join` it, `check`
     what the next server holds, and continue with its `successor`.
@@ -101,7 +103,10 @@ class Witness(threading.Thread):
             self.possible[key] = {value}
 
     def successor(self) -> Witness:
-        """Return a fresh thread that continues with what this one knows; raises what went wrong."""
+        """Return a new, unstarted witness that takes over the possible values of the keys.
+
+        If an assertion has failed in this thread, raise that error instead.
+        """
         if self.failure is not None:
             raise self.failure
         successor = Witness(self.number, self.random.randrange(1 << 30))
@@ -110,7 +115,7 @@ class Witness(threading.Thread):
         return successor
 
     def check(self, client: SocketClient) -> None:
-        """Compare with the server, and take what it says as certain from here on."""
+        """Assert that each key has one of its possible values, and expect that one from now on."""
         for key, possible in self.possible.items():
             reply = client.ask(vtp.Get(key))
             value = reply.data if isinstance(reply, vtp.Value) else None
