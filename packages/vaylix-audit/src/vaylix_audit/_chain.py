@@ -42,7 +42,7 @@ _ZEROS: Final = re.compile(rb"\x00+")
 class ChainHead:
     """A position in a chain: a record, its hash, and the size of the log up to its end.
 
-    `size_bytes` includes the newline of that record, even if it is missing.
+    `size_bytes` includes the newline of that record, even if the file lacks that newline.
     """
 
     sequence: int
@@ -138,9 +138,13 @@ def verify_chain(
 
     `chunks` are its bytes in order, split anywhere: lines with their line ends, or blocks of a
     file; `verify_file` opens one. Memory is bounded by the largest chunk and `line_bytes_max`.
-    `on_record` is called with each valid record and its position, or, much quicker, with those
-    whose numbers are `wanted`. It raises nothing itself. For a file that continues a rotated one,
-    pass the last record of that one as `base`, with `size_bytes` 0.
+
+    `on_record` is called with each valid record and its position. If `wanted` is given, it is
+    called only for the records with those sequence numbers, which is much quicker. A broken chain
+    is reported in the result, not raised.
+
+    For a file that continues a rotated one, pass the last record of that one as `base`, with
+    `size_bytes` 0.
     """
     lines = split_lines(chunks, line_bytes_max=line_bytes_max)
     return verify_lines(
@@ -223,7 +227,7 @@ def has_unwritten_sector(line: Line) -> bool:
 
 
 def problem_error(problem: ChainProblem, path: Path | None = None) -> AuditError:
-    """Return the exception for a problem."""
+    """Return the exception to raise for `problem`; its message names the log at `path`."""
     remedy = f"restore the log and its checkpoints from a copy; without one, {NEW_LOG_REMEDY}"
     if problem.reason == NOT_TEXT:
         return InvalidTextError(problem.reason, path=path, remedy=remedy)

@@ -31,7 +31,8 @@ def checkpoints_path(
 ) -> Path:
     """Return the path of the checkpoints of a log: `audit.checkpoints` for `audit.log`.
 
-    If another log owns that file, it is `audit.log-checkpoints`. Raises OSError.
+    If another log in the directory already uses that name, the result is `audit.log-checkpoints`.
+    Raises OSError.
     """
     path = Path(path)
     if path == _short_name(path):

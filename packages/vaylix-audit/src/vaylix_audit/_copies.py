@@ -31,7 +31,8 @@ class CopiedChain:
 
     `log_id` names their log. It is empty if the lines have no syslog header.
 
-    `problem` says why they do not continue the earlier records of their log.
+    `problem` says why they do not continue the earlier records of their log, and is None if nothing
+    is wrong.
     """
 
     log_id: str

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 # Longest line, without its newline. It bounds the memory for reading any file. A payload of 1 MiB
-# fits, even if each of its bytes needs an escape of six.
+# fits, even if each of its bytes needs a JSON escape of six bytes.
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 # The previous hash of the first record.
 GENESIS_HASH: Final = "0" * 64
@@ -178,7 +178,7 @@ def hash_record(record: AuditRecord) -> str:
 def decode_record(line: bytes) -> AuditRecord:
     """Decode a line, with or without its newline. Its position in a chain is not checked.
 
-    Raises InvalidLineError. The messages are those of Vaylix 0.9, except about wrong types.
+    Raises InvalidLineError. Its messages are those of Vaylix 0.9, unless a field has a wrong type.
     """
     try:
         text = line.decode()

@@ -67,12 +67,16 @@ class FileSystem(Protocol):
     def open_locked(self, path: Path) -> File:
         """Open a file for reading and writing and lock it; BlockingIOError if it is locked.
 
-        A missing file is created, empty, with mode 0600. Its name is not synced.
+        A missing file is created, empty, with mode 0600. Its directory entry is durable only after
+        `sync_directory`.
         """
         ...
 
     def make_directory(self, path: Path) -> None:
-        """Create a directory, mode 0700, with its parents, unless it exists; sync their names."""
+        """Create a directory, mode 0700, with its parents, unless it exists.
+
+        The new directory entries are on the disk when this returns.
+        """
         ...
 
     def rename(self, source: Path, target: Path) -> None:
@@ -174,7 +178,7 @@ class RealFileSystem:
         return file
 
     def make_directory(self, path: Path) -> None:
-        """Create a directory with its parents, unless it exists; sync their names."""
+        """Create a directory with its parents, unless it exists; sync their directory entries."""
         missing = [parent for parent in (path, *path.parents) if not _exists(parent)]
         for directory in reversed(missing):
             directory.mkdir(mode=_DIRECTORY_MODE, exist_ok=True)

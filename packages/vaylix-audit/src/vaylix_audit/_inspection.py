@@ -50,8 +50,9 @@ _REMEDY: Final = (
 class LogCheck:
     """The result of checking a log that is valid, except for what a crash may leave at its end.
 
-    `head` is the last complete record, `checkpoint` the newest one. `torn` is the incomplete end
-    after `head`, which has `torn_bytes`. `is_missing`: there was no log, and none was expected.
+    `head` is the last complete record, and `checkpoint` the newest checkpoint. If a crash has left
+    incomplete data after `head`, `torn` describes them, and `torn_bytes` is their length.
+    `is_missing`: there was no log, and none was expected.
     """
 
     head: ChainHead
@@ -109,8 +110,8 @@ def check_log(
 ) -> LogCheck:
     """Verify a whole log and its checkpoints; nothing is locked or changed.
 
-    These are the checks of `AuditLog.open`, except that no record is skipped because a stored
-    digest vouches for it.
+    These are the checks of `AuditLog.open`. That method skips the part of the log that matches a
+    signed digest, which the writer stores to speed up starts. This function checks every record.
 
     Raises the errors of `AuditLog.open`, except AuditLogInUseError. The end of a log that is being
     written to may look torn.

@@ -31,7 +31,8 @@ class EventTemplate:
         self.parts = checked_parts(event)
 
 
-# A template with its `timestamp_ms`, the 16 bytes of its `request_id`, and its `latency_ms`.
+# One event to record, as `(template, timestamp_ms, request_id, latency_ms)`. The request id is the
+# 16 bytes of a UUID.
 Occurrence: TypeAlias = tuple[EventTemplate, int, bytes, int]
 
 

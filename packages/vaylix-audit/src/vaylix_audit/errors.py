@@ -31,8 +31,9 @@ __all__ = [
 class AuditError(Exception):
     """Base of all errors of this package.
 
-    `code` and `name` are those of the error catalogue. `what` says what is wrong, `path` is the
-    file, and `remedy` says what to do; the last two are None if there is none.
+    `code` and `name` are those of the error catalogue, docs/reference/errors.md. `what` says what
+    is wrong, `path` is the file, and `remedy` says what to do; the last two are None if there is
+    none.
     """
 
     code: ClassVar[str] = "SRV-004"
@@ -85,7 +86,7 @@ class AuditLogClosedError(AuditError):
 
 
 class InvalidEventError(AuditError):
-    """An event cannot be encoded. Nothing of its batch was written; the log stays usable."""
+    """An event cannot be encoded. No event of that append was written; the log stays usable."""
 
 
 class InvalidLineError(AuditError):
@@ -138,4 +139,4 @@ class LostRecordsError(BrokenChainError):
 
 
 class CheckpointError(BrokenChainError):
-    """The file of checkpoints is damaged, or was changed. Nothing was changed now."""
+    """The file of checkpoints is damaged or was tampered with. The failed call changed nothing."""

@@ -40,8 +40,9 @@ _BUSY: Final = "the node's thread is busy, probably in `restore`, `apply` or `sn
 class BlockingNode(Generic[_Result]):
     """A `Node` for programs without asyncio, with the same arguments, guarantees and errors.
 
-    It runs once: inside `with`, or from `start` until `close` or the exit of the program. Any
-    thread may call it. The state machine runs in the node's thread, so look at it only by `read`.
+    It cannot be started a second time. It runs inside `with`, or from `start` until `close` or the
+    exit of the program. Any thread may call it. The state machine runs in the node's thread, so
+    look at it only by `read`.
     """
 
     def __init__(  # noqa: PLR0913 - the settings of a node
@@ -150,7 +151,11 @@ class BlockingNode(Generic[_Result]):
         yield status
 
     def propose(self, command: bytes, *, timeout_seconds: float = 30.0) -> _Result:
-        """See `Node.propose`. `apply` must return no part of the state that changes later."""
+        """See `Node.propose`.
+
+        The caller gets the result of `apply` in another thread. So `apply` must return no mutable
+        object that later commands change.
+        """
         return self._change(
             lambda: self._node.propose(command, timeout_seconds=timeout_seconds), timeout_seconds
         )
@@ -160,9 +165,12 @@ class BlockingNode(Generic[_Result]):
     ) -> _T:
         """Return `function()`, which runs in the node's thread while no command is applied.
 
-        The read is linearizable, and raises as `Node.read_barrier`. With `stale` it needs no
-        majority. The function must be quick, and return a copy of any mutable state. It is not
-        called after a `ReadTimeoutError`, which a state machine that blocks the thread causes, too.
+        The read is linearizable, and raises as `Node.read_barrier`. With `stale`, it needs no
+        majority, and may see an outdated state. The function must be quick, and return a copy of
+        any mutable state.
+
+        `ReadTimeoutError` is also raised if the state machine blocks the node's thread beyond the
+        timeout. After that error, `function` is never called.
         """
         outcome: Future[_T] = Future()
 

@@ -19,7 +19,7 @@ class StateMachine(Protocol[_Result_co]):
     """
 
     def apply(self, command: bytes, /) -> _Result_co:
-        """Execute a committed command; the node that has proposed it returns the result.
+        """Execute a committed command. On the proposing node, `propose` returns the result.
 
         The change must depend only on the state and the command, not on a clock or on chance.
         An exception stops the node. To reject a command, return a value that says so.
@@ -33,7 +33,11 @@ class StateMachine(Protocol[_Result_co]):
         """
 
     def restore(self, snapshot: Any, /) -> None:  # noqa: ANN401 - whichever `snapshot` returns
-        """Replace the whole state by the `bytes` of `snapshot`, or an iterator of its chunks."""
+        """Replace the whole state by one that the method `snapshot` has returned.
+
+        The argument is `bytes` if that method returned `bytes`, and otherwise an iterator of its
+        chunks.
+        """
 
 
 class PersistentStateMachine(ABC, Generic[_Result_co]):
@@ -49,7 +53,10 @@ class PersistentStateMachine(ABC, Generic[_Result_co]):
 
     @abstractmethod
     def apply(self, command: bytes, index: int, /) -> _Result_co:
-        """Execute a command, and store its index. Indexes rise with gaps, alike on all nodes."""
+        """Execute a command, and store its log index.
+
+        A command has the same index on all nodes. Indexes rise, but need not be consecutive.
+        """
 
     @abstractmethod
     def snapshot(self) -> bytes | Iterable[bytes]:

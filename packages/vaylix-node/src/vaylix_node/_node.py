@@ -57,9 +57,10 @@ class Node(Generic[_Result]):
     - Followers elect another leader after one to two times `election_timeout_seconds` of silence.
     - The start waits up to `directory_timeout_seconds` for another process to free the directory.
 
-    Entering restores all that this node knows as committed, and does not wait for other nodes. It
-    raises `DirectoryError`, `NodeStoppedError`, or `NodeError` for the port and the TLS files. All
-    methods belong to the event loop in which the node was entered, and refuse any other.
+    Entering the block rebuilds `machine` up to the last command that this node knows to be
+    committed, and does not wait for other nodes. It raises `DirectoryError`, `NodeStoppedError`, or
+    `NodeError` if the port or the TLS files cannot be used. All methods belong to the event loop in
+    which the node was entered, and refuse any other.
     """
 
     def __init__(  # noqa: PLR0913 - the settings of a node
@@ -129,7 +130,10 @@ class Node(Generic[_Result]):
 
     @property
     def leader(self) -> str | None:
-        """The id of the leader as far as this node knows, or None. It is a hint, not a lock."""
+        """The id of the leader as far as this node knows, or None.
+
+        The value may be outdated, so do not use it for mutual exclusion.
+        """
         return None if self._runtime is None else self._runtime.driver.status.leader_id
 
     @property
@@ -148,10 +152,11 @@ class Node(Generic[_Result]):
         return read_status(runtime.driver.status)
 
     async def watch_status(self) -> AsyncIterator[Status]:
-        """Yield the status now and after each change, except of `lag`; end with `Role.STOPPED`.
+        """Yield the status now and after each change; the last one has `Role.STOPPED`.
 
-        Nothing is queued: a slow reader gets the newest status. This is no lock, since a leader
-        that is cut off or paused learns late of its successor.
+        A change of `lag` alone yields nothing. Nothing is queued: a slow reader gets the newest
+        status. Do not use the role for mutual exclusion: a leader that is cut off or paused learns
+        late of its successor.
         """
         runtime, last = await self._started(), None
         while last is None or last.role is not Role.STOPPED:
@@ -164,8 +169,9 @@ class Node(Generic[_Result]):
     async def propose(self, command: bytes, *, timeout_seconds: float = 30.0) -> _Result:
         """Have a command of up to 4 MiB applied on all nodes; return what `apply` returns here.
 
-        By then it is on the disks of a majority. The call outlasts an election, and no command is
-        applied twice. Concurrent calls on one node are applied in their order, and share syncs.
+        When the call returns, the command is on the disks of a majority. If the leader changes, the
+        call continues with the new one, and no command is applied twice. Concurrent calls on one
+        node are applied in their order, and share syncs.
 
         Raises `NotAppliedError` or `OutcomeUnknownError`. After a cancellation the outcome is
         unknown, too.
@@ -225,10 +231,11 @@ class Node(Generic[_Result]):
         wait_for_vote: bool = False,
         timeout_seconds: float = 30.0,
     ) -> None:
-        """Add the node that waits at `address` with an empty directory, or move a member there.
+        """Add the node that waits at `address` with an empty directory.
 
-        The node gets the state, and votes once it has caught up; `wait_for_vote` waits for that.
-        Raises `NotAppliedError` or `OutcomeUnknownError`; the call may be repeated after both.
+        If `node_id` is a member already, only its address changes. A new node gets the state, and
+        votes once it has caught up; `wait_for_vote` waits for that. Raises `NotAppliedError` or
+        `OutcomeUnknownError`; the call may be repeated after both.
         """
         check_member(node_id, str(address))
         runtime, now = await self._running(timeout_seconds), asyncio.get_running_loop().time
@@ -244,8 +251,8 @@ class Node(Generic[_Result]):
         """Remove a member, which stops; it may be the leader or this node. Raises as `add_member`.
 
         The removal is refused if the other members would have no reachable majority. Nothing
-        happens if there is no such member. The removal of a running voter waits until new
-        members vote, and is refused if that takes 20 s.
+        happens if there is no such member. The removal of a running voter waits until all newly
+        added members have become voters, and is refused if that takes 20 s.
         """
         check_member(node_id, None)
         await self._change(node_id, None, timeout_seconds)
@@ -255,8 +262,8 @@ class Node(Generic[_Result]):
     ) -> None:
         """Make a voter the leader; call this on the leader, or on that voter.
 
-        Without `node_id`, a leader chooses the most up-to-date voter, and a follower does nothing.
-        Raises as `add_member`.
+        Without `node_id`, a call on the leader chooses the most up-to-date voter, and a call on a
+        follower does nothing. Raises as `add_member`.
         """
         if node_id is not None:
             check_member(node_id, None)
@@ -286,7 +293,7 @@ class Node(Generic[_Result]):
             raise runtime.make_error()
 
     async def wait_stopped(self) -> None:
-        """Serve until the node is closed; raises `NodeStoppedError` if it fails or is removed."""
+        """Wait until the node is closed; raises `NodeStoppedError` if it fails or is removed."""
         runtime = await self._started()
         await runtime.has_stopped.wait()
         if not self._is_leaving.is_set():

@@ -42,8 +42,8 @@ def recover(
     """Make a stopped node the only member of a new cluster, after the majority is lost for good.
 
     Commands that only other nodes have are lost, even acknowledged ones. `dry_run` only reports.
-    Blocks. Raises `DirectoryError`, or `OutcomeUnknownError` if the disk fails. Repeat an
-    interrupted recovery before the node starts.
+    The call blocks its thread. Raises `DirectoryError`, or `OutcomeUnknownError` if the disk fails.
+    Repeat an interrupted recovery before the node starts.
     """
     path, key = Path(directory).absolute(), encode_secret(secret)
     no_member = DirectoryError(

@@ -26,7 +26,7 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """The view of one node. In a partition it is outdated for a few election timeouts.
+    """One node's view of the cluster. It can take a few election timeouts to show a partition.
 
     `has_majority` says that this node leads, or hears from a leader; a leader without a majority
     steps down. On a leader, `lag` has the number of committed log entries that each other member

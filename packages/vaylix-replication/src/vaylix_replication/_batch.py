@@ -4,6 +4,8 @@ A batch holds `count` entries of the log in one opaque payload. It is created by
 index, in one term, and is never split or merged afterwards. So two logs that hold the same index in
 the same term hold the same batch there, with the same boundaries. All code that handles batches
 instead of entries relies on this.
+
+The *core* is the Raft algorithm of this package, `RaftNode`.
 """
 
 from enum import IntEnum
@@ -28,7 +30,11 @@ Identifier = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES_MAX
 
 
 class BatchKind(IntEnum):
-    """The kinds that the core itself interprets. Others belong to the application."""
+    """The kinds of batches that the core interprets. Other numbers belong to the application.
+
+    NOOP changes nothing, CONFIGURATION sets the members, and SEMANTICS switches the state machine
+    version: the version of the application's rules for applying entries.
+    """
 
     NOOP = 0
     CONFIGURATION = 3

@@ -10,6 +10,8 @@ voter, so any majority of one shares a voter with any majority of the next (diss
 JOINING and LEARNER receive the log and have no vote. The leader turns a JOINING member into a
 VOTER by itself once it has caught up (dissertation 4.2.1). A voter never becomes
 a learner, and the last voter never leaves.
+
+"Dissertation" is Diego Ongaro's "Consensus: Bridging Theory and Practice".
 """
 
 from enum import IntEnum
@@ -34,11 +36,11 @@ class MemberKind(IntEnum):
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A node of the group. `address` is for its peers; the core does not interpret it.
+    """A node of the group. `address` is for its peers; `RaftNode` does not interpret it.
 
     `identity` tells a node from an earlier one with the same `node_id`; the id of its disk is a
-    good choice. It may be empty if the driver keeps track of identities itself. Raises
-    `InvalidNameError` for an invalid id.
+    good choice. It may be empty if the program that drives the node keeps track of identities
+    itself. Raises `InvalidNameError` for an invalid id.
     """
 
     node_id: Identifier

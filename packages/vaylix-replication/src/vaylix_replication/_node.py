@@ -37,7 +37,12 @@ class RaftNode:
     only randomness. `log` and `snapshots` are read, never written. Not thread-safe: all calls come
     from one thread. No call blocks, except that `log` and `snapshots` may read their disk.
 
-    The driver's duties are numbered in docs/internals/replication.md.
+
+    The *driver* is the program that calls this class and does its I/O. Its duties are numbered in
+    docs/internals/replication.md. A *tick* is the unit of the timeouts, and the driver chooses its
+    length. A *lease* is a period in which no other leader can be elected, so that the leader
+    answers reads without asking a majority. The *state machine version* numbers the application's
+    rules for applying entries.
 
     Raises `SettingsError`, `UnknownSemanticsError` if the snapshot is of a version that this
     node does not support, and `CorruptionError` if the files on disk contradict each other.
@@ -59,9 +64,10 @@ class RaftNode:
     def tick(self, *, lease_deadline: int | None = None, time_ms: int = 0) -> None:
         """Let one tick pass. After a pause call it once, not once for every tick missed.
 
-        `lease_deadline` offers a lease: the time, on a clock that also runs while the machine is
-        suspended, at which 0.8 of the minimum election timeout will have passed from now.
-        `time_ms` is the time of the state machine, which heartbeats carry.
+        To use leases, pass `lease_deadline`: the time, on a clock that also runs while the machine
+        is suspended, at which 0.8 of the minimum election timeout will have passed from now.
+        `time_ms` is the current time on the clock that stamps batches; a leader sends it with its
+        heartbeats.
         """
         state = self._state
         if lease_deadline is not None and not state.settings.allows_leases:
@@ -97,11 +103,12 @@ class RaftNode:
         _proposing.propose(self._state, batch)
 
     def read_index(self, context: int, *, time_ms: int = 0) -> None:
-        """Request a linearizable read. `context` is returned in a `Ready` when it may be answered.
+        """Request a linearizable read, which the caller identifies by `context`.
 
-        A follower asks the leader. The answer may get lost, so the caller needs a deadline. A
-        leader may pass `time_ms` as with `tick`, so that the read is answered as of the current
-        time rather than that of the last tick.
+        `Ready.reads` returns `context` when the read may be answered. A follower asks the leader.
+        The answer may get lost, so the caller needs a deadline. A leader may pass `time_ms` as with
+        `tick`, so that the read is answered as of the current time rather than that of the last
+        tick.
         """
         self._state.time_ms = max(self._state.time_ms, int(time_ms))
         _read_index.read_index(self._state, context)
@@ -109,8 +116,9 @@ class RaftNode:
     def lease_index(self, now: int) -> int | None:
         """Return the index that must be applied for a linearizable read at `now` under the lease.
 
-        None without a valid lease; then use `read_index`. Call this when the read is executed, and
-        answer as of `confirmed_time_ms`.
+        `now` is on the clock of `lease_deadline`; see `tick`. The result is None without a valid
+        lease; then use `read_index`. Call this when the read is executed, and answer as of
+        `confirmed_time_ms`.
         """
         return _read_index.lease_index(self._state, now)
 
@@ -126,7 +134,10 @@ class RaftNode:
         return _conf_change.propose_membership(self._state, change)
 
     def propose_semantics(self, version: int) -> int:
-        """Append the switch to a state machine version that every member supports."""
+        """Append the switch to a state machine version that every member supports.
+
+        Return the index that must be committed for the switch to be complete.
+        """
         return _conf_change.propose_semantics(self._state, version)
 
     def campaign(self) -> None:
@@ -142,14 +153,18 @@ class RaftNode:
         _elections.campaign_alone(self._state)
 
     def announce_commit(self) -> None:
-        """Send the commit index now, not with the next append or heartbeat; only a leader does."""
+        """On a leader, send the commit index now, not with the next append or heartbeat.
+
+        On any other node, do nothing.
+        """
         if self._state.leading is not None:
             _sending.announce_commit(self._state, self._state.leading)
 
     def report_committed(self, index: int, term: int) -> None:
-        """Note that the batch which ends with this entry is committed, as a leader has said.
+        """Report that a leader has called the batch committed that ends at `index` in `term`.
 
-        Otherwise a follower learns that only with the next append or heartbeat.
+        Use it if the driver learns that outside the Raft messages. Otherwise a follower learns that
+        only with the next append or heartbeat.
         """
         _follower.report_committed(self._state, index, term)
 
@@ -163,7 +178,7 @@ class RaftNode:
         _elections.report_down(self._state, node_id)
 
     def pause_applying(self) -> None:
-        """Hand out no further committed batch; the node still stores, acknowledges and votes.
+        """Keep `Ready.committed` empty; the node still stores, acknowledges and votes.
 
         The batches wait on the disk, not in memory. A snapshot is still installed.
         """
@@ -177,7 +192,7 @@ class RaftNode:
         self._state.is_applying = True
 
     def store_commit(self) -> None:
-        """Hand out a `Write` even without new entries, so that a restart knows the commit index."""
+        """Request a `Write` even without new entries, so that a restart knows the commit index."""
         self._state.writes.is_requested = True
 
     def abstain(self, *, abstains: bool) -> None:
@@ -215,7 +230,7 @@ class RaftNode:
         _follower.snapshot_received(self._state, meta, valid=bool(valid))
 
     def describe_snapshot(self, index: int, snapshot_id: bytes, size_bytes: int) -> SnapshotMeta:
-        """Return what to store with a snapshot of the state as of `index`, which is applied."""
+        """Return the metadata to store with a snapshot as of `index`, which must be applied."""
         state = self._state
         assert index <= state.applied
         term, checksum = state.log.term_at(index), state.log.checksum_at(index)
@@ -297,15 +312,19 @@ class RaftNode:
 
     @property
     def time_ms(self) -> int:
-        """The latest time that this node knows. No read or write may have an earlier one."""
+        """The latest time that this node has learned from its driver, its log or its peers.
+
+        No new batch or read may have an earlier time.
+        """
         return self._state.time_ms
 
     @property
     def confirmed_time_ms(self) -> int:
-        """Leader: the latest time that a majority knows. It is the time of reads under the lease.
+        """On a leader, the latest `time_ms` that a majority has confirmed; otherwise 0.
 
-        As with `ReadState.time_ms`, the timestamp of the newest applied batch may be later. A
-        majority has that timestamp, too, so it is the time of the read then.
+        Evaluate a read under the lease at this time, or at the timestamp of the newest applied
+        batch if that is later, since a majority has that timestamp, too. `ReadState.time_ms` has
+        the same rule.
         """
         leading = self._state.leading
         return leading.confirmed_time_ms if leading is not None else 0
@@ -328,7 +347,7 @@ class RaftNode:
         return needed + 1
 
     def ack_progress(self) -> AckProgress:
-        """Return the progress of the group, for an ack mode."""
+        """Return how far each member has stored the log, for `AckMode.acknowledged`."""
         state = self._state
         match = {state.node_id: state.log.durable_index}
         if state.leading is not None:

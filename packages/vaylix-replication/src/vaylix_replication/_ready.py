@@ -1,4 +1,7 @@
-"""The work that a node hands to its driver: the value that `RaftNode.ready` returns."""
+"""The work that a node hands to its driver: the value that `RaftNode.ready` returns.
+
+The *driver* is the program that calls `RaftNode` and does its disk and network I/O.
+"""
 
 import msgspec
 
@@ -19,7 +22,7 @@ class Write(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     term: int
-    # Store this in place of the previous hard state.
+    # Store this term, vote and commit index in place of the previous ones.
     hard_state: HardState
     # Replace log and state by this snapshot, which has been received and verified.
     install: SnapshotMeta | None = None

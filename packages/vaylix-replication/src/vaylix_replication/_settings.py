@@ -1,4 +1,9 @@
-"""Settings and restored state of a node."""
+"""Settings and restored state of a node.
+
+The *driver* is the program that calls `RaftNode` and does its I/O. A *lease* is a period in which
+the leader answers reads without asking a majority. The *state machine version* numbers the
+application's rules for applying entries.
+"""
 
 import sys
 from typing import Self
@@ -23,9 +28,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster_id: str
     node_id: str
-    # A voter that has heard from a leader within this time refuses to elect another. A lease needs
-    # at least 10: it ends after 0.8 of this time, and the rest must exceed one tick plus the drift
-    # of the clocks.
+    # A voter that has heard from a leader within this time refuses to elect another. With leases,
+    # set at least 10: a lease ends after 0.8 of this time, and the remaining 0.2 must exceed one
+    # tick plus the drift of the clocks.
     election_ticks_min: int = 10
     # A leader that hears from no majority for this long steps down.
     election_ticks_max: int = 20
@@ -47,18 +52,20 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     reads_waiting_max: int = 65_536
     # The newest state machine version that this node supports.
     semantics_version_max: int = 1
-    # See `Member`. The node takes a member with its own id but another identity for an earlier node
-    # of that name, not for itself.
+    # Tells this node from an earlier one with the same `node_id`; see `Member`. If the
+    # configuration lists `node_id` with another identity, this node does not regard itself as that
+    # member.
     identity: str = ""
     # Must be the same on every node of a group. False forbids leases. In return it allows
-    # `RaftNode.report_down`, votes without delay in a group that has never had a term, and follower
-    # reads without a round of heartbeats in a group of up to three voters.
+    # `RaftNode.report_down`, votes without delay in a group that has never held an election, and
+    # follower reads without a round of heartbeats in a group of up to three voters.
     allows_leases: bool = True
     # How many chunks of a snapshot may be in flight to one follower. The follower's driver should
     # buffer as many while its disk is busy.
     inflight_chunks_max: int = 1
-    # The node reports no higher state machine version as supported, so no leader activates one. If
-    # its log already has a higher version, it still applies that, and then reports it.
+    # The highest state machine version that the node reports as supported, even if it supports
+    # more. So no leader activates a higher one. If the node's log already has a higher version, the
+    # node still applies that, and then reports it.
     semantics_version_hold: int = SEMANTICS_VERSION_MAX
 
     def validate(self) -> None:

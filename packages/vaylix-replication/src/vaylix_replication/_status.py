@@ -12,14 +12,19 @@ class Role(IntEnum):
     """The role of a node. A learner is a follower without a vote."""
 
     FOLLOWER = 0
-    # Asks whether it could win an election, without a new term (dissertation 9.6).
+    # Asks whether it could win an election, without a new term (Ongaro's Raft dissertation, 9.6).
     PRE_CANDIDATE = 1
     CANDIDATE = 2
     LEADER = 3
 
 
 class ProgressMode(IntEnum):
-    """How the leader sends to a member."""
+    """How the leader sends to a member.
+
+    PROBE searches for the last entry that both logs share. REPLICATE streams new entries without
+    waiting for each reply. SNAPSHOT sends a snapshot, since the entries that the member needs are
+    compacted.
+    """
 
     PROBE = 0
     REPLICATE = 1
@@ -35,9 +40,9 @@ PROBE: Final = ProgressMode.PROBE
 class PeerStatus(msgspec.Struct, frozen=True):
     """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
 
-    The fields of the snapshot are 0 unless the member is receiving one. If the leader has found in
-    this term that the member has lost entries which it had acknowledged, `lost_index` is the last
-    of them; otherwise it is 0.
+    `match` is the last index that the member has acknowledged. The `snapshot_` fields are 0 unless
+    the member is receiving a snapshot. If the leader has found in this term that the member has
+    lost entries which it had acknowledged, `lost_index` is the last of them; otherwise it is 0.
     """
 
     node_id: str
@@ -66,7 +71,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     configuration: Configuration
     configuration_index: int
     semantics_version: int
-    # The first entry that this node must not apply, because it does not support its version.
+    # The index at which the log switches to a state machine version that this node does not
+    # support. The node applies nothing from there on. None if there is no such switch.
     semantics_barrier: int | None
     receives_snapshot: bool
     transferee: str | None
@@ -76,5 +82,6 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     # The highest commit index that an append or a snapshot from a leader has stated. This node may
     # not have that entry yet.
     leader_commit: int = 0
-    # An entry that this node has acknowledged and lost, as a heartbeat has shown; otherwise 0.
+    # The index of an entry that this node has acknowledged but no longer holds, as a leader's
+    # heartbeat has shown; otherwise 0.
     lost_index: int = 0

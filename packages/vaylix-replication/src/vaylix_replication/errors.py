@@ -62,7 +62,8 @@ class CorruptionError(ReplicationError):
 class DivergedPeerError(CorruptionError):
     """The member `node_id` has committed entries that this leader lacks.
 
-    The leader has not counted the reply, and may go on: its next probe makes that member stop.
+    Unlike after another `CorruptionError`, this node may go on: it has ignored the member's reply.
+    The leader's next append shows the conflict to that member, which then stops.
     """
 
     def __init__(self, node_id: str) -> None:
@@ -95,7 +96,7 @@ class NotReadyError(RefusedError):
 
 
 class LeaderHeardError(RefusedError):
-    """No election now, because a leader was active just before. Ask that leader for a transfer."""
+    """`campaign` is refused, since a leader was active just before. Ask it for a transfer."""
 
 
 class TransferInProgressError(RefusedError):
@@ -123,4 +124,4 @@ class MembershipRefusedError(RefusedError):
 
 
 class ChangeInProgressError(MembershipRefusedError):
-    """An earlier change is not committed yet; only one is allowed (dissertation 4.1)."""
+    """An earlier change is not committed yet. Raft allows one at a time (dissertation 4.1)."""

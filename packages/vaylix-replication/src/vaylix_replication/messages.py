@@ -8,6 +8,10 @@ byte that names the version of the encoding:
 Every message carries the group, its sender and the sender's term. It does not name its recipient,
 because the same append goes to several peers and is encoded once. Decoding checks types, ranges and
 lengths before anything is built, and the checksum of every batch.
+
+The leader numbers its rounds of heartbeats, and a reply repeats the `round` of its request.
+`time_ms` is on the clock that stamps batches. "Dissertation" is Diego Ongaro's "Consensus: Bridging
+Theory and Practice".
 """
 
 from typing import Annotated, Final
@@ -80,10 +84,11 @@ class Vote(_Message, frozen=True, tag=3, kw_only=True):
 
 
 class VoteReply(_Message, frozen=True, tag=4, kw_only=True):
-    """The reply to `Vote`. A granted vote is durable.
+    """The reply to `Vote`. A vote is granted only once it is on the sender's disk.
 
-    `time_ms` is the latest time that the sender knows. A new leader continues from the latest of
-    its voters, so that it does not fall behind what they have confirmed for earlier leaders.
+    `time_ms` is the latest time that the sender knows. A new leader continues from the latest
+    `time_ms` among its votes, so that its time is not before one that those voters have confirmed
+    for earlier leaders.
     """
 
     granted: bool
@@ -91,9 +96,10 @@ class VoteReply(_Message, frozen=True, tag=4, kw_only=True):
 
 
 class Append(_Message, frozen=True, tag=5, kw_only=True):
-    """Batches after `prev_index`, whose term and checksum identify all entries up to it.
+    """Asks a follower to append `batches` after its entry `prev_index`.
 
-    `round` is the leader's current heartbeat round; `time_ms` is its time.
+    If that entry matches `prev_term` and `prev_checksum`, both logs are equal up to it. `round` is
+    the leader's current heartbeat round; `time_ms` is its time.
     """
 
     prev_index: Number
@@ -106,7 +112,9 @@ class Append(_Message, frozen=True, tag=5, kw_only=True):
 
 
 class AppendReply(_Message, frozen=True, tag=6, kw_only=True):
-    """Accepted: all up to `index` equals the leader's log and is durable.
+    """The reply to `Append`.
+
+    Accepted: the sender's log equals the leader's up to `index`, and is durable up to there.
 
     Rejected: the logs differ at `index`, the `prev_index` of the request. They may be equal at
     `hint_index`, where the sender has `hint_term`, but not after it.
@@ -171,7 +179,7 @@ class TimeoutNow(_Message, frozen=True, tag=11, kw_only=True):
 
 
 class ReadIndex(_Message, frozen=True, tag=12, kw_only=True):
-    """A follower's read index request (dissertation 6.4).
+    """A follower asks which index it must apply before a linearizable read (dissertation 6.4).
 
     `question` is the request id. The sender never reuses one, not even after a restart.
     """

@@ -18,7 +18,11 @@ _Change: TypeAlias = tuple[int, bytes | None]
 
 
 class SimulatedCrash(Exception):  # noqa: N818 - it is an event, not an error
-    """The process has stopped; only `power_cut` or `kill` brings it back."""
+    """The simulated process has crashed.
+
+    File system calls raise this until the test calls `power_cut` or `kill`, which start a new
+    process.
+    """
 
 
 class Survival(Enum):
@@ -65,7 +69,12 @@ class _Inode:
 
 
 class MemoryFileSystem:
-    """A simulated disk; see the package. Directories are on the disk as soon as they are made."""
+    """A simulated disk, on which a test can fail a call, crash the process or cut the power.
+
+    A *changing call* creates, writes, truncates, syncs, renames or removes something. `call_count`
+    counts these calls from the creation of this object. Directories are on the disk as soon as they
+    are made.
+    """
 
     def __init__(self) -> None:
         self.call_count = 0
@@ -101,7 +110,10 @@ class MemoryFileSystem:
     def power_cut(
         self, data: Survival = Survival.NOTHING, names: Survival = Survival.NOTHING
     ) -> None:
-        """Cut the power and boot again; what was not synced survives as specified."""
+        """Cut the power and boot again.
+
+        `data` chooses which unsynced writes survive, and `names` which unsynced directory entries.
+        """
         for index, change in enumerate(self._pending_names):
             if _survives(names, index, len(self._pending_names)):
                 _rename(self._durable_names, change)
@@ -196,7 +208,10 @@ class MemoryFileSystem:
         return self._generation
 
     def count_call(self) -> None:
-        """Count a changing call; for the files of this disk only."""
+        """Count a changing call, and raise the fault that is planned for it, if any.
+
+        Only this class and its open files call it.
+        """
         self._check_up()
         self.call_count += 1
         if self.call_count == self._crash_call:
@@ -210,7 +225,7 @@ class MemoryFileSystem:
         return self.call_count == self._short_call
 
     def check_generation(self, generation: int) -> None:
-        """Refuse files that were opened before the last restart."""
+        """Raise SimulatedCrash if a file's `generation` is from before the last restart."""
         self._check_up()
         if generation != self._generation:
             raise SimulatedCrash("this file belongs to a process that has ended")

@@ -22,7 +22,7 @@ _INDEX_MAX = 3
 
 
 def check_ack_mode(mode: AckMode, *, may_precede_commit: bool) -> None:
-    """Check all small groups; raise AssertionError for the first that breaks a rule.
+    """Try `mode` on groups of one to three voters; raise AssertionError if it breaks a rule.
 
     - The result never decreases while the group makes progress.
     - No write is acknowledged that this node does not have, unless it is committed.

@@ -49,7 +49,7 @@ class LockstepNode:
         )
 
     def handle(self, ready: Ready, send: Callable[[str, str, Message], None]) -> None:
-        """Carry out the duties of a driver, in their order."""
+        """Do the work of `ready`: send its messages, store its writes and apply its batches."""
         for recipient, message in ready.messages:
             send(self.node_id, recipient, message)
         for chunk in ready.snapshot_chunks:
@@ -77,7 +77,8 @@ class LockstepNode:
     def compact(self) -> None:
         """Take a snapshot of everything applied and drop the log before it.
 
-        Its content does not matter here; it is as long as the entries that it replaces.
+        The snapshot is only a stand-in for a state: it holds the joined payloads of the applied
+        batches.
         """
         index = self.raft.status().applied
         data = b"".join(batch.payload for batch in self.applied)
@@ -119,7 +120,7 @@ class LockstepGroup:
         return max(leaders, key=lambda node: node.raft.term, default=None)
 
     def tick(self, times: int = 1) -> None:
-        """Let time pass on all nodes, and settle after each tick."""
+        """Tick all nodes `times` times, and call `settle` after each tick."""
         for _ in range(times):
             for node in self.nodes.values():
                 node.raft.tick()

@@ -26,7 +26,7 @@ class MemoryLog:
 
     @property
     def last_index(self) -> int:
-        """Index of the newest entry, or the base of an empty log."""
+        """Index of the newest entry, or `base_index` if the log is empty."""
         return self._lasts[-1] if self._lasts else self.base_index
 
     def read(self, index: int, bytes_max: int) -> Sequence[Batch]:
@@ -43,7 +43,7 @@ class MemoryLog:
         return self.batches[start:end]
 
     def write(self, write: Write) -> None:
-        """Carry out a write, in its order."""
+        """Carry out a `Write`, in this order: install, truncate, append, hard state."""
         if write.install is not None:
             self.batches.clear()
             self._lasts.clear()
@@ -81,7 +81,7 @@ class MemorySnapshots:
         return self.meta
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:
-        """Return a chunk of it, None if it is not the newest any more."""
+        """Return a chunk of the snapshot `meta`, or None if it is not the newest any more."""
         if meta != self.meta:
             return None
         return self.data[offset_bytes : offset_bytes + bytes_max]
@@ -99,5 +99,5 @@ class MemorySnapshots:
         self._received += data
 
     def received(self) -> bytes:
-        """Return what was received."""
+        """Return the bytes of the incoming snapshot that `receive` has stored so far."""
         return bytes(self._received)

@@ -456,9 +456,10 @@ BUGS = (
 
 
 def find(bug: PlantedBug, *, seconds_max: float) -> tuple[int, float, str] | None:
-    """Search from seed 0 on; return the seed, the time it took and the evidence.
+    """Plant `bug`, and simulate seeds from 0 on until one exposes it.
 
-    The time is CPU time, so that other load does not count.
+    Return that seed, the seconds spent and the result of `bug.evidence`, or None after
+    `seconds_max`. Both times are CPU time, so that other load does not count.
     """
     begin = time.process_time()
     with plant(bug):

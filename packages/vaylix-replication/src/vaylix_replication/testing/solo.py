@@ -56,7 +56,10 @@ def make_batches(
 
 
 class SoloNode:
-    """A node with a log of `terms`, one entry each, or of `batches`, in a group of `voters`."""
+    """A node in a group of `voters`, whose log starts with `batches`.
+
+    Without `batches`, the log has one entry for each term number in `terms`.
+    """
 
     def __init__(
         self,
@@ -118,7 +121,7 @@ class SoloNode:
             self.run()
 
     def run(self) -> None:
-        """Do the work of the driver, except what waits for a held disk."""
+        """Handle each `Ready`. While `disk_held` is set, writes and their messages wait."""
         while self.raft.has_ready:
             ready = self.raft.ready()
             self.sent.extend(ready.messages)
@@ -135,7 +138,7 @@ class SoloNode:
                 self.flush()
 
     def flush(self) -> None:
-        """Let the disk finish everything."""
+        """Complete the waiting writes, and send the messages that depend on them."""
         writes, self.held_writes = self.held_writes, []
         for write in writes:
             self.log.write(write)
@@ -156,7 +159,7 @@ class SoloNode:
         raise AssertionError("no election")
 
     def grant_pre_votes(self, *voters: str) -> None:
-        """Let voters say that they would vote for it."""
+        """Deliver a granted pre-vote from each of `voters`, until the node has enough."""
         for voter in voters:
             term = self.raft.term + 1
             self.receive(PreVoteReply(cluster_id=GROUP, sender=voter, term=term, granted=True))
@@ -164,7 +167,7 @@ class SoloNode:
                 return
 
     def grant_votes(self, *voters: str, time_ms: int = 0) -> None:
-        """Let voters vote for it, with `time_ms` as their latest time."""
+        """Deliver a granted vote from each of `voters`, with `time_ms` as their latest time."""
         for voter in voters:
             reply = VoteReply(
                 cluster_id=GROUP,
@@ -176,7 +179,7 @@ class SoloNode:
             self.receive(reply)
 
     def lead(self) -> None:
-        """Make it the leader of a new term, by the votes of all others that it needs."""
+        """Make the node the leader of a new term: let it time out, and grant it the votes."""
         voters = [v for v in self.raft.status().configuration.voters if v != self.settings.node_id]
         self.time_out()
         self.grant_pre_votes(*voters)
@@ -184,7 +187,7 @@ class SoloNode:
         assert self.raft.role is Role.LEADER
 
     def propose(self, payload: bytes = b"x", *, count: int = 1) -> Batch:
-        """Propose a batch and run."""
+        """Propose a batch, call `run`, and return the batch."""
         batch = Batch.create(
             first_index=self.raft.next_index,
             term=self.raft.term,

@@ -11,9 +11,10 @@ __all__ = ["SimulationOptions", "SlowLinks"]
 class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
     """The links from and to `node_ids` have a limited rate, and a buffer that never overflows.
 
-    `delay_ms` is for one direction. Appends and chunks stay in order. Other messages overtake them,
-    as on a second connection, unless the buffer `is_shared`. Each batch is padded by `batch_bytes`,
-    and each snapshot by `snapshot_bytes`. Leaders keep as much in flight as a server does.
+    `delay_ms` is for one direction. Appends and snapshot chunks stay in order. Other messages
+    overtake them, as on a second connection, unless the buffer `is_shared`. Each batch is padded by
+    `batch_bytes`, and each snapshot by `snapshot_bytes`. A leader sends as much unacknowledged data
+    as that of a real Vaylix server.
     """
 
     node_ids: tuple[str, ...]
@@ -25,28 +26,32 @@ class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes, and the rates of faults. Times are simulated; an interval of 0 means never.
+    """Sizes, and the rates of faults.
 
-    `loss`, `duplication`, `straggling`: the share of messages lost, sent twice, much delayed.
-    `corruption`: the share of messages that arrive damaged.
-    `sync_ms_max`: how long a sync takes at most, except `sync_stall` of them, which stall.
-    `sync_failure`: the share of syncs that fail, which ends the process. Half of them lose their
-    data, although a second sync would succeed.
-    `semantics_interval_ms`: how often the state machine version is raised, or a node upgraded.
-    `report_down_interval_ms`: how often leaders are reported as down, rightly or not; no lease.
-    `hang_interval_ms`, `rollback_interval_ms`: how often a disk hangs, or gets an earlier state.
-    `append_bytes`, `chunk_bytes`: the size of one message.
-    `leader_trouble`: the share of new leaders that crash or lose their links immediately.
-    `cut_trouble`: the share of nodes that crash while they replace the end of their log.
-    `rolling_isolation`: each new leader soon loses its links, and the previous one gets its own
-    back, as in figure 8 of the paper.
-    `rival_changes`: a leader that has just lost its links removes a member. Its successor does the
-    same, and then each of them is connected to one half of the nodes.
-    `deaf_transfer`: the share of leaders that receive nothing more after a transfer.
-    `drift`: the relative drift of the clocks. `wire`: whether messages are encoded and decoded.
-    `power_cut`: all nodes crash at the end of the faults, and restart immediately.
-    `verify_ms_max`: how long it takes at most to verify a snapshot that was received.
-    `snapshot_entries`: a snapshot is taken, and the log compacted, after so many entries.
+    Times are simulated, and an interval of 0 means never. A share is a probability from 0 to 1.
+
+    - `loss`, `duplication`, `straggling`: the share of messages lost, sent twice, much delayed.
+    - `corruption`: the share of messages that arrive damaged.
+    - `sync_ms_max`: how long a sync takes at most. The share `sync_stall` of syncs takes longer.
+    - `sync_failure`: the share of syncs that fail, which ends the process. Half of them lose their
+      data, although a second sync would succeed.
+    - `semantics_interval_ms`: how often the state machine version is raised, or a node upgraded.
+    - `report_down_interval_ms`: how often leaders are reported as down, rightly or not. It cannot
+      be combined with `lease`.
+    - `hang_interval_ms`, `rollback_interval_ms`: how often a disk hangs, or gets an earlier state.
+    - `append_bytes`, `chunk_bytes`: the size of one append message, and of one snapshot chunk.
+    - `leader_trouble`: the share of new leaders that crash or lose their links immediately.
+    - `cut_trouble`: the share of nodes that crash while they replace the end of their log.
+    - `rolling_isolation`: each new leader soon loses its links, and the previous one gets its own
+      back, as in figure 8 of the Raft paper.
+    - `rival_changes`: a leader that has just lost its links removes a member. Its successor does
+      the same, and then each of them is connected to one half of the nodes.
+    - `deaf_transfer`: the share of leaders that receive nothing more after a leadership transfer.
+    - `drift`: the relative drift of the clocks.
+    - `wire`: whether messages are encoded and decoded.
+    - `power_cut`: all nodes crash at the end of the faults, and restart immediately.
+    - `verify_ms_max`: how long it takes at most to verify a snapshot that was received.
+    - `snapshot_entries`: a snapshot is taken, and the log compacted, after so many entries.
     """
 
     seed: int
