@@ -126,7 +126,7 @@ class RealVfs:
         source.rename(target)
 
     def unlink(self, path: Path) -> None:
-        """Remove a name."""
+        """Remove a file."""
         path.unlink()
 
     def sync_directory(self, path: Path) -> None:
@@ -150,7 +150,7 @@ class RealVfs:
         return path.stat().st_uid == os.geteuid()
 
     def adopt_owner(self, path: Path, like: Path) -> None:
-        """Give a directory the owner of another one, if this process is root."""
+        """Give the directory `path` the owner of `like`, if this process is root."""
         if os.geteuid() == 0:
             with _opened(path) as descriptor:
                 _hand_over(descriptor, like)
@@ -161,7 +161,7 @@ class RealVfs:
         return DiskSpace(status.f_blocks * status.f_frsize, status.f_bavail * status.f_frsize)
 
     def lock(self, path: Path) -> Lock:
-        """Lock a file, creating it, and its directory."""
+        """Lock the file `path` and its directory exclusively. A missing file is created."""
         lock = _RealLock()
         try:
             lock.acquire(path.parent, os.O_RDONLY | os.O_DIRECTORY)
@@ -185,7 +185,10 @@ class RealVfs:
         return lock
 
     def hold_lock_file(self, path: Path) -> Callable[[], None]:
-        """Create and lock a file, but not its directory; return the function that removes it."""
+        """Lock a file, creating it if needed; return the function that removes and unlocks it.
+
+        Unlike `lock`, this does not lock the directory.
+        """
         lock = _RealLock()
 
         def remove() -> None:

@@ -63,16 +63,18 @@ __all__ = [
 ]
 
 # The keys that a user may access: a tuple of allowed prefixes, and optionally a function that
-# decides about a key with none of them.
+# returns whether a key with none of these prefixes is allowed.
 Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
 
-# The bit for writes, in a bit set of kinds of commands.
+# The bit for writes. Combine it with the bits below to tell `Admission.take` which kinds of
+# commands are `refused`.
 WRITES: Final = 1
 # The bit for `Exec` and `ExecEach`.
 TRANSACTIONS: Final = 2
 # The bit for READ, and for an ATOMIC that only reads.
 LINEARIZABLE_READS: Final = 4
-# The bit for commands that need state machine version 5, also inside a transaction.
+# The bit for commands that need state machine version 5, also inside a transaction. That version of
+# the rules for applying the log has introduced revisions.
 NEEDS_REVISIONS: Final = 8
 # The bit for commands that need state machine version 8.
 NEEDS_VERSION_8: Final = 16

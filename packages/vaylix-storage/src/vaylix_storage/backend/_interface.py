@@ -5,6 +5,10 @@ the log after it is applied. From then on every change is appended to the log an
 is applied. From time to time a snapshot is taken, so that the log before it can be removed.
 
 Errors are subclasses of StorageError; their text is shown to the operator.
+
+A *batch* is a group of log entries that is written as one unit, and a *segment* is one file of the
+log. *History* is the part of the log that the current snapshot already covers. A snapshot is
+*regular* unless it is interim; see `InterimSnapshotPort`.
 """
 
 from __future__ import annotations
@@ -26,8 +30,8 @@ class LogPort(Protocol):
 
     `append` and `sync` are called by one thread at a time, which need not be the one that opened
     the log: often the event loop appends, and another thread syncs. After either has failed for
-    another reason than its arguments, every later call fails; what was not synced by then is in
-    doubt.
+    another reason than its arguments, every later call fails; what was not synced by then may or
+    may not be on the disk.
     """
 
     @property
@@ -36,7 +40,7 @@ class LogPort(Protocol):
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry that is kept, or that the next one will have."""
+        """Index of the oldest entry that is kept; in an empty log, that of the next entry."""
 
     @property
     def size_bytes(self) -> int:
@@ -65,7 +69,7 @@ class LogPort(Protocol):
         """Stream the batches from the one that holds `first_index` to the current last one.
 
         Holds little in memory. Raises LogOrderError when `first_index` is not in the log and not
-        the one after its end. Not to be used across `SnapshotPort.prune`.
+        the one after its end. Do not use the iterator after a call of `SnapshotPort.prune`.
         """
 
 
@@ -75,8 +79,8 @@ class GroupLogPort(Protocol):
     A leader may replace what this node has appended, and the node must not forget its vote.
 
     A log may set `allows_concurrent_reads = True` if one thread can `read` while another appends,
-    syncs, commits a snapshot or removes older entries. Otherwise the event loop waits for these
-    when a member needs old entries.
+    syncs, commits a snapshot or removes older entries. Otherwise the event loop waits for those
+    operations to end before it reads old entries for another member.
 
     A log that retains much history should have `index_before`, as `Log` does. Otherwise a member
     reads all of the log at its start.
@@ -88,7 +92,7 @@ class GroupLogPort(Protocol):
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry that is kept, or that the next one will have."""
+        """Index of the oldest entry that is kept; in an empty log, that of the next entry."""
 
     @property
     def durable_index(self) -> int:
@@ -96,7 +100,7 @@ class GroupLogPort(Protocol):
 
     @property
     def hard_state(self) -> HardState:
-        """The hard state that was appended last."""
+        """The Raft term, vote and commit index that were appended last."""
 
     def append(self, batches: Sequence[Batch], hard_state: HardState | None = None) -> None:
         """Write batches and a new hard state, if there is one, as one unit."""
@@ -128,7 +132,7 @@ class SnapshotTransfer(Protocol):
 
     @property
     def index(self) -> int:
-        """The last entry that the state holds."""
+        """The index of the last log entry that the snapshot includes."""
 
     @property
     def transfer_id(self) -> bytes:
@@ -142,7 +146,7 @@ class SnapshotTransfer(Protocol):
         """Return a chunk; raises CorruptionError and FileSystemError."""
 
     def close(self) -> None:
-        """Close it; idempotent."""
+        """Close the transfer; idempotent."""
 
 
 class IncomingSnapshot(Protocol):
@@ -150,7 +154,7 @@ class IncomingSnapshot(Protocol):
 
     @property
     def info(self) -> object | None:
-        """Not None once all of it is on the disk and has been checked."""
+        """None until the whole snapshot is on the disk and has been checked; then any object."""
 
     def add(self, piece: bytes) -> None:
         """Write the next chunk; after any StorageError only `abandon` may be called."""
@@ -169,7 +173,7 @@ class MeasuredSnapshot(Protocol):
 
     @property
     def item_count(self) -> int:
-        """How many items are known to have arrived."""
+        """How many items of the snapshot's sections, such as keys, are known to have arrived."""
 
 
 class GroupSnapshotPort(Protocol):
@@ -190,7 +194,7 @@ class GroupSnapshotPort(Protocol):
 
         The caller then calls `GroupLogPort.reset`. If it crashes before that, the reopened log must
         still continue after this snapshot. Called while nothing is appended. Raises LogOrderError
-        when there is a newer one.
+        when the current snapshot is newer than `incoming`.
         """
 
 
@@ -198,7 +202,7 @@ class SnapshotSink(Protocol):
     """Writes one snapshot, chunk by chunk. One thread at a time, any thread."""
 
     def begin_section(self, name: str) -> None:
-        """End the section before, if any, and begin another; names differ."""
+        """End the previous section, if any, and begin one with a name that is not used yet."""
 
     def add(self, plain: bytes, item_count: int) -> None:
         """Write a non-empty chunk of the section, which holds `item_count` of its items."""
@@ -224,7 +228,7 @@ class SnapshotSource(Protocol):
         """
 
     def close(self) -> None:
-        """Close it."""
+        """Close the source."""
 
 
 class SnapshotPort(Protocol):
@@ -252,17 +256,18 @@ class SnapshotPort(Protocol):
     def commit(self, now_ms: int) -> None:
         """Commit the snapshot that was finished last, and decide what is not needed any more.
 
-        Everything it builds on is on the disk when this returns. Raises LogOrderError when the log
-        has not reached it or has another term there.
+        The snapshot, and the log up to its index, are on the disk when this returns. Raises
+        LogOrderError when the log has not reached that index or has another term there.
         """
 
     def archive(self) -> None:
-        """Copy what `prune` will remove to where the operator wants it, if anywhere."""
+        """Copy the files that `prune` will remove to the archive, if one is configured."""
 
     def prune(self) -> None:
-        """Remove what no retention policy asks for, and only what has been archived.
+        """Remove the log entries and snapshots that the retention policy no longer keeps.
 
-        What the current snapshot does not hold stays in the log.
+        If there is an archive, only archived files are removed. Entries after the current snapshot
+        always stay.
         """
 
 
@@ -303,7 +308,7 @@ class DiskPort(Protocol):
 
     @property
     def freed_bytes(self) -> int:
-        """How much history appends have removed so far, to make room on a full disk."""
+        """The bytes of history that were removed so far, so that appends fit on a full disk."""
 
     @property
     def snapshot_bytes(self) -> int:
@@ -340,7 +345,7 @@ class HistoryPort(Protocol):
         """
 
     def release(self, index: int) -> None:
-        """Let appends remove the entries up to this one, which nobody reads any more."""
+        """Allow appends to remove the entries up to `index`; the caller no longer reads them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -356,7 +361,7 @@ class Storage:
     snapshots: SnapshotPort
     keyspace: Keyspace
     node_id: str
-    # None where nothing is encrypted.
+    # The id of the key that encrypts new data; None where nothing is encrypted.
     encryption_key_id: str | None
     close: Callable[[], None]
     abandon: Callable[[], None]
@@ -366,18 +371,19 @@ class Storage:
     group_log: GroupLogPort | None = None
     # `snapshots` with the methods for a cluster member; None if `group_log` is.
     group_snapshots: GroupSnapshotPort | None = None
-    # Keeps the log from this entry on, for other nodes that lack it. A disk that is full shortens
-    # the log all the same.
+    # Gets an index. Makes `prune` keep the log from that entry on, for other nodes that lack it. On
+    # a full disk, those entries may be removed all the same.
     keep_log_from: Callable[[int], None] | None = None
     # None where nothing is kept on a disk.
     disk: DiskPort | None = None
     # None if the backend never makes room for an append by removing entries that other nodes may
     # need.
     history: HistoryPort | None = None
-    # Returns how much of the log a full disk would remove; called while nothing is appended.
+    # Returns the bytes of history that could be removed if the disk were full; called while nothing
+    # is appended.
     history_bytes: Callable[[], int] | None = None
     # Returns the number of segments after the newest regular snapshot, and the time of the first
-    # entry after it in ms, or 0; called while nothing is appended.
+    # entry after it in ms, which is 0 if there is no such entry; called while nothing is appended.
     log_since_regular: Callable[[], tuple[int, int]] | None = None
     # Gets the time in ms. Makes the next `archive` and `prune` apply only the age limits of
     # retention; called while nothing is appended.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def memory_storage() -> Storage:
-    """Return an empty storage. It ends with the process, and each one is a node of its own."""
+    """Return an empty storage with a new random `node_id`. Its data end with the process."""
     log = _Log()
     return Storage(
         log=log,

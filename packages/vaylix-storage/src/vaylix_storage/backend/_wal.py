@@ -30,7 +30,7 @@ _SPARE_BYTES: Final = 1024 * 1024
 def wal_storage(
     engine: Engine, notes: Sequence[str] = (), *, on_snapshot: Callable[[], object] | None = None
 ) -> Storage:
-    """Return an opened engine as a backend, which then is its only user.
+    """Wrap an opened `Engine` as a `Storage`. From then on, use the engine only through it.
 
     `on_snapshot` is called when a snapshot has become the current one, before older ones are
     removed. It must not raise.

@@ -9,6 +9,9 @@ The files are the same bytes as in the data directory, sealed by the same keys. 
 hexadecimal digits, has directories of its own, each with the files of one history. A copy is made
 under a temporary name, synced, compared with its original and renamed, and its directory is synced.
 Only then may the original be removed. Files with other names are not part of the archive.
+
+A *segment* is one file of the log; it is *sealed* once it accepts no more entries. A *timeline* is
+the id of one history of a log; a point-in-time recovery begins a new one.
 """
 
 from __future__ import annotations
@@ -71,7 +74,7 @@ class ArchivedTimeline(msgspec.Struct, frozen=True):
 
     @property
     def key_ids(self) -> frozenset[bytes]:
-        """The storage keys that are needed to read it."""
+        """The ids of the storage keys that are needed to decrypt these files."""
         of_segments = {archived.header.key_id for archived in self.segments}
         return frozenset(of_segments | {archived.header.key_id for archived in self.snapshots})
 
@@ -94,8 +97,8 @@ def archive_segment(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) -> 
     """Copy a sealed segment into the archive unless it is there; return the path of the copy.
 
     When this returns, the copy is on the disk and equal to the original, which may be removed.
-    Raises CorruptionError for a file that is there with other content or cannot be copied
-    faithfully, ForeignFormatError for another timeline, FileSystemError.
+    Raises CorruptionError if the archive has other content under that name or the new copy differs
+    from the original, ForeignFormatError for a segment of another timeline, and FileSystemError.
     """
     parsed_name = parse_segment_name(path.name)
     if parsed_name is None or parsed_name[1] is not NameKind.SEALED:

@@ -42,9 +42,10 @@ _FRAME_BYTES: Final = 1024 * 1024
 
 
 class Section(NamedTuple):
-    """A named part of a state: chunks, each with the number of its items, produced lazily.
+    """A named part of a snapshot, such as the keyspace.
 
-    A chunk has at most 16 MiB. (`SnapshotWriter.add` says how much exactly.)
+    `chunks` yields pairs of encoded bytes and the number of items in them, and may do so lazily. A
+    chunk has at most 33 MiB.
     """
 
     name: str

@@ -110,7 +110,7 @@ _DECODE_FILE: Final = msgspec.json.Decoder(_IdentityFile).decode
 
 
 class DataDirectory:
-    """An open, locked data directory. Close it last."""
+    """An open, locked data directory. Close it only after the log in it is closed."""
 
     __slots__ = ("_lock", "_vfs", "identity", "path")
 
@@ -132,11 +132,13 @@ class DataDirectory:
     ) -> Self:
         """Lock the directory, and create it and its identity if it is new.
 
-        `known` are paths that may lie in a new one, such as a key file. Raises
-        MigrationRequiredError for a directory of an older format, or where the migration of one was
-        interrupted, ForeignFormatError for one that is not empty and not ours, CorruptionError for
-        one that has lost its identity, DirectoryLockedError for one in use, and FileSystemError for
-        one that was never finished, unless it `is_being_built`. None of these changes anything.
+        `known` are paths that a new directory may already hold, such as a key file.
+
+        Raises MigrationRequiredError for a directory of an older format, or where the migration of
+        one was interrupted, ForeignFormatError for one that is neither empty nor a Vaylix
+        directory, CorruptionError for one that has lost its identity, DirectoryLockedError for one
+        in use, and FileSystemError for one whose restore or copy is unfinished, unless the caller
+        is building it and sets `is_being_built`. None of these changes anything.
         """
         try:
             if not is_being_built:
@@ -179,7 +181,7 @@ class DataDirectory:
     ) -> Keyring:
         """Load the keyring, or create it in a directory without data.
 
-        Without `settle`, call `settle_keyring` before anything is sealed.
+        With `settle=False`, call `settle_keyring` before you encrypt anything with the keys.
 
         Raises KeyringError when the keyring is lost or the wrapping key is wrong. A lost keyring
         is never replaced: that would hide the loss behind a fresh, useless one.

@@ -61,9 +61,10 @@ _BACKUPS_NAME: Final = "backups"
 
 
 class ModeFinding(msgspec.Struct, frozen=True):
-    """A file or directory that others may use. `mode` is as found, `wanted` is the widest good one.
+    """A file or directory that other users can access.
 
-    `is_own` says whether it belongs to the user of this process, so that it can be restricted.
+    `mode` is its present mode, and `wanted` the most permissive acceptable one. `is_own` says
+    whether it belongs to the user of this process, so that it can be restricted.
     """
 
     path: Path
@@ -87,11 +88,11 @@ class ModeFinding(msgspec.Struct, frozen=True):
 def find_loose_modes(
     directory: Path, *, vfs: Vfs, others: Iterable[Path] = ()
 ) -> list[ModeFinding]:
-    """Return the Vaylix files in a directory, and itself, that other users can access.
+    """Return what other users can access: `directory` itself, and the Vaylix files in it.
 
     Changes nothing. Foreign files are ignored. `others` are further files, such as a key file that
-    lies elsewhere; symbolic links are followed there, but not in the directory. What does not exist
-    is passed over. Raises FileSystemError.
+    lies elsewhere; symbolic links are followed for these, but not in the directory. What does not
+    exist is passed over. Raises FileSystemError.
     """
     findings = []
     inside = dict.fromkeys(_own_paths(directory, vfs))

@@ -28,14 +28,17 @@ _Limit = Annotated[int, msgspec.Meta(ge=0)] | None
 class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on the old segments and snapshots that are kept; None means no such limit.
 
-    The limits apply to sealed segments: at most `segments_max` of them, of at most
-    `segment_bytes_max` in all, the last entry of each not older than `segment_age_ms_max`. At most
-    `snapshots_max` snapshots, the current one included, those before it not older than
-    `snapshot_age_ms_max`. A follower that needs more than `follower_bytes_max` of the log is
-    ignored.
+    A segment is one file of the log. The limits count only sealed segments, which accept no more
+    entries.
 
-    `recovery_window_ms` removes segments by age, too, but keeps those that a kept snapshot needs to
-    restore the times within that window.
+    - `segments_max`, `segment_bytes_max`: the number of segments, and their total size.
+    - `segment_age_ms_max`: the age of a segment's last entry.
+    - `snapshots_max`: the number of snapshots, the current one included.
+    - `snapshot_age_ms_max`: the age of each snapshot but the current one.
+    - `follower_bytes_max`: the log that a follower still needs is kept despite these limits, unless
+      it is larger than this.
+    - `recovery_window_ms`: removes segments by age, too, but keeps those that a kept snapshot needs
+      to restore the times within that window.
     """
 
     segments_max: _Limit = 128

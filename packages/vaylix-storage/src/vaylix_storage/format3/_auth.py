@@ -48,7 +48,10 @@ class Format3Grant(msgspec.Struct, frozen=True):
 
 
 class Format3Role(msgspec.Struct, frozen=True):
-    """A role: permissions on everything (version 1), and grants."""
+    """A role. `permissions` apply to all keys, and `grants` to the keys of a pattern.
+
+    `permissions` is the form of version 1 of the file `auth.bin`.
+    """
 
     permissions: tuple[Permission, ...] = ()
     grants: tuple[Format3Grant, ...] = ()

@@ -75,7 +75,7 @@ Operation: TypeAlias = OperationVariant | Literal["Clear"]
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One command, or one transaction, of the old log."""
+    """One command, or one transaction, of the log of Vaylix 0.9."""
 
     sequence: _Unsigned
     term: _Unsigned = 0
@@ -88,12 +88,12 @@ _DECODER: Final = msgspec.msgpack.Decoder(Entry)
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Return the bytes that 0.9 writes for an entry."""
+    """Return the bytes that Vaylix 0.9 writes for an entry."""
     return msgspec.msgpack.encode(entry)
 
 
 def entry_identity(entry: Entry) -> tuple[int, int]:
-    """Return the identity of an entry in 0.9: the term, and a CRC-32."""
+    """Return what identifies an entry in Vaylix 0.9: its term, and the CRC-32 of its bytes."""
     return entry.term, zlib.crc32(encode_entry(entry))
 
 

@@ -45,11 +45,11 @@ _RESTORE: Final = "bring back the files from a copy, or restore a logical backup
 
 
 class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything a directory of format 3 holds.
+    """Everything that a data directory of Vaylix 0.9 (storage format 3) holds.
 
-    `entries` are value, version and absolute expiry (0: none) of every key, dead ones included.
+    `entries` are value, version and absolute expiry (0: none) of every key, expired ones included.
     `last_sequence` is the last entry of the log, `last_term` its term and `last_timestamp_ms` the
-    latest time that was seen. `warnings` say what was left out or looked odd.
+    latest time in the snapshot or the log. `warnings` say what was left out or looked odd.
     """
 
     entries: dict[bytes, StoredEntry]
@@ -64,7 +64,7 @@ class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
 def is_format3(path: Path, vfs: Vfs) -> bool:
     """Return whether this looks like a directory of format 3 or older.
 
-    Raises CorruptionError for one of the current format without its identity, and OSError.
+    Raises CorruptionError for one of the current format that has lost its `node.json`, and OSError.
     """
     return bool(older_format_names(path, vfs))
 

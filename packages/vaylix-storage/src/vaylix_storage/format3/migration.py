@@ -101,7 +101,7 @@ class MigrationReport(msgspec.Struct, frozen=True, kw_only=True):
     """The report of a migration; also kept in `migration.json` of the new directory.
 
     `carried_over` are files that were copied as they are, `left_behind` what is only in the
-    original. `warnings` are those of reading, and of what could not be carried over.
+    original. `warnings` describe oddities in the old directory, and files that could not be copied.
     """
 
     outcome: MigrationOutcome
@@ -123,8 +123,8 @@ class MigrationHooks(NamedTuple):
     """Callbacks of a migration.
 
     `warn` is called with each warning of the report as it arises. `progress` is called periodically
-    with a phase, the bytes or keys that are done, and their total. `free_bytes` returns how much
-    space there is where a path is.
+    with a phase, the bytes or keys that are done, and their total. `free_bytes` returns the free
+    space of the file system that holds a path.
     """
 
     warn: Callable[[str], None] = lambda _text: None
@@ -142,12 +142,12 @@ def migrate(
     random_bytes: Callable[[int], bytes] = os.urandom,
     hooks: MigrationHooks | None = None,
 ) -> MigrationReport:
-    """Convert a directory of Vaylix 0.9, and keep the original; or resume that.
+    """Convert a directory of Vaylix 0.9 and keep the original, or resume such a conversion.
 
     The old server must have been stopped; a running one is noticed only if it changes its files.
-    `provider_factory` gets the directory that is being built and returns what wraps its keys.
-    `sections` returns what else the first snapshot shall hold, such as the users and roles of the
-    contents.
+    `provider_factory` gets the directory that is being built and returns the `KeyProvider` for it.
+    `sections` gets the old directory's contents, and returns the sections that the first snapshot
+    holds besides the keys, such as users and roles.
 
     A directory of the current format is reported and left alone. Raises subclasses of
     StorageError, among them DirectoryLockedError, ForeignFormatError for what is no data

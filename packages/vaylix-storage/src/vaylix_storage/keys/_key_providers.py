@@ -29,7 +29,10 @@ _KEY_FILE_BYTES_MAX: Final = 1024
 
 
 class KeyProvider(Protocol):
-    """Wraps and unwraps storage keys. All methods raise KeyringError."""
+    """Encrypts (*wraps*) and decrypts the storage keys, which encrypt the log and snapshots.
+
+    The provider's own key is the *wrapping key*. All methods raise KeyringError.
+    """
 
     @property
     def name(self) -> str:
@@ -41,7 +44,7 @@ class KeyProvider(Protocol):
         ...
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
-        """Return `key` sealed; `context` must be the same when it is unwrapped."""
+        """Return `key` encrypted; `unwrap` must be given the same `context`."""
         ...
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
@@ -88,7 +91,7 @@ class FileKeyProvider:
         self._key()
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
-        """Return `key` sealed with AES-256-GCM."""
+        """Return `key` encrypted with AES-256-GCM."""
         return _wrap(self._key(), key, context, self._random_bytes)
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
@@ -100,7 +103,7 @@ class FileKeyProvider:
         return NextFileKeyProvider(self._path, vfs=self._vfs, random_bytes=self._random_bytes)
 
     def settle(self) -> None:
-        """Write the key file again, so that the key that can be read is also on the disk."""
+        """Write the key file again and sync it, in case an earlier write was never synced."""
         content = self._key().hex().encode() + b"\n"
         with file_errors("cannot write the key file", self._path):
             # A symbolic link stays one: the key must not move to another volume.
@@ -217,7 +220,7 @@ class EnvKeyProvider:
         self._key()
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
-        """Return `key` sealed with AES-256-GCM."""
+        """Return `key` encrypted with AES-256-GCM."""
         return _wrap(self._key(), key, context, self._random_bytes)
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:

@@ -82,7 +82,10 @@ class KeyInfo(msgspec.Struct, frozen=True):
 
 
 class Keyring:
-    """The storage keys of a data directory, unwrapped. Immutable, so any thread may use it."""
+    """The decrypted storage keys of a data directory, which encrypt its log and snapshots.
+
+    It is immutable, so any thread may use it.
+    """
 
     __slots__ = ("_active_key_id", "_infos", "_keys")
 
@@ -104,7 +107,7 @@ class Keyring:
 
     @property
     def active_key_id(self) -> bytes:
-        """Id of the key that new segments use."""
+        """Id of the key that encrypts new log files and snapshots."""
         return self._active_key_id
 
     def key(self, key_id: bytes) -> bytes:

@@ -102,10 +102,11 @@ def rotate_keyring(
     created_at_ms: int,
     random_bytes: Callable[[int], bytes] = os.urandom,
 ) -> Keyring:
-    """Add a new storage key and make it the active one; the old ones stay, for what they sealed.
+    """Add a storage key that encrypts all new data. Old keys stay, to decrypt existing files.
 
-    Raises KeyringError, CorruptionError, FileSystemError; after the last the new key may be there,
-    and must not be used before the keyring was read and settled again.
+    Raises KeyringError, CorruptionError, FileSystemError. After FileSystemError the file may hold
+    the new key without being synced. Load the keyring again, and call
+    `DataDirectory.settle_keyring`, before you use that key.
     """
     file = _KeyringFile(path, vfs)
     file.open(provider)
@@ -122,15 +123,15 @@ def rewrap_keyring(
     rotate_at_ms: int | None = None,
     random_bytes: Callable[[int], bytes] = os.urandom,
 ) -> Keyring:
-    """Wrap all storage keys by another provider, or by another key of the same provider.
+    """Encrypt (*wrap*) all storage keys with another provider, or another key of the same one.
 
-    With `rotate_at_ms`, a new storage key of that time becomes the active one. Without it, the old
-    provider and an old copy of the keyring can read later data, too.
+    With `rotate_at_ms`, a new storage key with that creation time becomes the active one. Without
+    it, the old provider and an old copy of the keyring can read later data, too.
 
     To replace a key file under its own name, pass `old_provider.next_key()` as the new provider.
-    Raises KeyringError, with nothing changed, when neither provider opens the keyring. When this
-    is interrupted or raises FileSystemError, the old provider or the new one opens the keyring,
-    and the same call does the rest.
+    Raises KeyringError, with nothing changed, when neither provider opens the keyring. When this is
+    interrupted or raises FileSystemError, the old provider or the new one opens the keyring, and
+    repeating the call completes the change.
     """
     file = _KeyringFile(path, vfs)
 
@@ -180,9 +181,9 @@ def rewrap_keyring(
 def drop_keys(
     path: Path, key_ids_in_use: frozenset[bytes], *, vfs: Vfs, provider: KeyProvider
 ) -> list[bytes]:
-    """Remove the retired keys that nothing names any more; return their ids.
+    """Remove the storage keys that are neither active nor in use; return their ids.
 
-    `key_ids_in_use` must hold what every segment, snapshot and archive names. The active key stays.
+    `key_ids_in_use` must hold the key id of every log segment and snapshot, archived ones included.
     """
     file = _KeyringFile(path, vfs)
     keyring, _ = file.open(provider)

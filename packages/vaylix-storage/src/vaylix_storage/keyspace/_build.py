@@ -6,5 +6,5 @@ from typing import Final
 
 from vaylix_storage.format import _segment_format
 
-# Whether the hot modules are extension modules, made by mypyc, or run as they are written.
+# True if mypyc has compiled the performance-critical modules; False if they run as plain Python.
 IS_COMPILED: Final = not str(_segment_format.__file__).endswith(".py")

@@ -15,7 +15,7 @@ REVISION_MAX: Final = 2**53 - 1
 class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """The value of a key, its version, and its expiry.
 
-    Versions begin at 1. The expiry is Unix time in ms, or 0 for never.
+    The version counts the writes of the key, from 1. The expiry is Unix time in ms, or 0 for never.
 
     It has exactly these three fields, which programs encode and unpack. `make_entry` makes one
     with a revision and a kind.
@@ -31,7 +31,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     @property
     def revision(self) -> int:
-        """The revision of the write that stored the value; 1 if revisions were not yet enabled."""
+        """A number that rises with each new value of the key, even across a delete.
+
+        It is 1 for a value that was written before `Keyspace.enable_revisions`.
+        """
         return 1
 
     @property
@@ -55,7 +58,10 @@ class TypedEntry(RevisedEntry, frozen=True):
 def make_entry(
     value: bytes, version: int, expires_at_ms: int, revision: int, kind: int = 0
 ) -> Entry:
-    """Return an entry. A string with revision 1 equals `Entry` of the first three arguments."""
+    """Return an `Entry` that also has a revision and a kind.
+
+    With kind 0, a string, and revision 1, it equals `Entry(value, version, expires_at_ms)`.
+    """
     if kind:
         return TypedEntry(value, version, expires_at_ms, revision, kind)
     if revision == 1:

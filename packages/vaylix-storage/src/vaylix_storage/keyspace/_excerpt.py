@@ -153,5 +153,5 @@ def sparse_prefix(command: c.Scan, entries: Mapping[bytes, Entry], fetched: int)
 
 
 def scan_position(command: c.Scan) -> int:
-    """Return the position of the first key that a SCAN visits."""
+    """Return the position at which a SCAN continues, in the key order of `position_of`."""
     return position_at(command.cursor)

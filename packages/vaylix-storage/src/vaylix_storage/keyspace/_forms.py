@@ -28,7 +28,8 @@ def _native_form() -> Callable[[], Table] | None:
 _NATIVE_FORM: Final = _native_form()
 IS_NATIVE: Final = _NATIVE_FORM is not None
 
-# What an entry takes beside its key and value, roughly. An expiry adds 25 bytes, or 110 in Python.
+# About how many bytes of memory an entry takes besides its key and value. An expiry adds 25 bytes
+# in the native table, and 110 in the pure Python one.
 ENTRY_OVERHEAD_BYTES: Final = 80 if IS_NATIVE else 180
 # About how much memory each key takes in the sorted index for prefix reads. That is a reference in
 # a block that is at least half full, and with a native table also a copy of a short key.

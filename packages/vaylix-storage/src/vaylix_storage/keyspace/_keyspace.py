@@ -66,16 +66,18 @@ class Keyspace(KeyspaceState):
     """Keys with values, versions and expiry.
 
     Not thread-safe: one thread at a time. All times are Unix time in ms. `list_bytes_max` bounds
-    the reply of a LIST inside EXEC, counted as `list_all` does. The table is native where that
-    module is built; `native` selects a form, for tests that compare the two.
+    the reply of a LIST inside EXEC, counted as `list_all` does. The table that holds the keys is
+    *native*, written in C, if that module is built, and otherwise pure Python. The argument
+    `native` forces either, for tests that compare the two.
 
     Commands also free the memory of expired keys. If `reclaim_ms_max` is set, they free only keys
     that had expired by that time. A replica sets it to the time of each batch, since a key that has
     expired for its reads may still be live for a batch that is yet to come.
 
     The native table copies values into results, so a small transaction could ask for gigabytes.
-    There a result of more than `reply_bytes_max` is replaced by a failure before it is built. Only
-    `Bounded` also takes back the writes. `ExecEach` and `MapGet` may always return 16 MiB.
+    There a result of more than `reply_bytes_max` is replaced by a failure before it is built. The
+    command's writes still take effect then, unless it is inside a `Bounded`. `ExecEach` and
+    `MapGet` may return 16 MiB even if `reply_bytes_max` is lower.
     """
 
     __slots__ = ("list_bytes_max", "reclaim_ms_max", "reply_bytes_max")
@@ -133,7 +135,7 @@ class Keyspace(KeyspaceState):
 
         If they come as bytes, decode them with `encoded.decode_results`.
 
-        As in `apply_encoded`, reads count as neither hits nor misses.
+        As in `apply_encoded`, reads do not change the table's `hit_count` and `miss_count`.
         """
         table = self._table
         lookups = table.hit_count, table.miss_count
@@ -189,10 +191,11 @@ class Keyspace(KeyspaceState):
         return _APPLY[type(command)](self, command, now_ms)
 
     def enable_revisions(self) -> None:
-        """Give each write from now on a revision of its own. Replicas do this at the same entry.
+        """Give each write from now on a revision: a number above those of all earlier writes.
 
-        An unfinished restore is dropped: its entries would have revision 1, like those that it
-        replaces, so that equal tags would not mean equal content.
+        All replicas must call this at the same log entry. An unfinished restore is dropped: its
+        entries would have revision 1, like those that it replaces, so an equal `Tag` would not mean
+        equal content.
         """
         if not self._table.has_revisions:
             self._table.has_revisions = True
@@ -334,7 +337,7 @@ class Keyspace(KeyspaceState):
         return self._table.values(keys, now_ms)
 
     def mget(self, keys: Sequence[bytes], now_ms: int) -> tuple[bytes | None, ...]:
-        """Return what `values` does, as the result of an MGET."""
+        """Return the result of `values` as a tuple, which is the result type of an MGET."""
         return tuple(self._table.values(list(keys), now_ms))
 
     def ttl(self, key: bytes, now_ms: int) -> int:
@@ -342,14 +345,15 @@ class Keyspace(KeyspaceState):
         return semantics.seconds_left(self._table, key, now_ms)
 
     def version(self, key: bytes, now_ms: int) -> int:
-        """Return the version of a key, 0 if missing."""
+        """Return how often a key was written since it was created, 0 if it is missing."""
         entry = self._table.find(key, now_ms)
         return 0 if entry is None else entry.version
 
     def tag(self, name: bytes, now_ms: int, *, is_prefix: bool) -> tuple[Tag | None, int]:
-        """Return the tag of a key or a prefix, and when its first key expires; 0 for never.
+        """Return the `Tag` of a key or a prefix, and the earliest expiry of its keys; 0 for none.
 
-        A prefix with more than `PREFIX_KEYS_MAX` keys has no tag.
+        The tag changes whenever the keys or their values do. It is None for a prefix with more than
+        `PREFIX_KEYS_MAX` keys.
         """
         return (prefix_tag if is_prefix else key_tag)(self._table, name, now_ms)
 
@@ -382,8 +386,8 @@ class Keyspace(KeyspaceState):
     def list_all(self, now_ms: int, bytes_max: int) -> list[tuple[bytes, bytes]] | CommandFailure:
         """Return all keys and values in key order, or a failure when that exceeds `bytes_max`.
 
-        Counted are 4 bytes, and for each key 6 bytes, the key and the value: the payload of an
-        ENTRIES reply. The refusal comes before the list is built.
+        The size is that of the server's reply to LIST: 4 bytes, and for each key 6 bytes plus the
+        lengths of key and value. The refusal comes before the list is built.
         """
         return semantics.live_entries(self._table, now_ms, bytes_max)
 
@@ -392,15 +396,15 @@ class Keyspace(KeyspaceState):
     def begin_iteration(self) -> ShardIterator:
         """Iterate over all present entries, dead ones included, while the keyspace changes.
 
-        For a snapshot (`KeyspaceDump`) or a backup (`SortedIterator`). One at a time;
-        StorageBusyError otherwise.
+        For a snapshot (`KeyspaceDump`) or a backup (`SortedIterator`). The iterator shows the state
+        at this call. Raises StorageBusyError while another iteration is open.
         """
         iterator = self._table.begin_iteration()
         iterator.revision_lead_ms = self._table.revision_lead_ms
         return iterator
 
     def abandon_iteration(self) -> None:
-        """End an iteration that an interrupt has left without an owner, if there is one."""
+        """End the open iteration, if any, such as one whose iterator a KeyboardInterrupt lost."""
         self._table.abandon_iteration()
 
     def begin_walk(self) -> ShardIterator:

@@ -56,9 +56,10 @@ class KeyspaceDump:
 
     It reads the iterator that `Keyspace.begin_iteration` returns.
 
-    A call takes a fraction of a millisecond, but for single entries that are large. It shows the
-    keyspace as it was at the beginning and is used by the thread that changes the keyspace, between
-    any two changes. Close it when it is given up; coming to the end closes it, too.
+    A call takes a fraction of a millisecond, unless a single entry is large. The chunks show the
+    keyspace as it was when the iteration began. Use this object in the thread that changes the
+    keyspace, between any two changes. Close it when it is given up; coming to the end closes it,
+    too.
     """
 
     __slots__ = ("_chunk_bytes", "_counter", "_iterator", "_overhead_bytes")
@@ -95,7 +96,7 @@ class KeyspaceDump:
 
 
 class KeyspaceLoader:
-    """Fills an empty keyspace from the chunks of a section. Call `finish` before it is used."""
+    """Fills an empty keyspace from a snapshot's chunks. Call `finish` before using the keyspace."""
 
     __slots__ = ("_keyspace", "key_count")
 
@@ -121,9 +122,9 @@ def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
     """Add the entries of one chunk to a keyspace; return how many keys these are.
 
     Each call leaves the keyspace fit for use and takes a few milliseconds at most, so that a node
-    that serves others can load between two requests. Raises CorruptionError, without a location,
-    when these are not entries, or not all of them new: the keyspace is of no use then. No iterator
-    may be open.
+    that serves others can load between two requests. Raises CorruptionError, without path or
+    offset, if the chunk is malformed or repeats a key: the keyspace is of no use then. No iteration
+    over the keyspace may be open.
     """
     table = keyspace.table
     try:

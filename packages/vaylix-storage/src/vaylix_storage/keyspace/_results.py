@@ -52,7 +52,7 @@ class FailureCode(Enum):
 
     @property
     def code(self) -> str:
-        """Its code in the error catalogue."""
+        """The code of this failure in the error catalogue, such as `ENG-015`."""
         return self.value.partition(" ")[0]
 
 
@@ -60,8 +60,8 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     """A command that was refused and changed nothing.
 
     `key` is the key that it failed on and `value` what was found there, if that matters. For a
-    reply or a value that is too large, `reply_bytes` is what it takes at least, and
-    `reply_bytes_max` what it may take.
+    reply or a value that is too large, `reply_bytes` is a lower bound of its size, and
+    `reply_bytes_max` the limit.
     """
 
     code: FailureCode
@@ -83,7 +83,7 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def message(self) -> str:
-        """The text of the error, as the error catalogue words it (without a prefix)."""
+        """The text of the error, as the error catalogue words it, without its code and name."""
         key = self.key.decode(errors="replace")
         if self.code is FailureCode.NOT_AN_INTEGER:
             return f"value for key '{key}' is not a valid integer: {self.shown_value}"
@@ -153,10 +153,12 @@ def make_item(
 
 
 class Tag(msgspec.Struct, frozen=True, gc=False):
-    """The highest revision and the number of the live entries of a key or a prefix.
+    """Stands for the state of one key, or of all keys with a prefix.
 
-    Equal tags mean equal keys and values: a write raises the highest revision, and without one the
-    set can only shrink. So deletes and expiry need no tombstones.
+    `count` is the number of these keys, and `revision` the highest of their revisions, a number
+    that rises with each write of a value. Equal tags mean equal keys and values: a write raises the
+    highest revision, and without one the set can only shrink. So deletes and expiry need no
+    tombstones.
     """
 
     revision: int
@@ -171,7 +173,10 @@ class Items(msgspec.Struct, frozen=True, gc=False):
 
 
 class ItemPage(msgspec.Struct, frozen=True, gc=False):
-    """Sorted items below a prefix, and its tag unless it has more than `PREFIX_KEYS_MAX` keys."""
+    """One sorted page of the items whose keys begin with a prefix.
+
+    `tag` stands for the whole prefix. It is None if that has more than `PREFIX_KEYS_MAX` keys.
+    """
 
     now_ms: int
     items: tuple[Item, ...]
@@ -242,7 +247,7 @@ _COUNT_BYTES: Final = 4
 
 
 def reply_bytes(result: Result) -> int:
-    """Return what a result takes as the payload of a VTP2 reply; 0 for a refusal."""
+    """Return the payload size of a result in the wire protocol VTP2; 0 for a `CommandFailure`."""
     if isinstance(result, bytes):
         return _VALUE_OVERHEAD_BYTES + len(result)
     if isinstance(result, bool):

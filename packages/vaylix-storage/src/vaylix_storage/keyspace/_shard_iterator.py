@@ -25,10 +25,11 @@ if TYPE_CHECKING:
 
 
 class ShardIterator:
-    """The entries of a table at one moment, dead ones included; see `Table.begin_iteration`.
+    """The entries of a table at one moment, expired ones included; see `Table.begin_iteration`.
 
-    To be used by the thread that changes the table. Close it when it is no longer wanted: until
-    then each write does a little more work. Coming to the end closes it, too.
+    A *shard* is one of the parts into which the table divides its keys. Use the iterator in the
+    thread that changes the table. Close it when it is no longer wanted: until then each write does
+    a little more work. Coming to the end closes it, too.
     """
 
     __slots__ = ("_before", "_end", "_rest", "_view", "revision", "revision_lead_ms", "shard_index")
@@ -55,7 +56,8 @@ class ShardIterator:
     def next_shard(self) -> Shard | None:
         """Return the next shard that is not empty, as it was at the beginning; None at the end.
 
-        It may be the live one: use it before anything else changes the table, and do not change it.
+        The result may be the table's own dict, not a copy: use it before anything else changes the
+        table, and do not change it.
         """
         if self._end is None:
             return None
@@ -91,9 +93,9 @@ class ShardIterator:
         return (part, len(part), part_bytes) if part else None
 
     def next_run(self, count: int, now_ms: int) -> Iterator[tuple[bytes, Entry]] | None:
-        """Return the live entries of the next shards, about `count`, sorted; None at the end.
+        """Return about `count` unexpired entries of the next shards, sorted; None at the end.
 
-        A run copies no value, and stays as it is after the iteration has ended.
+        The returned iterator copies no value, and stays valid after this iteration has ended.
         """
         return sorted_run(self.next_shard, count, now_ms)
 

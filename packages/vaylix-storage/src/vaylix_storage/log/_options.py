@@ -18,9 +18,9 @@ SEGMENT_BYTES_MAX_DEFAULT: Final = 64 * 1024 * 1024
 class SyncPolicy(Enum):
     """The effect of `Log.sync`. A changed term or vote is put on the disk under every policy.
 
-    BUFFERED and FLUSH are the same: written frames are with the operating system, so they survive
-    the end of the process but not a power cut. The two names are those of Vaylix 0.9.
-    SYNC puts them on the disk.
+    BUFFERED and FLUSH are the same: appended entries are written but not synced, so they survive
+    the end of the process but not a power cut. The two names are those of Vaylix 0.9. SYNC puts the
+    entries on the disk.
     """
 
     BUFFERED = "buffered"
@@ -29,14 +29,17 @@ class SyncPolicy(Enum):
 
 
 class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a log. A segment is ended once it has `segment_bytes_max`; 0 means never.
+    """Options of a log.
+
+    The log begins a new *segment*, or file, once the present one has `segment_bytes_max`; 0 means
+    never.
 
     `must_exist` says that the log has been begun before, so that finding none is corruption and not
     a fresh start. `base` is the current snapshot: the log has to continue it, and need not reach
-    further back. `keeps_history` forbids to remove segments on a full disk: followers may need
-    them. `releases_history` makes two exceptions: `Log.open` may remove them, and so may an append
-    after `Log.release_history`. With `skips_history`, `Log.open` neither checks nor needs the
-    segments that the base covers.
+    further back. `keeps_history` forbids removing the segments that `base` covers when the disk is
+    full: followers may need them. `releases_history` makes two exceptions: `Log.open` may remove
+    them, and so may an append after `Log.release_history`. With `skips_history`, `Log.open` neither
+    checks nor needs the segments that the base covers.
     """
 
     timeline: bytes
@@ -50,14 +53,17 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of `Log.open`.
+    """The result of `Log.open`. *History* is the log files that the current snapshot covers.
 
-    `left_out_bytes` at `left_out_offset` of `left_out_path` were never wholly written (TORN_TAIL).
-    `recopied_frames` were whole but not known to be synced, and
-    have been written again. `was_reset` says that an installed snapshot has replaced all entries.
-    `key_id` is the storage key that new segments use. `batch_count` excludes skipped history.
-    `unreachable` are files of history that a damaged header or a missing file separates from the
-    log. They stay where they are.
+    - `left_out_bytes`, `left_out_offset`, `left_out_path`: the incomplete write that a crash has
+      left at the end of the log, if `outcome` is TORN_TAIL.
+    - `recopied_frames`: how many appends were whole but not known to be synced, and have been
+      written again.
+    - `was_reset`: a snapshot from another node or a restore has replaced all entries.
+    - `key_id`: the storage key that encrypts new log files.
+    - `batch_count`: excludes the history that `LogOptions.skips_history` left unread.
+    - `unreachable`: files of history that a damaged header or a missing file separates from the
+      log. They stay where they are.
     """
 
     outcome: RecoveryOutcome

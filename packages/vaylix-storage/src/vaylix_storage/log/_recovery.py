@@ -91,8 +91,8 @@ class RecoveryOutcome(Enum):
 class LogBase(msgspec.Struct, frozen=True, gc=False):
     """The end of a snapshot: entries up to `index`, the last of which is of `term`, are in it.
 
-    `installed` says that the snapshot came from a peer or a restore, so that the earlier log is
-    of no use unless it reaches and matches it.
+    `installed` says that the snapshot came from a peer or a restore. The existing log is then
+    discarded, unless it holds entry `index` with this `term`.
     """
 
     index: int

@@ -8,10 +8,11 @@ from vaylix_storage.format._segment_parts import FramePosition
 
 
 class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
-    """Facts about a segment without reading it; the numbers are those of the valid part.
+    """Facts about one file of the log, known without reading it.
 
-    Without entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of
-    the first and the last batch.
+    The numbers exclude any part of the file that a crash or a truncation has invalidated. Without
+    entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of the first
+    and the last batch.
     """
 
     path: Path

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 
 VERSION_WRITTEN: Final = 2
-# The version of the rules of the keyspace, as Vaylix 0.9 numbers them. Not the storage
-# format: a document does not depend on that.
+# The `source_engine_version` of new dumps: the version of the rules of the keyspace, as Vaylix 0.9
+# numbers them. It is not the storage format, on which a dump does not depend.
 SOURCE_ENGINE_VERSION: Final = 3
 # The beginning of each document that is written here.
 DUMP_HEAD: Final = b'{"version":'
@@ -35,7 +35,7 @@ _SHOWN_BYTES: Final = 40
 
 
 class BackupEntry(msgspec.Struct, frozen=True, gc=False):
-    """One key. `expires_at_ms` is Unix time or None."""
+    """One key of a dump. `expires_at_ms` is Unix time, or None if the key does not expire."""
 
     key: bytes
     value: bytes
@@ -65,7 +65,7 @@ class EntryLimits(msgspec.Struct, frozen=True):
     value_bytes_max: int
 
     def fault_of(self, entry: BackupEntry) -> str | None:
-        """Return what is too long in an entry, and which one it is; None if nothing is."""
+        """Return a message if the key or value of `entry` exceeds its limit, otherwise None."""
         if len(entry.key) > self.key_bytes_max:
             return _too_long(entry, "key", len(entry.key), self.key_bytes_max)
         if len(entry.value) > self.value_bytes_max:
@@ -80,11 +80,12 @@ def _too_long(entry: BackupEntry, what: str, size_bytes: int, bytes_max: int) ->
 
 
 class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Everything in a document but its entries; `source_sequence` is an index of the log.
+    """Everything in a document but its entries.
 
-    `warning` is what its writer wants a reader to know, such as that the data may be old.
-    `source_revision` is at or above all revisions of the source. Revisions follow the clock, so the
-    field is left out if `created_at_ms` already implies such a bound.
+    `source_sequence` is the log index of the dumped state. `warning` is what its writer wants a
+    reader to know, such as that the data may be old. `source_revision` is at or above the revisions
+    of all keys in the dumped database. Revisions follow the clock, so the field is left out if
+    `created_at_ms` already implies such a bound.
     """
 
     version: int = VERSION_WRITTEN
@@ -100,8 +101,8 @@ class BackupDocument(msgspec.Struct, frozen=True):
 
     The entries with such a value have an empty one here.
 
-    `bad_values` says which entries those are, and why. `check_document` refuses a document with a
-    live one; in an expired entry it does not matter. `has_checksum` is false for a document of an
+    `bad_values` maps their positions in `entries` to a message. `check_document` refuses the
+    document unless all of these entries have expired. `has_checksum` is false for a document of an
     earlier release or of another program; a checksum that is there has been compared.
     """
 
@@ -187,7 +188,8 @@ class ContentChecksum:
 class DocumentWriter:
     """Writes one document: `begin`, `feed` in key order any number of times, `end`.
 
-    With `source_node_id` the sidecar says whose it is, and it replaces no dump of another node.
+    `source_node_id` is recorded in the *sidecar*, the file `NAME.manifest.json` beside the dump. If
+    it is given, `BackupDirectory.write` refuses to replace a dump of another node.
     """
 
     __slots__ = (
@@ -234,7 +236,7 @@ class DocumentWriter:
         return self._count(f'],"{CHECKSUM_NAME}":"{self._checksum.hex()}"}}'.encode())
 
     def sidecar(self) -> Sidecar:
-        """Describe the document; call it after `end`."""
+        """Return the sidecar, with the document's length and checksum; call this after `end`."""
         return Sidecar(
             backup_version=self.header.version,
             created_at_ms=self.header.created_at_ms,

@@ -67,7 +67,7 @@ _SYNC_BYTES: Final = 1024 * 1024
 
 
 class BackupDirectory:
-    """A directory that backups are read from and written to, and nothing outside of it.
+    """A directory for dumps. Paths that lead outside of it are refused.
 
     It need not exist before the first file is written. Methods may be called by any thread.
     """
@@ -100,7 +100,7 @@ class BackupDirectory:
         return path
 
     def resolve_for_writing(self, text: str) -> Path:
-        """Return where a file would be written. Changes nothing, not even for a good path.
+        """Return where the dump with the path `text` would be written. Creates nothing.
 
         Raises BackupPathError for a path outside, and for a symbolic link in the place of the dump
         or of its sidecar; BackupNameError for the name of a sidecar or of an unfinished dump.
@@ -145,7 +145,7 @@ class BackupDirectory:
     # Reading
 
     def measure(self, text: str) -> tuple[int, int]:
-        """Return the bytes of a dump, and its entries if a sidecar has the count, else 0.
+        """Return a dump's size in bytes, and its number of entries; 0 without a matching sidecar.
 
         Raises what `resolve_for_reading` raises, and BackupFileError.
         """
@@ -158,7 +158,7 @@ class BackupDirectory:
         return size, 0
 
     def read_checked(self, text: str) -> BackupDocument:
-        """Read the dump for RESTORE FROM and CHECK FROM; its sidecar must fit if there is one.
+        """Read a dump for RESTORE FROM or RESTORE CHECK FROM; a sidecar, if any, must match.
 
         Raises what `resolve_for_reading` and `parse_document` raise, BackupFileError, and
         BackupVerificationError.
@@ -177,7 +177,8 @@ class BackupDirectory:
     def read_in_blocks(self, text: str, now_ms: int, limits: EntryLimits) -> CheckedDump | None:
         """Do as `read_checked`, in bounded memory: the result reads the file again for its entries.
 
-        Return None for a dump that is small, or has another layout than is written here.
+        Return None for a dump of up to 1 MiB, or whose JSON is not formatted exactly as
+        `DocumentWriter` does it. Use `read_checked` then.
         """
         checked = self._check_in_blocks(text, now_ms, limits, BackupFormatError)
         return checked and checked[0]
@@ -200,7 +201,8 @@ class BackupDirectory:
     def verify_in_blocks(self, text: str, now_ms: int, limits: EntryLimits) -> VerifyReport | None:
         """Do as `verify`, in bounded memory. Return None for a dump that only `verify` can judge.
 
-        That is one which is small, has no sidecar, or has another layout than is written here.
+        Such a dump has at most 1 MiB, or no sidecar, or JSON that is not formatted exactly as
+        `DocumentWriter` does it.
         """
         path = self.resolve_for_reading(text)
         if self._read_sidecar(path, text) is None:
@@ -280,10 +282,11 @@ class BackupDirectory:
     # Writing
 
     def create(self, text: str, *, owner: str | None = None) -> BackupFile:
-        """Begin to write a dump; nothing has its name before `BackupFile.commit`.
+        """Begin to write a dump, which has a temporary name until `BackupFile.commit`.
 
-        For an `owner`, a node id, it replaces nothing but an earlier dump of the same one. Raises
-        what `resolve_for_writing` raises, ForeignBackupError, and BackupFileError.
+        If `owner`, a node id, is given, an existing file is refused if it is no dump, or if its
+        sidecar does not name that node. Raises what `resolve_for_writing` raises,
+        ForeignBackupError, and BackupFileError.
         """
         path = self.resolve_for_writing(text)
         with _as_backup_error(path):
@@ -300,7 +303,7 @@ class BackupDirectory:
             raise
 
     def write(self, text: str, writer: DocumentWriter, pieces: Iterable[bytes]) -> Path:
-        """Write a whole dump that `writer` makes in `pieces`, and its sidecar; return where."""
+        """Write a dump from the `pieces` that `writer` makes, and its sidecar; return its path."""
         file = self.create(text, owner=writer.source_node_id)
         try:
             for piece in pieces:
@@ -460,7 +463,7 @@ class BackupFile:
             self.abandon()
 
     def abandon(self) -> None:
-        """Remove what has no final name; allowed at any time, any number of times."""
+        """Remove the temporary files; allowed at any time, any number of times."""
         if self._is_ended:
             return
         self._is_ended = True

@@ -23,9 +23,10 @@ _INACCESSIBLE: Final = (FileNotFoundError, PermissionError)
 
 
 class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
-    """A dump on the disk. `sidecar` is None where there is none, or none that can be read.
+    """A dump on the disk.
 
-    Only lengths are compared: BACKUP VERIFY FROM checks the content.
+    `sidecar` is the content of the file `NAME.manifest.json` beside it, or None if that is missing
+    or unreadable. `fits` compares only lengths: BACKUP VERIFY FROM checks the content.
     """
 
     name: str

@@ -8,6 +8,9 @@ mistake) takes the strict reader, which is ten times slower and knows every rule
 The order of checks is fixed, since it decides which error a client sees. RESTORE and
 CHECK: JSON, version given, version known, the rest. VERIFY: JSON and header, version known, the
 sidecar, the entries. The checksum is compared as soon as the entries have been read.
+
+A *document* is a JSON dump of all keys. Its *sidecar* is the file `NAME.manifest.json` beside it,
+with its length and checksum.
 """
 
 from __future__ import annotations
@@ -102,9 +105,11 @@ _ENCODER: Final = msgspec.json.Encoder()
 
 
 class VerifyReport(msgspec.Struct, frozen=True):
-    """The answer to VERIFY: live entries, all entries, digest, and the writer's warning.
+    """The answer to BACKUP VERIFY.
 
-    `has_checksum` is false if neither the dump nor a sidecar had one, so only its form is checked.
+    `entries` counts the unexpired entries, and `entry_count` all of them. `sha256` is the digest of
+    the dump, and `warning` a note that its writer has left in it. `has_checksum` is false if the
+    dump has neither a checksum nor a sidecar, so only its form is checked.
     """
 
     entries: int
@@ -129,8 +134,8 @@ def parse_document(data: bytes) -> BackupDocument:
     """Read a document of version 1 or 2.
 
     Raises BackupFormatError, BackupVersionError, and BackupVerificationError for a wrong checksum.
-    Values that are not base64 are the one thing that `check_document` validates, since it depends
-    on the time.
+    A value that is not base64 is an error only if its entry has not expired. That depends on the
+    time, so `check_document` checks it.
     """
     written = _read_written(data)
     if written is not None:

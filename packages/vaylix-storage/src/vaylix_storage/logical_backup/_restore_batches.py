@@ -42,8 +42,9 @@ def restore_batches(
     The result of the last command is the number of entries that were written. A small document is
     one batch. `now_ms` must not be later than the time of the first batch; `restore_id` is random
     and distinguishes restores that interleave in a log. Raises, before anything is logged,
-    BackupFormatError as `check_document` does and EntryTooLargeError. That passes over all entries,
-    so call it in a thread when a document is large; a batch is then made in a millisecond.
+    BackupFormatError as `check_document` does and EntryTooLargeError. These checks pass over all
+    entries, so call this function in a thread when a document is large. The returned iterator makes
+    each batch in a millisecond.
     """
     check_document(document, now_ms, limits)
     for entry in document.entries:

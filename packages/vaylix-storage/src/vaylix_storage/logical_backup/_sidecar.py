@@ -18,10 +18,11 @@ _MISMATCH: Final = "backup manifest does not match dump"
 
 
 class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
-    """The facts about a dump. `byte_len` and `sha256` are those of its bytes.
+    """The content of the file `NAME.manifest.json` beside a dump.
 
-    Two fields name the owner, and take no part in `verify`. A `Store` sets `source_node_id` to
-    recognize its own dumps. A server sets `retention_id` to recognize the dumps that it may remove.
+    `byte_len` and `sha256` are the length and digest of the dump. Two fields name the owner, and
+    take no part in `verify`. A `Store` sets `source_node_id` to recognize its own dumps. A server
+    sets `retention_id` to recognize the dumps that it may remove.
     """
 
     manifest_version: int = MANIFEST_VERSION

@@ -74,7 +74,7 @@ _T = TypeVar("_T")
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that is not as it should be; `offset` in bytes, None where it means nothing."""
+    """Damage that a verification has found in `path`, at byte `offset` if that is not None."""
 
     path: Path
     offset: int | None

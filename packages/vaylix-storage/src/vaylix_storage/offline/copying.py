@@ -52,7 +52,7 @@ _COPY_BYTES: Final = 1024 * 1024
 
 
 class CopyResult(msgspec.Struct, frozen=True, kw_only=True):
-    """A copy, as it was verified. `left_behind` are names of the source that were not copied."""
+    """The result of `copy_directory`. `left_behind` names the source's files that it skipped."""
 
     source: Path
     target: Path
@@ -62,7 +62,7 @@ class CopyResult(msgspec.Struct, frozen=True, kw_only=True):
     verification: Verification
 
     def as_json(self) -> bytes:
-        """Return the result in a form that can be encoded as JSON."""
+        """Return the result encoded as JSON."""
         return msgspec.json.encode(self, enc_hook=str)
 
 
@@ -76,9 +76,9 @@ def copy_directory(
 ) -> CopyResult:
     """Copy a data directory, in use or not, to `target`, which must not exist or be empty.
 
-    `provider_for` returns what wraps the keys of a directory; the key file inside is copied if
-    there is one, but not what a link leads to. Nothing is changed in the source. What lies there
-    beside the data, such as backups, is left behind.
+    `provider_for` returns the `KeyProvider` for a directory. The source's file `storage.key` is
+    copied, unless it is a symbolic link. Nothing is changed in the source. What lies there beside
+    the data, such as backups, is left behind.
 
     Raises CorruptionError for a source that is damaged, FileSystemError, and what
     `verify_directory` raises; then there is no target. After a crash it can be done again.

@@ -49,7 +49,7 @@ _SHOWN_CHARACTERS: Final = 200
 
 
 class DumpSegment(msgspec.Struct, frozen=True, tag_field="record", tag="segment"):
-    """The beginning of a segment."""
+    """Marks the beginning of a segment, which is one file of the log."""
 
     path: str
     number: int
@@ -61,7 +61,7 @@ class DumpSegment(msgspec.Struct, frozen=True, tag_field="record", tag="segment"
 
 
 class DumpHardState(msgspec.Struct, frozen=True, tag_field="record", tag="hard_state"):
-    """The hard state of the node at this position of the log."""
+    """The Raft term, vote and commit index that the node stored at this position of the log."""
 
     offset: int
     term: int
@@ -73,7 +73,7 @@ class DumpHardState(msgspec.Struct, frozen=True, tag_field="record", tag="hard_s
 
 
 class DumpEntry(msgspec.Struct, frozen=True, tag_field="record", tag="entry"):
-    """One entry. `size_bytes` is that of the payload it shares with the rest of its batch."""
+    """One log entry. `size_bytes` is the payload size of its whole batch."""
 
     index: int
     term: int
@@ -147,10 +147,10 @@ def dump_log(
 ) -> Iterator[DumpRecord]:
     """Yield what is in the log of a directory, in order; nothing is changed.
 
-    `decode` returns one value for each entry of a batch, or one for all of it; when it raises
-    ValueError or StorageError, the text of that is shown. Raises what `verify_directory` raises,
-    but damage of the log is a record. With `live`, another process may use the directory, and what
-    it wrote after this began is missing.
+    `decode` returns one value for each entry of a batch, or a single value for the whole batch. If
+    it raises ValueError or StorageError, the error's text becomes the value. Raises what
+    `verify_directory` raises, but damage of the log is yielded as a `DumpDamage`. With `live`,
+    another process may use the directory, and what it wrote after this began is missing.
     """
     with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
         view = ConsistentViewVfs(path, read_only) if live else read_only

@@ -37,7 +37,7 @@ __all__ = ["KeyStatus", "KeyUse", "key_status", "rewrap_keys", "rotate_keys"]
 
 
 class KeyUse(msgspec.Struct, frozen=True, kw_only=True):
-    """A storage key; `used_by` are the segments, snapshots, manifest and archive that name it."""
+    """A key that encrypts stored data. `used_by` lists the files that need it, archived or not."""
 
     key_id: str
     created_at_ms: int
@@ -48,9 +48,9 @@ class KeyUse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class KeyStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """All storage keys of a directory, oldest first, and those that were dropped just now.
+    """The storage keys of a directory, oldest first, and the ids that `rotate_keys` removed.
 
-    `loose_modes` are files and directories that let other users in.
+    `loose_modes` has a message for each file or directory that other users can access.
     """
 
     keys: tuple[KeyUse, ...]
@@ -66,9 +66,9 @@ def key_status(
     archive: Path | None = None,
     key_file: Path | None = None,
 ) -> KeyStatus:
-    """Report the keys; changes nothing. Raises subclasses of StorageError.
+    """Report the encryption keys; changes nothing. Raises subclasses of StorageError.
 
-    `key_file` is one that lies elsewhere, whose permissions are checked, too.
+    `key_file` is a key file outside the directory, whose permissions are checked, too.
     """
     with reading(path, vfs, "stop or close what uses it, then try again"):
         status = _status(path, vfs, provider, archive)
@@ -118,10 +118,10 @@ def rotate_keys(
 def rewrap_keys(
     path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider, now_ms: int | None = None
 ) -> KeyStatus:
-    """Wrap all keys by another provider, and activate a storage key that the old one never had.
+    """Encrypt all storage keys with `new`, and activate a fresh one that `old` cannot decrypt.
 
-    No key is dropped. When interrupted, the same call does the rest. `now_ms` dates the new key;
-    the default is the system's time.
+    No key is dropped. After an interruption, repeat the call to complete it. `now_ms` dates the new
+    key; the default is the system's time.
     """
     created_at_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
 

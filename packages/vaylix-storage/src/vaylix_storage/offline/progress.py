@@ -30,7 +30,7 @@ def no_progress(what: str, done: int, total: int) -> None:
 
 
 class RateLimited:
-    """Passes progress on at most once in an interval, and at each beginning and end.
+    """Calls `progress` at most once in `interval_s`, and whenever a phase begins or ends.
 
     `clock` returns seconds from an arbitrary point on and never goes back.
     """

@@ -61,10 +61,11 @@ _REPLACE_REMEDY: Final = (
 
 
 class LostTail(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of the newest segment, to be cut.
+    """The damaged end of the newest log file, which the repair cuts off.
 
-    Entries from `first_index` on are lost, up to `last_index` if the name of the segment says it;
-    None otherwise. `commit_index` is the last one that was known to be committed.
+    Entries from `first_index` on are lost. `last_index` is the last of them if the file's name
+    states it, as after a clean stop, and otherwise None. `commit_index` is the last entry that was
+    known to be committed.
     """
 
     path: Path
@@ -90,7 +91,7 @@ class LostTail(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DroppedSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A damaged snapshot, to be forgotten; no data are lost by that."""
+    """A damaged snapshot that the repair removes. The remaining files yield the same data."""
 
     path: Path
     index: int
@@ -125,7 +126,7 @@ class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """The problems, the entries and snapshots that a repair discards, and its result."""
+    """What a repair would discard. `result` verifies the directory as it would be afterwards."""
 
     path: Path
     problems: tuple[Problem, ...]
@@ -136,7 +137,7 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
     history: LostHistory | None = None
 
     def lines(self) -> list[str]:
-        """Return the plan for people."""
+        """Return the plan as lines of text for the operator."""
         steps = [str(loss) for loss in (self.tail, self.history) if loss is not None]
         steps += [str(snapshot) for snapshot in self.snapshots]
         return [*steps, f"{self.copies}: gets a copy of every file as it is now"]
@@ -150,7 +151,7 @@ class RepairResult(msgspec.Struct, frozen=True, kw_only=True):
     verification: Verification
 
     def as_json(self) -> bytes:
-        """Return the result in a form that can be encoded as JSON."""
+        """Return the result encoded as JSON."""
         return msgspec.json.encode(self, enc_hook=str)
 
 
@@ -166,10 +167,10 @@ def repair_directory(
 ) -> RepairResult:
     """Repair a corrupt directory if that is possible, and if `confirm` accepts the loss.
 
-    Damaged history is set aside only with `drops_history`: set that only if `confirm` takes the
-    loss in `plan.history` into account. Raises CorruptionError with a remedy for what cannot be
-    repaired, and what `verify_directory` raises; then nothing was changed. After a crash the same
-    call does the rest.
+    Damaged log files that a snapshot covers are set aside only with `drops_history`: set that only
+    if `confirm` takes the loss in `plan.history` into account. Raises CorruptionError with a remedy
+    for what cannot be repaired, and what `verify_directory` raises; then nothing was changed. After
+    a crash repeat the call to complete the repair.
     """
     with file_errors(
         "cannot be repaired",

@@ -17,7 +17,10 @@ FORMAT_VERSION: Final = 4
 
 
 class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot that the manifest names. `items` are counted by section, empty if not read."""
+    """A committed snapshot.
+
+    `items` has the number of items in each section. It is empty if the snapshot was not read.
+    """
 
     path: str
     index: int
@@ -32,7 +35,7 @@ class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """A live segment, as far as it is good.
+    """One file of the log, described up to its first damage, if any.
 
     Without entries, `last_index` is `first_index` - 1 and the times are 0. `size_bytes` is the
     valid part of the `file_bytes`.
@@ -68,7 +71,7 @@ class StorageReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def active_start(self) -> int:
-        """The index of the first entry of the active segment, or of the next one if it is empty."""
+        """The first index of the segment that accepts appends; without one, the next index."""
         if self.segments and not self.segments[-1].is_sealed:
             return self.segments[-1].first_index
         return (self.newest_sequence or 0) + 1

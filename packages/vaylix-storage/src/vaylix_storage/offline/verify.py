@@ -75,7 +75,8 @@ class State(Enum):
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a verification. `problems` make it corrupt; `notes` are harmless.
 
-    `report` holds what is known in spite of the problems; `ending` is how the log ends.
+    `report` holds what is known in spite of the problems; `ending` is the value of a
+    `RecoveryOutcome`, such as "clean end".
     """
 
     path: Path
@@ -91,7 +92,7 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
     commit_index: int | None
 
     def as_json(self) -> bytes:
-        """Return the result for JSON. Its field `values` holds `StorageReport.values()`."""
+        """Return the result encoded as JSON. Its field `values` holds `StorageReport.values()`."""
         content = msgspec.to_builtins(self, enc_hook=str)
         return msgspec.json.encode({**content, "values": self.report.values()})
 
@@ -106,9 +107,10 @@ def verify_directory(
 ) -> Verification:
     """Read and check everything in a data directory. Changes and creates nothing.
 
-    Damage is not an error here, but what makes a verdict impossible is: FileSystemError for a path
-    that is missing or cannot be read, DirectoryLockedError for a directory in use unless `live`,
-    MigrationRequiredError and ForeignFormatError for other formats, KeyringError for a wrong key.
+    Damage is reported in the result. The call raises only if no verdict is possible:
+    FileSystemError for a path that is missing or cannot be read, DirectoryLockedError for a
+    directory in use unless `live`, MigrationRequiredError and ForeignFormatError for other formats,
+    KeyringError for a wrong key.
     """
     with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
         if not live:

@@ -80,7 +80,7 @@ class ManifestEntry(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """The snapshots of one history, oldest first; their indexes rise."""
+    """The committed snapshots of a data directory, oldest first; their indexes rise."""
 
     timeline: bytes
     snapshots: tuple[ManifestEntry, ...] = ()

@@ -58,7 +58,7 @@ _SYNC_BYTES: Final = 1024 * 1024
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True):
-    """A finished snapshot. `end_tag` identifies it uniquely."""
+    """A finished snapshot. `end_tag`, the authentication tag of its last chunk, identifies it."""
 
     meta: SnapshotMeta
     path: Path
@@ -140,7 +140,10 @@ class SnapshotWriter:
         random_bytes: Callable[[int], bytes] = os.urandom,
         zstd_level: int = 3,
     ) -> Self:
-        """Start to write `path`, which must not exist before `finish`, in a directory that does."""
+        """Begin a snapshot that `finish` will name `path`.
+
+        The directory must exist, and `path` must not.
+        """
         key_id = keyring.active_key_id
         header = SnapshotHeader(meta, timeline, key_id, random_bytes(_SALT_BYTES))
         cipher = SnapshotCipher(keyring.key(key_id), header.salt)
@@ -156,16 +159,16 @@ class SnapshotWriter:
 
     @property
     def is_done(self) -> bool:
-        """Whether it was finished or abandoned."""
+        """Whether the snapshot was finished or abandoned."""
         return self.info is not None or self._is_abandoned
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether it was abandoned; any thread."""
+        """Whether the snapshot was abandoned. Any thread may read this."""
         return self._is_abandoned
 
     def begin_section(self, name: str) -> None:
-        """End the section before, if any, and begin another; names differ."""
+        """End the previous section, if any, and begin one with a name that is not used yet."""
         self._end_section()
         if len(self._sections) >= SECTIONS_MAX or name in {part.name for part in self._sections}:
             raise ValueError(f"there cannot be another section '{name}'")
@@ -183,7 +186,7 @@ class SnapshotWriter:
         self._item_count += item_count
 
     def finish(self) -> SnapshotInfo:
-        """Write the end, put all of it on the disk, and give it its name."""
+        """Write the end chunk, sync the file, and rename it to its final path."""
         self._end_section()
         sections = tuple(self._sections)
         end = SnapshotEnd(sections, self._plain_bytes, self._digest.digest())
@@ -282,7 +285,8 @@ def _write_failed(path: Path, error: OSError) -> FileSystemError:
 class SnapshotReader:
     """Reads one snapshot; `SnapshotReader.open` makes one. One thread at a time.
 
-    After `chunks` has come to its end, `sections` and `end_tag` say what the end chunk says.
+    Once `chunks` is exhausted, `sections` has the counts of each section, and `end_tag` the
+    authentication tag of the last chunk, which identifies the snapshot.
     """
 
     __slots__ = (
@@ -337,10 +341,11 @@ class SnapshotReader:
         timeline: bytes | None,
         end_tag: bytes | None = None,
     ) -> Self:
-        """Open a snapshot and check its header; `timeline` None accepts every history.
+        """Open a snapshot, and check its header.
 
-        With an `end_tag`, `chunks` fails at the end unless the snapshot is the one that has it.
-        Raises CorruptionError, KeyringError, ForeignFormatError, FileSystemError. Changes nothing.
+        The header must name `timeline`, the id of the log's history, unless that is None. With an
+        `end_tag`, `chunks` fails at the end unless the snapshot is the one that has it. Raises
+        CorruptionError, KeyringError, ForeignFormatError, FileSystemError. Changes nothing.
         """
         try:
             file = vfs.open(path)
@@ -384,8 +389,8 @@ class SnapshotReader:
     def chunks(self) -> Iterator[tuple[str, bytes]]:
         """Yield section name and plain data of each chunk, checked, in order; to be used once.
 
-        What was yielded must not be used until the iterator has come to its end: then all of the
-        snapshot was there. Raises CorruptionError with path and offset, FileSystemError.
+        What was yielded must not be relied on until the iterator is exhausted: only then is the
+        snapshot known to be complete. Raises CorruptionError with path and offset, FileSystemError.
         """
         counts = ChunkCounts()
         packer = DataPacker()
@@ -415,7 +420,7 @@ class SnapshotReader:
 
     @property
     def place(self) -> tuple[int, int, bytes]:
-        """Where the next chunk begins, with what is needed to open it; see `go_to`."""
+        """The position of the next chunk, as an opaque value for `go_to`."""
         return self._offset, self._number, self._tag
 
     def go_to(self, place: tuple[int, int, bytes]) -> None:

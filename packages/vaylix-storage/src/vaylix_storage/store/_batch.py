@@ -140,10 +140,11 @@ class StoreBatch:
         return self._commands
 
     def check(self, item: StoreItem) -> None:
-        """Carry out the batch only if the key still has the revision of the item, or is absent.
+        """Carry out the batch only if the key is unchanged since `Store.read` returned `item`.
 
-        Otherwise the end of the block raises ConflictError. All checks come before all writes,
-        and have no entry in `results`. A change of the time to live is no conflict.
+        The key must have the same revision, or still be absent if it was absent. Otherwise the end
+        of the block raises ConflictError. All checks come before all writes, and have no entry in
+        `results`. A change of the time to live is no conflict.
         """
         if type(item) is not StoreItem:
             raise TypeError(f"a check takes what `Store.read` returns, not {type(item).__name__}")

@@ -30,9 +30,9 @@ class StoreDict(MutableMapping[str | bytes, Any]):
     """A dictionary on disk; `StoreDict.open` makes one. Use it as a context manager, or close it.
 
     A key is text or bytes; a text and its UTF-8 are the same key. Keys have no order. A value is a
-    copy: assign it again after a change. Errors and thread rules are those of `store`, the `Store`
-    below. `pop` and `setdefault` are atomic. An iteration leaves out the keys that are added
-    during it.
+    copy: assign it again after a change. Errors and thread rules are those of the underlying
+    `Store`, the attribute `store`. `pop` and `setdefault` are atomic. An iteration leaves out the
+    keys that are added during it.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         return len(self.store)
 
     def set(self, key: str | bytes, value: Any, *, ttl_ms: int | None = None) -> None:
-        """Write a value that expires after `ttl_ms`, or else as `open` has specified."""
+        """Write a value that expires after `ttl_ms`; the default is the `ttl_ms` of `open`."""
         ttl_ms = self._ttl_ms if ttl_ms is None else ttl_ms
         self.store.set(_encode_key(key), self._encode(value), ttl_ms=ttl_ms)
 
@@ -110,7 +110,10 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         return self._decode(key, value)
 
     def pop(self, key: str | bytes, default: Any = _MISSING) -> Any:
-        """Remove a key and return its value, or else `default`; KeyError without both."""
+        """Remove a key and return its value.
+
+        If it is absent, return `default` or raise KeyError.
+        """
         # The read raises for a value that cannot be decoded, before that is lost.
         if self.get(key, _MISSING) is not _MISSING:
             value = self.store.pop(_encode_key(key))
@@ -128,7 +131,10 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         raise KeyError("the dictionary is empty")
 
     def update(self, other: Any = (), /, **named: Any) -> None:
-        """Write many items, in atomic batches of up to 4 MiB; a wrong type writes nothing."""
+        """Write many items, in atomic batches of up to 4 MiB.
+
+        If any key or value has a wrong type, nothing is written.
+        """
         groups: list[dict[bytes, bytes]] = []
         room = 0
         for key, value in dict(other, **named).items():

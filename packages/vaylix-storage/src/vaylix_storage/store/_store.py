@@ -75,10 +75,11 @@ _LOCK_POLL_SECONDS: Final = 0.01
 class Store:
     """An open database; `Store.open` makes one. Use it as a context manager, or close it.
 
-    Keys and values are bytes; together they take at most 16 MiB. Times to live are in ms. After a
-    write has failed with LogPoisonedError nothing more is written: open the store again. Every
-    method raises LogClosedError after `close`, TypeError for what is not exactly bytes, int or bool
-    where it should be, and ValueError for numbers that make no sense; nothing is changed then.
+    Keys and values are bytes; one key and its value together take at most 16 MiB. Times to live are
+    in ms. After a write has failed with LogPoisonedError nothing more is written: open the store
+    again. Every method raises LogClosedError after `close`, TypeError for what is not exactly
+    bytes, int or bool where it should be, and ValueError for numbers that make no sense; nothing is
+    changed then.
     """
 
     _is_released_when_dropped = False
@@ -109,16 +110,16 @@ class Store:
         now_ms: Callable[[], int] = system_clock_ms,
         lock_timeout_ms: int = 0,
     ) -> Store:
-        """Open a directory, or make it, and bring back all that it holds.
+        """Open or create a data directory, and load its data into memory.
 
-        With `auto_compact`, writes and `close` take snapshots and remove the history before them,
-        also that of earlier runs. The directory then stays below three times the live data plus
-        32 MiB. Without it the log grows until `snapshot`, which keeps what `retention` says for
+        With `auto_compact`, writes and `close` take snapshots and remove the log before them, also
+        that of earlier runs. The directory then stays below three times the live data plus 32 MiB.
+        Without it the log grows until `snapshot`, which keeps what `retention` says for
         `restore_to_point`.
 
-        Without a key provider the wrapping key is kept in the file `storage.key` inside; it should
-        be kept elsewhere if the directory is copied to where others can read it. `now_ms` returns
-        Unix time in ms, an int.
+        Without a key provider the key that unlocks the encrypted data is kept in the directory's
+        file `storage.key`; it should be kept elsewhere if the directory is copied to where others
+        can read it. `now_ms` returns Unix time in ms, an int.
 
         Raises subclasses of StorageError: DirectoryLockedError for a directory that is still in use
         after `lock_timeout_ms`, ForeignFormatError for one that belongs to a server,
@@ -182,7 +183,8 @@ class Store:
     def read_prefix(self, prefix: bytes) -> list[StoreItem]:
         """Return the items of all keys that begin with a literal prefix, sorted, at one moment.
 
-        The first call orders all keys; later ones cost their own keys and a search.
+        The first call builds a sorted index of all keys. Later calls only search it, and read the
+        matching keys.
         """
         check_bytes(prefix)
         core = self._core
@@ -194,7 +196,7 @@ class Store:
         return self._lock.run(lambda: self._core.keyspace.exists(key, self._core.read_time()))
 
     def version(self, key: bytes) -> int:
-        """Return how often a key was written since it came to be; 0 if there is none."""
+        """Return how often a key was written since it was created; 0 if it is absent."""
         check_bytes(key)
         return self._lock.run(lambda: self._core.keyspace.version(key, self._core.read_time()))
 
@@ -214,11 +216,11 @@ class Store:
     def scan(
         self, pattern: bytes | None = None, count: int = _SCAN_COUNT_DEFAULT
     ) -> Iterator[bytes]:
-        """Yield all keys, or those that match a pattern (`*` any run, `?` one character).
+        """Yield all keys, or those that match a pattern (`*` any text, `?` one character).
 
-        Not in order. `count` is how many are looked for at a time, and others may write between:
-        a key that exists all the while is yielded exactly once, and a key that is added after the
-        first one was yielded is left out.
+        The keys are not sorted. They are fetched in pages of about `count`, and writes may happen
+        between two pages: a key that exists all the while is yielded exactly once, and a key that
+        is added after the first one was yielded is left out.
         """
         if pattern is not None:
             check_bytes(pattern)
@@ -298,7 +300,7 @@ class Store:
         return StoreSum(result.value, result.ttl_ms)
 
     def expire(self, key: bytes, ttl_ms: int) -> bool:
-        """Set the time to live of a key, 0 removes it; False if there is no such key."""
+        """Set the time to live of a key; 0 deletes the key. False if there is no such key."""
         check_bytes(key)
         check_number("ttl_ms", ttl_ms)
         return self._write(Expire(key, ttl_ms)) is True
@@ -331,7 +333,7 @@ class Store:
     # As a whole
 
     def snapshot(self) -> SnapshotMeta:
-        """Write down the state, so that the next start is quick and the log can be shortened.
+        """Write a snapshot, so that the next `open` is quick and the log can be shortened.
 
         Others may read and write meanwhile. Then the retention policy is applied. Without anything
         new since the last snapshot, that one is returned.
@@ -339,9 +341,10 @@ class Store:
         return self._copies.snapshot()
 
     def backup(self, path: Path | str) -> None:
-        """Write all live keys to a JSON document, and a sidecar with its digest beside it.
+        """Write all unexpired keys to a JSON file.
 
-        It is not encrypted, and any Vaylix can read it. Keys must be UTF-8, or BackupEncodingError.
+        Its checksum goes into a *sidecar*, the file `NAME.manifest.json` beside it. The backup is
+        not encrypted, and any Vaylix can read it. Keys must be UTF-8, or BackupEncodingError.
         Others may read and write meanwhile.
 
         Raises subclasses of BackupError, among them:
@@ -353,10 +356,10 @@ class Store:
         self._copies.backup(Path(path))
 
     def restore_backup(self, path: Path | str) -> int:
-        """Replace all keys by those of a document that are still alive; return how many.
+        """Replace all keys by the unexpired ones of a file from `backup`; return how many.
 
-        All of it or nothing, also in a crash. A sidecar must fit if there is one. Raises
-        subclasses of BackupError, and EntryTooLargeError.
+        The restore is atomic, also in a crash. If `NAME.manifest.json` lies beside the file, it
+        must match. Raises subclasses of BackupError, and EntryTooLargeError.
         """
         self._check_open()
         count = self._copies.restore(Path(path))
@@ -375,11 +378,13 @@ class Store:
         target_key_provider: KeyProvider | None = None,
         archive_directory: Path | str | None = None,
     ) -> int:
-        """Make `target` a store that holds what a closed one held at a point; return its sequence.
+        """Create the store `target` with the data that the closed store `source` once held.
 
-        The point is an entry (see `sequence`) or a Unix time in ms. The source is not changed; the
-        target begins a new history. Without key providers the key files inside are used. Raises
-        RestorePointError for a point out of reach, and other subclasses of StorageError.
+        Give either `sequence`, an earlier value of `Store.sequence`, or a Unix time in ms. The
+        result is the sequence that was restored. The source is not changed; the target begins a new
+        history. Without key providers each directory's own `storage.key` is used. Raises
+        RestorePointError for a point that the kept snapshots and log do not cover, and other
+        subclasses of StorageError.
         """
         from vaylix_storage.offline import pitr  # noqa: PLC0415 - slow to import
 
@@ -411,7 +416,7 @@ class Store:
 
     @property
     def recovery(self) -> RecoveryReport:
-        """The result of the recovery when the store was opened."""
+        """What `open` has found in the log, such as an incomplete write after a crash."""
         return self._recovery
 
     def close(self) -> None:

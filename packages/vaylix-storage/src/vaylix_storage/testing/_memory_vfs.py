@@ -17,17 +17,24 @@ if TYPE_CHECKING:
 
 
 class SimulatedCrash(Exception):  # noqa: N818 - it is an event, not an error
-    """The process or the machine has stopped; only `power_cut` or `kill` brings it back."""
+    """The simulated process has crashed.
+
+    File system calls raise this until the test calls `power_cut` or `kill`, which start a new
+    process.
+    """
 
 
 class MemoryVfs:
-    """A simulated disk; see the package.
+    """A simulated disk, on which a test can fail a call, crash the process or cut the power.
+
+    A *changing call* is one that changes or syncs a file or directory. `call_count` counts these
+    calls from the creation of this object.
 
     `reserves_space` says whether `File.allocate` works. `capacity_bytes` is how much the content of
     all files may take; a call that needs more fails with ENOSPC.
 
-    Directories are durable as soon as they are made; a rename or removal of one is like that of a
-    file. Not thread-safe.
+    Directories are durable as soon as they are made; a rename or removal of one needs
+    `sync_directory`, like that of a file. Not thread-safe.
     """
 
     def __init__(self, *, reserves_space: bool = False) -> None:
@@ -63,7 +70,10 @@ class MemoryVfs:
     def power_cut(
         self, data: Survival = Survival.NOTHING, names: Survival = Survival.NOTHING
     ) -> None:
-        """Cut the power and boot again; what was not synced survives as specified."""
+        """Cut the power and boot again.
+
+        `data` chooses which unsynced writes survive, and `names` which unsynced directory entries.
+        """
         self._disk.power_cut(data, names)
         self._restart()
 
@@ -143,7 +153,7 @@ class MemoryVfs:
         self._disk.rename(source, target)
 
     def unlink(self, path: Path) -> None:
-        """Remove a name."""
+        """Remove a file."""
         self._count_call()
         self._disk.unlink(path)
 
@@ -211,7 +221,7 @@ class MemoryVfs:
         self._count_call()
 
     def check_room(self, inode: Inode, size: int) -> None:
-        """Refuse to let a file become larger than the disk allows; ENOSPC."""
+        """Raise OSError (ENOSPC) if growing a file to `size` would exceed `capacity_bytes`."""
         grown = size - len(inode.cached)
         if self.capacity_bytes is not None and grown > self.capacity_bytes - self._disk.size():
             raise OSError(errno.ENOSPC, "no space left")
@@ -222,7 +232,7 @@ class MemoryVfs:
         return self._disk.find(path) is inode
 
     def check_generation(self, generation: int) -> None:
-        """Refuse files that were opened before the last restart."""
+        """Raise SimulatedCrash if a file's `generation` is from before the last restart."""
         if generation != self._generation:
             raise SimulatedCrash("this file belongs to a process that has ended")
         self._check_up()

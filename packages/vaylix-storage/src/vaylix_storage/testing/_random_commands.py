@@ -22,11 +22,13 @@ def random_command(
     with_exec_each: bool = False,
     with_kinds: bool = False,
 ) -> c.Command:
-    """Return any command that names its keys, or a transaction of several.
+    """Return a random command on some of `keys`, or a transaction of several.
 
-    `with_revisions` includes those that came with revisions: READ, ATOMIC, ADD and `ExpireAt`.
-    `with_exec_each` includes `ExecEach`, and the commands that came with it.
-    `with_kinds` includes `SetTyped`.
+    Each option adds commands to choose from:
+
+    - `with_revisions`: `Read`, `Atomic`, `Add` and `ExpireAt`.
+    - `with_exec_each`: `ExecEach`, and commands that it can hold but `Exec` cannot.
+    - `with_kinds`: `SetTyped`.
     """
     if with_kinds and chance.random() < 0.2:
         expires_at_ms = chance.choice((None, 0, 1, c.U64_MAX))

@@ -34,8 +34,8 @@ class Survival(Enum):
     ODD_SECTORS = "odd sectors"
 
 
-# For `power_cut`: what survives of data and of names. Those that differ most, for tests that cannot
-# try all pairs.
+# Pairs of the arguments `data` and `names` of `MemoryVfs.power_cut`. These pairs differ most, for
+# tests that cannot try all.
 SURVIVALS: Final = (
     (Survival.NOTHING, Survival.NOTHING),
     (Survival.EVERYTHING, Survival.EVERYTHING),

@@ -41,7 +41,11 @@ _RANDOM_STEPS: Final = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackendUnderTest:
-    """A backend and its promise. `open` opens the same storage at every call, once at a time."""
+    """The backend that a check runs on.
+
+    `open` must open the same storage at every call. A check closes or abandons the storage before
+    it opens it again.
+    """
 
     open: Callable[[], Storage]
     # Whether what was synced is there after `close` and after `abandon`.

@@ -80,7 +80,7 @@ def inspect(
     """Read what can be restored of a directory; changes nothing. Raises subclasses of StorageError.
 
     With `live` another process may use it, and the newest entries may be missing. Snapshots that
-    are damaged are among the problems, and are not used.
+    are damaged are listed in `History.problems`, and are not used.
     """
     attempts = _ATTEMPTS_MAX if live else 1
     while True:

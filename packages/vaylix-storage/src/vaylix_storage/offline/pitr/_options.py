@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Point(msgspec.Struct, frozen=True):
-    """A point in time: an entry, or a Unix time in ms; exactly one of them."""
+    """The point to restore: either the index of a log entry, or a Unix time in ms."""
 
     sequence: int | None = None
     timestamp_ms: int | None = None
@@ -31,9 +31,10 @@ class Point(msgspec.Struct, frozen=True):
 
 
 class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a restore, or of a dry run. `replaced` is the new path of an old target.
+    """The result of a restore, or of a dry run.
 
-    `problems` describe the damage that was met, and what was skipped. `notes` are harmless.
+    If `force` has moved an existing target aside, `replaced` is its new path. `problems` describe
+    the damage that was met, and what was skipped. `notes` are remarks that mean no damage.
     """
 
     source: Path
@@ -57,14 +58,18 @@ def cut_store_batch(batch: Batch, count: int) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreOptions:
-    """Options of a restore. `now_ms` is the time of the new directory.
+    """Options of a point-in-time restore.
 
-    `cut` returns the payload of the first commands of a batch, for a point inside of one. Entries
-    that are durable but not known to be committed are restored only with `include_unconfirmed`.
-    With `force`, an old target is kept beside under another name. `free_bytes` returns how much
-    space there is where a path is. `epilogue` gets the batches that the restore discards, and
-    returns kind and payload of entries to append to the target. Before that, `on_chunk` gets the
-    chunks of the target's snapshot with their sections, and `on_batch` each batch that is kept.
+    - `now_ms`: the creation time of the new directory.
+    - `cut`: gets a batch and a count, and returns the payload of that many leading commands. It is
+      used if the point lies inside a batch.
+    - `include_unconfirmed`: also restore entries that are durable but not known to be committed.
+    - `force`: accept an existing target, and keep it beside the new one under another name.
+    - `free_bytes`: returns the free space of the file system that holds a path.
+    - `epilogue`: gets the batches that the restore discards, and returns kind and payload of
+      entries to append to the target.
+    - `on_chunk`, `on_batch`: called before `epilogue`, with each chunk of the target's snapshot and
+      its section name, and with each batch that is kept.
     """
 
     now_ms: int

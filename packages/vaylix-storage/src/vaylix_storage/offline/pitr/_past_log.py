@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
-    """A segment, as far as it can be read; without entries, `last_index` is `first_index` - 1.
+    """The readable part of one log file; without entries, `last_index` is `first_index` - 1.
 
     `continues` says that its first entry follows the last one of the segment before it.
     """

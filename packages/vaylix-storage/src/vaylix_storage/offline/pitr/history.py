@@ -45,7 +45,11 @@ __all__ = ["History", "Interval", "PastSegment", "PastSnapshot", "read_history"]
 
 
 class PastSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot that can be restored. `end_tag` is what the manifest says, if it names it."""
+    """A snapshot that can be restored.
+
+    `end_tag` is the authentication tag of its last chunk, as the directory's manifest records it.
+    It is None for an archived snapshot.
+    """
 
     path: Path
     meta: SnapshotMeta
@@ -67,7 +71,10 @@ class Interval(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class History:
-    """All that can be restored of one timeline; `read_history` makes one. Reads only.
+    """The snapshots and log entries from which a directory can be restored.
+
+    `read_history` makes one, for the directory's *timeline*: the id of its log's history. No method
+    changes a file.
 
     `problems` are snapshots and archived segments that are damaged or lost, and so of no use;
     `lost_snapshots` describes the unusable snapshots whose position in the log is still known.
@@ -114,7 +121,7 @@ class History:
         return max((part.meta.index for part in known), default=0)
 
     def intervals(self, limit: int) -> tuple[Interval, ...]:
-        """Return what can be restored up to an entry, the oldest first; there are gaps between."""
+        """Return the restorable ranges up to entry `limit`, oldest first; gaps separate them."""
         found = [
             Interval(
                 earliest=meta.index,
@@ -190,7 +197,7 @@ class History:
                         yield from log.batches(run, last_index + 1, run[1])
 
     def bytes_for(self, base_index: int, last_index: int) -> int:
-        """Return how many bytes of segments lie between a base and an entry, at most."""
+        """Return the size of the log files with entries after `base_index`, up to `last_index`."""
         run = self._run_for(base_index, last_index)
         return sum(
             part.size_bytes
@@ -199,10 +206,10 @@ class History:
         )
 
     def index_at(self, timestamp_ms: int, limit: int) -> int | None:
-        """Return the last entry at or before a time; None where that is not known.
+        """Return the index of the last entry at or before a time, but at most `limit`.
 
-        It is not known before the first interval, nor where entries that are not there may have
-        come before that time.
+        Return None if the time lies before the first of `intervals(limit)`, or in a gap of the log,
+        where a missing entry could be the right one.
         """
         found = None
         intervals = self.intervals(limit)
@@ -252,7 +259,7 @@ class History:
         )
 
     def drop(self, snapshot: PastSnapshot, error: StorageError) -> None:
-        """Leave out a snapshot, because it cannot be read."""
+        """Move an unreadable snapshot to `lost_snapshots`, and add `error` to `problems`."""
         self.snapshots.remove(snapshot)
         self.lost_snapshots.append(snapshot)
         text = str(error)
