@@ -35,8 +35,11 @@ __all__ = [
 class Aftermath(enum.Enum):
     """What is known about a failed request, and so whether a client may retry it."""
 
+    # Nothing has changed, and the same request will be refused again.
     FINAL = "final"
+    # Nothing has changed, and the same request may succeed later or at another node.
     RETRY = "retry"
+    # The request may have been executed, so repeating a write could apply it twice.
     UNKNOWN = "unknown"
 
 

@@ -64,7 +64,8 @@ class Network:
         default=None,
         metadata=setting(
             Number(1, U32),
-            "Close a connection that sends no complete request for this long; unset means never.",
+            "Close a connection that has neither sent a complete request nor awaited a reply "
+            "for this long; unset means never.",
         ),
     )
     stop_timeout_seconds: int = field(

@@ -83,7 +83,7 @@ _DECODE_DOCUMENT: Final = msgspec.json.Decoder(_Document).decode
 def load_auth(directory: Path, vfs: Vfs, envelopes: Envelopes | None) -> Format3Auth | None:
     """Return users and roles, or None where there are none.
 
-    Raises AccessDamageError (SRV-004), ForeignFormatError (ENG-009), LostKeyringError (ENG-014)
+    Raises AccessDamageError (SRV-026), ForeignFormatError (ENG-009), LostKeyringError (ENG-014)
     and what `Envelopes.open` raises.
     """
     path = directory / "auth.bin"

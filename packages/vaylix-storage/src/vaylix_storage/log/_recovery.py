@@ -81,10 +81,13 @@ _NAME_ORDER: Final = (NameKind.ACTIVE, NameKind.CLOSED, NameKind.SEALED)
 
 
 class RecoveryOutcome(Enum):
-    """How the log ended."""
+    """The state in which `Log.open` has found the end of the log."""
 
+    # The log was closed cleanly, or is new.
     CLEAN_END = "clean end"
+    # The log was not closed, as after a kill, but it ends with a complete write.
     UNCLEAN_END = "unclean end"
+    # The log ended with an incomplete write, which was left out.
     TORN_TAIL = "torn tail"
 
 
