@@ -83,7 +83,10 @@ _NULLABLE: Final = frozenset({"peer", "username", "error_code"})
 
 
 class AuditStatus(Enum):
-    """The outcome of the request that an event reports."""
+    """The outcome of the request that an event reports.
+
+    OK is a success, ERROR a failure or refusal, and NOT_FOUND the reply for an absent key.
+    """
 
     OK = "ok"
     ERROR = "error"
@@ -170,7 +173,7 @@ def encode_record(record: AuditRecord) -> bytes:
 
 
 def hash_record(record: AuditRecord) -> str:
-    """Compute the hash that the record should have."""
+    """Compute the hash of a record's content. In an intact record it equals `event_hash`."""
     hashed = _hashed_text(record.event, record.sequence, record.previous_hash)
     return hashlib.sha256(hashed.encode()).hexdigest()
 

@@ -120,7 +120,13 @@ class BrokenChainError(AuditError):
 
 
 class Loss(Enum):
-    """How records of a log were lost."""
+    """How records of a log were lost.
+
+    A record is *expected* if a checkpoint or the argument `expected` of `AuditLog.open` names it.
+    MISSING: the file does not exist. EMPTIED: the file has no bytes. SHORTENED: the log ends before
+    an expected record. REPLACED: the log has a record of that number, but with another hash or at
+    another offset.
+    """
 
     MISSING = "missing"
     EMPTIED = "emptied"

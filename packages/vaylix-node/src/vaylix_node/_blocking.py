@@ -42,7 +42,7 @@ class BlockingNode(Generic[_Result]):
 
     It cannot be started a second time. It runs inside `with`, or from `start` until `close` or the
     exit of the program. Any thread may call it. The state machine runs in the node's thread, so
-    look at it only by `read`.
+    other threads must access it only through `read`.
     """
 
     def __init__(  # noqa: PLR0913 - the settings of a node

@@ -50,8 +50,8 @@ class Node(Generic[_Result]):
     """One member of a cluster that replicates `machine`. It runs inside `async with`, once.
 
     - `directory` holds its log and snapshots, and is made if it is missing.
-    - `peers` has the `host:port` of all nodes that form the cluster, this one included. Without
-      peers, a node with an empty directory waits for `add_member`.
+    - `peers` maps the id of each node that forms the cluster, this one included, to its
+      `host:port`. Without peers, a node with an empty directory waits for `add_member`.
     - `secret` is the same on all nodes. It authenticates them, and encrypts the directory.
     - `listen` is the address to bind, if that is not the one in `peers`.
     - Followers elect another leader after one to two times `election_timeout_seconds` of silence.
@@ -138,7 +138,7 @@ class Node(Generic[_Result]):
 
     @property
     def members(self) -> dict[str, str]:
-        """The address of each member as far as this node knows; empty until it has joined."""
+        """Each member's address by its id, as far as this node knows; empty until it has joined."""
         status = None if self._runtime is None else self._runtime.driver.status.raft
         members = () if status is None else status.configuration.members
         return {member.node_id: member.address for member in members}
@@ -234,8 +234,8 @@ class Node(Generic[_Result]):
         """Add the node that waits at `address` with an empty directory.
 
         If `node_id` is a member already, only its address changes. A new node gets the state, and
-        votes once it has caught up; `wait_for_vote` waits for that. Raises `NotAppliedError` or
-        `OutcomeUnknownError`; the call may be repeated after both.
+        votes once it has caught up; with `wait_for_vote`, the call returns only then. Raises
+        `NotAppliedError` or `OutcomeUnknownError`; the call may be repeated after both.
         """
         check_member(node_id, str(address))
         runtime, now = await self._running(timeout_seconds), asyncio.get_running_loop().time
@@ -278,8 +278,9 @@ class Node(Generic[_Result]):
     async def take_snapshot(self, *, timeout_seconds: float = 30.0) -> None:
         """Return once a snapshot on this node's disk has all that this node has applied.
 
-        Raises `NodeError` with the exception of `snapshot` or the disk as its `__cause__`,
-        `NodeStoppedError`, or `OutcomeUnknownError` after the timeout.
+        If the state machine's `snapshot` or the disk fails, raises `NodeError` with that exception
+        as its `__cause__`. Raises `NodeStoppedError` if the node stops, and `OutcomeUnknownError`
+        if the snapshot is not finished within the timeout.
         """
         runtime = await self._running(timeout_seconds)
         try:
@@ -293,7 +294,10 @@ class Node(Generic[_Result]):
             raise runtime.make_error()
 
     async def wait_stopped(self) -> None:
-        """Wait until the node is closed; raises `NodeStoppedError` if it fails or is removed."""
+        """Wait until the node stops; return normally if its `async with` block was left.
+
+        Raises `NodeStoppedError` if the node has failed, or was removed from its cluster.
+        """
         runtime = await self._started()
         await runtime.has_stopped.wait()
         if not self._is_leaving.is_set():

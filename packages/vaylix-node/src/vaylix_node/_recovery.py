@@ -27,7 +27,8 @@ class Recovery:
 
     `log_end` is the term and index of its last entry. If several nodes have survived, compare it in
     dry runs, and recover the node with the greatest. `unconfirmed_entries` counts the entries that
-    were not known to be committed; the recovery commits them.
+    were not known to be committed; the recovery commits them. `removed_members` has the ids of all
+    other members, which the recovery removes.
     """
 
     node_id: str

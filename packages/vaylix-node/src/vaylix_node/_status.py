@@ -15,7 +15,12 @@ if TYPE_CHECKING:
 
 
 class Role(StrEnum):
-    """The role of a node. A `JOINING` node waits for its cluster, or does not vote yet."""
+    """The role of a node.
+
+    The `LEADER` orders all commands. A `CANDIDATE` is a voter that is trying to be elected, and any
+    other voter is a `FOLLOWER`. A `JOINING` node waits for its cluster, or does not vote yet. A
+    `STOPPED` node has not started, or no longer runs.
+    """
 
     LEADER = "leader"
     FOLLOWER = "follower"

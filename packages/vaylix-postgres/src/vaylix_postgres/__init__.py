@@ -29,7 +29,7 @@ def __getattr__(name: str) -> object:
 
 @hookimpl
 def vaylix_data_engines() -> list[DataEngine]:
-    """Register the engine."""
+    """Register the data engine `postgres`."""
     return [
         DataEngine(
             name="postgres",

@@ -62,7 +62,7 @@ class RaftNode:
     # -- Input --------------------------------------------------------------------------------
 
     def tick(self, *, lease_deadline: int | None = None, time_ms: int = 0) -> None:
-        """Let one tick pass. After a pause call it once, not once for every tick missed.
+        """Let one tick pass. If the driver has missed several ticks, it still calls this once.
 
         To use leases, pass `lease_deadline`: the time, on a clock that also runs while the machine
         is suspended, at which 0.8 of the minimum election timeout will have passed from now.
@@ -88,13 +88,14 @@ class RaftNode:
     def step(self, message: Message) -> None:
         """Handle a message from a peer.
 
-        Raises `ForeignMessageError` if it is not for this group, and `CorruptionError` if it proves
-        that two logs differ where they must be equal; then the node must stop.
+        Raises `ForeignMessageError` if the message is not for this group; the node can go on.
+        Raises `CorruptionError` if the message proves that two logs differ where they must be
+        equal. The node must then stop, unless the error is a `DivergedPeerError`.
         """
         _dispatch.step(self._state, message)
 
     def propose(self, batch: Batch) -> None:
-        """Append a batch, made for `next_index` in `term`. Leader only.
+        """On the leader, append a batch that begins at `next_index` and has the node's `term`.
 
         Its `timestamp_ms` must not be before the node's `time_ms`, and its payload has at most 16
         MiB. Raises a `RefusedError` if nothing was appended. `Ready.committed` returns the batch
@@ -109,6 +110,9 @@ class RaftNode:
         The answer may get lost, so the caller needs a deadline. A leader may pass `time_ms` as with
         `tick`, so that the read is answered as of the current time rather than that of the last
         tick.
+
+        Raises `NotLeaderError` if no leader is known, and `ReadBacklogFullError` if too many reads
+        are pending.
         """
         self._state.time_ms = max(self._state.time_ms, int(time_ms))
         _read_index.read_index(self._state, context)
@@ -123,7 +127,11 @@ class RaftNode:
         return _read_index.lease_index(self._state, now)
 
     def transfer_leadership(self, to: str) -> None:
-        """Transfer leadership to a voter. It is aborted after one maximum election timeout."""
+        """On the leader, begin to transfer leadership to the voter `to`.
+
+        A transfer that is not complete after one maximum election timeout is aborted. Raises a
+        `RefusedError` if this node does not lead, or `to` is not a voter.
+        """
         _leader.transfer_leadership(self._state, to)
 
     def propose_membership(self, change: MembershipChange) -> int:
@@ -136,12 +144,18 @@ class RaftNode:
     def propose_semantics(self, version: int) -> int:
         """Append the switch to a state machine version that every member supports.
 
-        Return the index that must be committed for the switch to be complete.
+        Return the index that must be committed for the switch to be complete. If the log already
+        has this version or a newer one, append nothing, and return the index of its last switch.
         """
         return _conf_change.propose_semantics(self._state, version)
 
     def campaign(self) -> None:
-        """Start an election now. Raises `LeaderHeardError` while there is a leader."""
+        """Start an election now, with a pre-vote. On a leader, do nothing.
+
+        Raises `LeaderHeardError` if this node has heard from a leader, or has restarted, within the
+        minimum election timeout. Raises `MembershipRefusedError` if this node may not lead, for
+        example because it is no voter or abstains.
+        """
         _elections.campaign(self._state)
 
     def campaign_alone(self) -> None:
@@ -161,10 +175,10 @@ class RaftNode:
             _sending.announce_commit(self._state, self._state.leading)
 
     def report_committed(self, index: int, term: int) -> None:
-        """Report that a leader has called the batch committed that ends at `index` in `term`.
+        """Tell a follower that the batch of `term` that ends at `index` is committed.
 
-        Use it if the driver learns that outside the Raft messages. Otherwise a follower learns that
-        only with the next append or heartbeat.
+        Use it if the driver learns that from a leader outside the Raft messages. Otherwise a
+        follower learns that only with the next append or heartbeat.
         """
         _follower.report_committed(self._state, index, term)
 
@@ -347,7 +361,10 @@ class RaftNode:
         return needed + 1
 
     def ack_progress(self) -> AckProgress:
-        """Return how far each member has stored the log, for `AckMode.acknowledged`."""
+        """Return how far each member has stored the log, for `AckMode.acknowledged`.
+
+        Only a leader knows that of other members. On any other node, `match` has only that node.
+        """
         state = self._state
         match = {state.node_id: state.log.durable_index}
         if state.leading is not None:

@@ -70,11 +70,13 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     time_ms: int
     configuration: Configuration
     configuration_index: int
+    # The state machine version as of the last applied entry.
     semantics_version: int
     # The index at which the log switches to a state machine version that this node does not
     # support. The node applies nothing from there on. None if there is no such switch.
     semantics_barrier: int | None
     receives_snapshot: bool
+    # On a leader: the voter to which it is transferring leadership, if any.
     transferee: str | None
     peers: tuple[PeerStatus, ...]
     # On a follower: ticks since the last message from its leader.

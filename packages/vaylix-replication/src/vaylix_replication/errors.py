@@ -96,7 +96,10 @@ class NotReadyError(RefusedError):
 
 
 class LeaderHeardError(RefusedError):
-    """`campaign` is refused, since a leader was active just before. Ask it for a transfer."""
+    """`campaign` is refused, since a leader may still be active.
+
+    To replace an active leader, call `RaftNode.transfer_leadership` on that leader.
+    """
 
 
 class TransferInProgressError(RefusedError):

@@ -131,8 +131,8 @@ class AppendReply(_Message, frozen=True, tag=6, kw_only=True):
 class Heartbeat(_Message, frozen=True, tag=7, kw_only=True):
     """Tells a follower that the sender still leads, and how far the log is committed.
 
-    `commit` is an index that the recipient has acknowledged. `commit_term` is the term of that
-    entry, so that the recipient can check that it holds the same one.
+    `commit` is a committed index that the recipient has acknowledged. `commit_term` is the term of
+    that entry, so that the recipient can check that it holds the same one.
     """
 
     commit: Number
@@ -164,7 +164,7 @@ class InstallSnapshot(_Message, frozen=True, tag=9, kw_only=True):
 class InstallSnapshotReply(_Message, frozen=True, tag=10, kw_only=True):
     """The sender has `received_bytes` of the snapshot and wants what follows.
 
-    A complete one is acknowledged by an `AppendReply` once it is installed and durable.
+    A complete snapshot is acknowledged by an `AppendReply` once it is installed and durable.
     """
 
     index: Number

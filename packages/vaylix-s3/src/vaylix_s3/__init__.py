@@ -11,5 +11,5 @@ __all__ = ["vaylix_backup_stores"]
 
 @hookimpl
 def vaylix_backup_stores() -> list[BackupScheme]:
-    """Register the store."""
+    """Register the backup store for `s3://` URLs."""
     return [BackupScheme(name="s3", open=open_url)]

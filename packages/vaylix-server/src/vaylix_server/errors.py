@@ -29,7 +29,8 @@ class SettingsError(ServerError):
 class StartupError(ServerError):
     """The server cannot start; nothing that it should not have touched was changed.
 
-    `code` and `name` are entries of the error catalogue, `remedy` says what an operator can do.
+    `code` and `name` identify the error in docs/reference/errors.md. `what` says what is wrong, and
+    `remedy` what an operator can do.
     """
 
     def __init__(self, code: str, name: str, what: str, remedy: str) -> None:

@@ -26,7 +26,12 @@ class SimulatedCrash(Exception):  # noqa: N818 - it is an event, not an error
 
 
 class Survival(Enum):
-    """Which part of what was not synced is on the disk after a power cut."""
+    """Which part of what was not synced is on the disk after a power cut.
+
+    The unsynced writes of a file are split at sector boundaries, and the parts are numbered from 0
+    in the order of writing. FIRST_HALF keeps the earlier half of the parts. EVEN_SECTORS and
+    ODD_SECTORS keep those with an even or odd number.
+    """
 
     NOTHING = "nothing"
     EVERYTHING = "everything"

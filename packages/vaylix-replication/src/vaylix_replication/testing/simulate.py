@@ -39,7 +39,7 @@ _SEEDS_FOR_SHARE = 200
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run, print a summary, return the exit code."""
+    """Run the simulations that the command line asks for; print a summary, return the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m vaylix_replication.testing.simulate",
         description="Simulate Raft groups under faults and check their guarantees.",

@@ -40,7 +40,10 @@ if TYPE_CHECKING:
 
 
 class WireClient(asyncio.Protocol):
-    """One connection. Requests are numbered from 1; every event of the server is kept."""
+    """A VTP2 test client on one connection. It numbers its requests from 1.
+
+    It keeps the server's hello in `hello`, and queues the replies for `receive`.
+    """
 
     def __init__(self, settings: ConnectionSettings | None = None) -> None:
         self.connection = Connection(Role.CLIENT, settings or ConnectionSettings())
@@ -58,7 +61,7 @@ class WireClient(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
-        """Collect what the server says."""
+        """Decode the server's bytes, and queue the replies for `receive`."""
         self.received_bytes += len(data)
         events = self.connection.receive_data(data)
         while self.connection.has_more:
@@ -175,7 +178,11 @@ async def serve_in_memory(
     *,
     extra_plugins: Sequence[object] = (),
 ) -> AsyncIterator[MemoryServer]:
-    """Run a server with its data in `directory / "data"`; its log lines go to `output`."""
+    """Run a server that clients reach within this process, and yield it as a `MemoryServer`.
+
+    Only the connections are in memory: the data directory is `directory / "data"`. The server's log
+    lines go to `MemoryServer.output`.
+    """
     settings = replace(settings or Settings(), transport="memory", data_dir=directory / "data")
     output = io.StringIO()
     server = compose(settings, extra_plugins=extra_plugins, log=EventLog(output))

@@ -84,7 +84,7 @@ class SocketClient:
         self.close()
 
     def login(self, user: str = "vaylix", password: str = "vaylix") -> None:  # noqa: S107
-        """Authenticate, by default with the default credentials."""
+        """Log in, by default as the server's default administrator; assert that it succeeds."""
         reply = self.ask(Auth(user, password))
         assert reply == Ok(), reply
 
@@ -211,7 +211,7 @@ class ServerProcess:
 
     @property
     def address(self) -> tuple[str, int]:
-        """Host and port."""
+        """Host and port at which the server speaks VTP2; known after `wait_until_listening`."""
         assert self._address is not None
         return self._address
 
@@ -230,7 +230,7 @@ class ServerProcess:
         return client
 
     def kill(self) -> None:
-        """Send SIGKILL and wait."""
+        """Send SIGKILL, and wait until the process has ended."""
         self._process.kill()
         self.wait()
 

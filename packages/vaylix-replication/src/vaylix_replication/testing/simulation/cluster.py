@@ -45,7 +45,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_quick(self) -> bool:
-        """Whether a leader was elected within `QUICK_TIMEOUTS` after the faults were healed."""
+        """Whether a leader committed an entry within `QUICK_TIMEOUTS` after the faults ended."""
         return self.leader_after_timeouts <= QUICK_TIMEOUTS
 
 
