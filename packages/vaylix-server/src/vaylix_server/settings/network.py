@@ -36,7 +36,8 @@ class Network:
         metadata=setting(
             Text(1),
             "Path of the Unix socket, or `off`; `server.sock` in the data directory when unset. "
-            "Root and the server's own user need no password on it.",
+            "Root and the server's own user need no password on it. When unset, the socket only "
+            "reports health if the key that protects the data is not in the data directory.",
         ),
     )
     transport: str = field(
@@ -49,8 +50,9 @@ class Network:
         default=4096,
         metadata=setting(
             Number(1, 65_536),
-            "Maximum number of client connections; further ones are refused. The default is "
-            "lowered to what the limit of file descriptors allows, but not below 256.",
+            "Maximum number of client connections. A further one replaces one that has not logged "
+            "in, or else is refused. The default is lowered to what the limit of file descriptors "
+            "allows, but not below 256.",
         ),
     )
     handshake_timeout_seconds: int = field(

@@ -23,7 +23,9 @@ class Operations:
     slow_command_threshold_ms: int = field(
         default=100,
         metadata=setting(
-            Number(0, U64), "Latency at which a command counts as slow; 0 disables this."
+            Number(0, U64),
+            "Latency at which a command counts as slow in the metrics and the audit log; 0 "
+            "disables this.",
         ),
     )
     http_bind: str | None = field(
@@ -52,8 +54,8 @@ class Operations:
         metadata=setting(
             Number(2, 2**32 - 1),
             "Highest state machine version (the rules for applying the log) to activate. Set it "
-            "before an upgrade, so that the earlier release can still use the data. An active "
-            "version is never lowered.",
+            "to the active version before an upgrade, so that the earlier release can still use "
+            "the data. An active version is never lowered.",
         ),
     )
     disable_plugins: str = field(

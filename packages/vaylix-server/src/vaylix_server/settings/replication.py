@@ -98,7 +98,9 @@ class Replication:
     replication_ack_timeout_ms: int = field(
         default=ACK_TIMEOUT_MS,
         metadata=setting(
-            Number(1, U32), "Time a write waits for its commit; after that its outcome is unknown."
+            Number(1, U32),
+            "Time a request waits for the cluster or the data engine. After that, the outcome of "
+            "a write that is under way is unknown.",
         ),
     )
     replication_outcome_cache_bytes: int | None = field(
