@@ -11,7 +11,12 @@ if TYPE_CHECKING:
 
 
 class Workload(enum.StrEnum):
-    """The kind of operation that a run repeats and times."""
+    """The kind of operation that a run repeats and times.
+
+    MIXED is 70 % GET and 30 % SET, and QUORUM_WRITE_COST is SET alone. TRANSACTION_FLOW is a
+    transaction of four SETs. BACKUP_RESTORE writes a key, fetches a dump of all keys, checks it and
+    restores it. AUTH_RBAC_CHURN creates a user and a role, grants and revokes, and drops both.
+    """
 
     GET = "get"
     SET = "set"
@@ -61,10 +66,10 @@ class Plan:
 
     - `profile`: the name of the run in the JSON report.
     - `keyspace`, `value_size`: the number of distinct keys, and the bytes of each value.
-    - `seed_keys`: how many keys are written before the measurement.
-    - `rate`: how many operations start each second, however slow the server is. A latency then
-      counts from when its operation should have started. Without `rate`, each connection sends as
-      soon as it has its replies.
+    - `seed_keys`: how many keys are written before the measurement. GET reads other keys.
+    - `rate`: how many operations start each second, without waiting for earlier replies, unless
+      about 16 384 operations are unanswered. A latency then counts from when its operation should
+      have started. Without `rate`, each connection sends as soon as it has its replies.
     """
 
     profile: str

@@ -16,7 +16,11 @@ ERROR_SAMPLES_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What a run has measured. Failed operations count in the latencies, too."""
+    """What a run has measured.
+
+    Operations that got an error reply count in the latencies, too. A single request that got no
+    reply counts only in `failed`.
+    """
 
     plan: Plan
     address: str

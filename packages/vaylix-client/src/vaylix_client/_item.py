@@ -60,7 +60,10 @@ class Item:
 
     @property
     def lock_value(self) -> bytes | None:
-        """The `value` that the holder gave to `Client.lock`; `None` unless the key is a lock."""
+        """The `value` that the holder gave to `Client.lock`; `None` unless the key is a lock.
+
+        After `Lock.set_value`, it is the value given there.
+        """
         value = self.value or b""
         owner = HOLDER_PATTERN.match(value) or CLIENT_LOCK_OWNER.match(value)
         return None if owner is None else value[owner.end() :]

@@ -86,8 +86,9 @@ def config_file(environment: Mapping[str, str]) -> Path | None:
 def read_contexts(file: Path | None = None) -> Contexts:
     """Read the contexts from the given file, by default from the user's `config_file`.
 
-    Raise `ConfigurationError` for a file that cannot be read or has an entry that is not known:
-    a misspelt `read_only` must not be ignored.
+    A file that is missing, or that the user may not read, gives no contexts. Raise
+    `ConfigurationError` for another failure to read it, for invalid content, and for an entry that
+    is not known: a misspelt `read_only` must not be ignored.
     """
     file = file or config_file(os.environ)
     if file is None:

@@ -115,7 +115,7 @@ class ConfigurationError(ClientError, ValueError):
     """The URL or an option is unusable.
 
     The code is CLI-003 for a URL that does not parse, an invalid host name or an unusable
-    certificate file. Otherwise it is CLI-008.
+    file, such as a certificate. Otherwise it is CLI-008.
     """
 
 
@@ -128,7 +128,10 @@ class ConnectError(ClientError):
 
 
 class NotSentError(ClientError):
-    """Interrupted before any byte of the request left; nothing happened, repeating is safe."""
+    """The request was not executed, so repeating it is safe.
+
+    Either no byte of it left the client, or a cluster has confirmed that it did not apply it.
+    """
 
 
 class NotSentTimeoutError(NotSentError, TimeoutError):
@@ -214,7 +217,7 @@ class NotFoundError(ServerError):
 
 
 class ProtectedRoleError(ServerError):
-    """SRV-023 a built-in role cannot be changed."""
+    """SRV-023 the role `admin` can neither be dropped nor lose its permission `admin` on `*`."""
 
 
 class LastAdminError(ServerError):

@@ -27,6 +27,8 @@ async def find_leader(url: str, **options: Unpack[ConnectOptions]) -> tuple[str,
     """Return host and port of the node that accepts writes, which the URL need not name.
 
     Wait for an election for up to `connect_timeout_seconds`. Raise the same as `connect`.
+
+    For the URL of a Unix socket, the result is only the default host and port.
     """
     settings = resolve(url, options)
     login = (settings.user, settings.password) if settings.authenticate else None

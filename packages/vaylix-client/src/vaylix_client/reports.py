@@ -111,7 +111,8 @@ class DumpRow(NamedTuple):
     """A dump (a JSON file with all keys) in the backup directory of a node.
 
     `manifest` is `fits` if the dump has the length that the file `NAME.manifest.json` beside it
-    states. `time_ms`, the time of creation, and `keys` come from that file.
+    states, `differs` if not, and `missing` without that file. `time_ms`, the time of creation, and
+    `keys` come from that file.
     """
 
     node: str

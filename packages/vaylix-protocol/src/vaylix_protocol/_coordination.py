@@ -24,6 +24,9 @@ class Tag(msgspec.Struct, frozen=True, gc=False):
 
     `count` is how many of those keys exist, and `revision` the highest of their revisions. Equal
     tags mean equal keys and values, on every node. `Tag(0, 0)` means that no such key exists.
+
+    If a data engine keeps the keys in an external database, the tag of a prefix has a digest in
+    place of the highest revision.
     """
 
     revision: int

@@ -37,6 +37,8 @@ class ClientHello(msgspec.Struct, frozen=True, gc=False):
     """First message of a client.
 
     `capabilities` holds all `Capabilities` bits that the client sent, unknown ones included.
+
+    `auth_intent` says that the client plans to log in; the server does not act on it.
     """
 
     protocol_version: int

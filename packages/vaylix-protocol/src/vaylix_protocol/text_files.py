@@ -49,10 +49,11 @@ def marked_encoding(data: bytes) -> tuple[str, int]:
 
 
 def decode_text(data: bytes, name: str) -> str:
-    r"""Return the text of a file without byte order mark, each line ended by `\n`.
+    r"""Return the text of a file without byte order mark, with each CRLF replaced by `\n`.
 
     `name` is what messages call the file, such as "the password file /run/secrets/vaylix". Raise
-    `TextFileError` when the content is neither UTF-8 nor UTF-16 with a byte order mark.
+    `TextFileError` when the content is neither UTF-8 nor UTF-16 with a byte order mark, or contains
+    a NUL character.
     """
     encoding, mark_bytes = marked_encoding(data)
     try:

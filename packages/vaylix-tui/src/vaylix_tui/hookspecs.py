@@ -25,7 +25,7 @@ hookimpl = pluggy.HookimplMarker(PROJECT_NAME)
 
 @hookspec
 def vaylix_tui_panels() -> list[Panel]:  # type: ignore[empty-body]
-    """Return further screens for the console. Users open them with the digit keys from 7 on.
+    """Return further screens for the console. Users open them with the digit keys 7 to 9.
 
     Since 0.10. Example:
 

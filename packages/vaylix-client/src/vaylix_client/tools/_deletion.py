@@ -44,7 +44,10 @@ class PrefixDeletion:
             advance(len(keys))
 
     def delete(self, advance: Callable[[int], None] = lambda _: None) -> Steps[None]:
-        """Return the operation that deletes the keys, also those written since the count."""
+        """Return the operation that deletes the keys, also those written since the count.
+
+        It scans the keys once, so it may miss a key that is created while it runs.
+        """
         cursor = None
         while cursor != 0:
             cursor, keys = yield from scan(self.prefix, cursor or 0)

@@ -176,7 +176,10 @@ class GrantPermission(CommandBase, frozen=True, gc=False):
 
 
 class RevokePermission(CommandBase, frozen=True, gc=False):
-    """Take a permission on a pattern from a role."""
+    """Take from a role its grant of this permission with exactly this pattern.
+
+    The reply is OK even if the role has no such grant.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.REVOKE_PERMISSION
     spec: ClassVar[Spec] = Spec(
@@ -227,7 +230,10 @@ class ShowRoles(CommandBase, frozen=True, gc=False):
 
 
 class ShowGrants(CommandBase, frozen=True, gc=False):
-    """List the grants of the user who is logged in on this connection."""
+    """List the grants of the user who is logged in on this connection.
+
+    A *grant* is a permission on the keys that match a pattern.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS
     spec: ClassVar[Spec] = Spec(

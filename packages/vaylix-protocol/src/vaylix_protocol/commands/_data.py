@@ -222,7 +222,7 @@ class MSet(CommandBase, frozen=True, gc=False):
 
 
 class Incr(CommandBase, frozen=True, gc=False):
-    """Add one to the decimal number at a key."""
+    """Add one to the decimal number at a key (0 if absent), and remove its expiry."""
 
     opcode: ClassVar[Opcode] = Opcode.INCR
     spec: ClassVar[Spec] = Spec(
@@ -238,7 +238,7 @@ class Incr(CommandBase, frozen=True, gc=False):
 
 
 class Decr(CommandBase, frozen=True, gc=False):
-    """Subtract one from the decimal number at a key."""
+    """Subtract one from the decimal number at a key (0 if absent), and remove its expiry."""
 
     opcode: ClassVar[Opcode] = Opcode.DECR
     spec: ClassVar[Spec] = Spec(
@@ -339,7 +339,11 @@ class RenameNx(CommandBase, frozen=True, gc=False):
 
 
 class Scan(CommandBase, frozen=True, gc=False):
-    """Ask for a page of keys; cursor 0 starts, and a next cursor of 0 ends the iteration."""
+    """Ask for a page of keys; cursor 0 starts, and a next cursor of 0 ends the iteration.
+
+    In `pattern`, `*` stands for any characters and `?` for one. `count` is a hint for the page
+    size.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.SCAN
     spec: ClassVar[Spec] = Spec(
@@ -393,7 +397,10 @@ class Count(CommandBase, frozen=True, gc=False):
 
 
 class List(CommandBase, frozen=True, gc=False):
-    """Ask for all pairs of key and value, ordered by key."""
+    """Ask for all pairs of key and value, ordered by key.
+
+    They must fit into one reply.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.LIST
     spec: ClassVar[Spec] = Spec(

@@ -150,7 +150,10 @@ class Health(CommandBase, frozen=True, gc=False):
 
 
 class MaintenanceOn(CommandBase, frozen=True, gc=False):
-    """Make this node refuse writes until `MaintenanceOff`."""
+    """Make this node refuse writes until `MaintenanceOff`.
+
+    While this node is the leader, the whole cluster thus refuses writes.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON
     spec: ClassVar[Spec] = Spec(
@@ -164,7 +167,7 @@ class MaintenanceOn(CommandBase, frozen=True, gc=False):
 
 
 class MaintenanceOff(CommandBase, frozen=True, gc=False):
-    """End maintenance."""
+    """End this node's maintenance mode. That of `ClusterMaintenanceOn` stays as it is."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_OFF
     spec: ClassVar[Spec] = Spec(
@@ -178,7 +181,7 @@ class MaintenanceOff(CommandBase, frozen=True, gc=False):
 
 
 class MaintenanceStatus(CommandBase, frozen=True, gc=False):
-    """Ask whether maintenance is on."""
+    """Ask whether writes are refused because of `MaintenanceOn` or `ClusterMaintenanceOn`."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_STATUS
     spec: ClassVar[Spec] = Spec(
@@ -206,7 +209,7 @@ class Save(CommandBase, frozen=True, gc=False):
 
 
 class Snapshot(CommandBase, frozen=True, gc=False):
-    """Take a snapshot now."""
+    """Write a snapshot now: the file with all data that the server loads at its start."""
 
     opcode: ClassVar[Opcode] = Opcode.SNAPSHOT
     spec: ClassVar[Spec] = Spec(
@@ -220,7 +223,7 @@ class Snapshot(CommandBase, frozen=True, gc=False):
 
 
 class Backup(CommandBase, frozen=True, gc=False):
-    """Ask for a logical dump."""
+    """Ask for a *logical dump*: a JSON document with all keys, without users and roles."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP
     spec: ClassVar[Spec] = Spec(
@@ -234,7 +237,7 @@ class Backup(CommandBase, frozen=True, gc=False):
 
 
 class BackupTo(CommandBase, frozen=True, gc=False):
-    """Write a logical dump to a file of the server."""
+    """Write a logical dump (see `Backup`) to the file `path` in the server's `--backup-dir`."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_TO
     spec: ClassVar[Spec] = Spec(
@@ -250,7 +253,7 @@ class BackupTo(CommandBase, frozen=True, gc=False):
 
 
 class BackupVerify(CommandBase, frozen=True, gc=False):
-    """Check a logical dump."""
+    """Check that `dump` is a valid logical dump (see `Backup`), without restoring it."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_VERIFY
     spec: ClassVar[Spec] = Spec(
@@ -266,7 +269,7 @@ class BackupVerify(CommandBase, frozen=True, gc=False):
 
 
 class BackupVerifyFrom(CommandBase, frozen=True, gc=False):
-    """Check a logical dump in a file of the server."""
+    """As `BackupVerify`, for the file `path` in the server's `--backup-dir`."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_VERIFY_FROM
     spec: ClassVar[Spec] = Spec(
@@ -282,7 +285,7 @@ class BackupVerifyFrom(CommandBase, frozen=True, gc=False):
 
 
 class Restore(CommandBase, frozen=True, gc=False):
-    """Replace all keys by those of a logical dump."""
+    """Replace all keys by those of a logical dump (see `Backup`)."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE
     spec: ClassVar[Spec] = Spec(
@@ -298,7 +301,7 @@ class Restore(CommandBase, frozen=True, gc=False):
 
 
 class RestoreFrom(CommandBase, frozen=True, gc=False):
-    """Replace all keys by those of a logical dump in a file of the server."""
+    """As `Restore`, for the file `path` in the server's `--backup-dir`."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_FROM
     spec: ClassVar[Spec] = Spec(

@@ -10,7 +10,7 @@ from vaylix_protocol.grammar._table import COMMANDS, LOGIN_METHODS, USAGE
 def completions(line: str) -> tuple[str, ...]:
     """Return the keywords that can stand at the end of `line`, sorted.
 
-    Only words of the command table are offered, never operands. The last word, if no space follows
+    Only keywords of commands are offered, never operands. The last word, if no space follows
     it yet, is taken as the beginning of a keyword. Redis commands that the shell translates, such
     as SETEX, are offered only if no Vaylix command fits.
     """

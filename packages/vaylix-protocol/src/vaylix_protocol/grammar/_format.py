@@ -82,7 +82,7 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
 
 
 def commands_markdown() -> str:
-    """Render the command table as a Markdown table, for the documentation."""
+    """Render `COMMANDS` as a Markdown table, for the documentation."""
     rows = ["| Command | What it does | Answer |", "| --- | --- | --- |"]
     for spec in COMMANDS:
         usage = spec.usage.replace("|", "\\|")

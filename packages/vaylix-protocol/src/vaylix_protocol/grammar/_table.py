@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:
-    """One row of the command table.
+    """One row of `COMMANDS`, the table of the commands that can be typed.
 
     - `name`: the keywords of the command, in lower case: `get`, `show grants for user`.
     - `usage`: how it is written, with operands in angle brackets and options in square ones.

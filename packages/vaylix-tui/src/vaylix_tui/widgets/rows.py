@@ -37,7 +37,10 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A row; its key identifies it across updates."""
+    """A row; its key identifies it across updates.
+
+    A cell is a text, or a pair of a text and its style.
+    """
 
     key: str
     cells: tuple[str | tuple[str, str], ...]
