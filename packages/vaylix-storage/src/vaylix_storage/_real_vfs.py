@@ -188,6 +188,9 @@ class RealVfs:
         """Lock a file, creating it if needed; return the function that removes and unlocks it.
 
         Unlike `lock`, this does not lock the directory.
+
+        Raises BlockingIOError if the file is locked already. On a file system without locks, the
+        call succeeds and excludes nobody.
         """
         lock = _RealLock()
 

@@ -44,7 +44,10 @@ class LogPort(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """The size of the log; it grows with every batch and shrinks by `prune`."""
+        """The size of the log; it grows with every batch and shrinks by `prune`.
+
+        On a full disk, an append may shrink it, too, by removing entries that a snapshot covers.
+        """
 
     @property
     def segment_count(self) -> int:
@@ -181,7 +184,10 @@ class GroupSnapshotPort(Protocol):
 
     @property
     def removes_before(self) -> int:
-        """The first entry that the next `prune` will leave in the log."""
+        """The first entry that the next `prune` will leave in the log.
+
+        It is 0 while no removal is planned.
+        """
 
     def open_transfer(self) -> SnapshotTransfer | None:
         """Open the newest committed snapshot, to send it."""

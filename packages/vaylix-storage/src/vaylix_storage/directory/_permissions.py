@@ -93,6 +93,9 @@ def find_loose_modes(
     Changes nothing. Foreign files are ignored. `others` are further files, such as a key file that
     lies elsewhere; symbolic links are followed for these, but not in the directory. What does not
     exist is passed over. Raises FileSystemError.
+
+    A file of `others` outside the directory is accepted if it belongs to another user and has mode
+    0440, since Kubernetes and systemd hand secrets over like that.
     """
     findings = []
     inside = dict.fromkeys(_own_paths(directory, vfs))

@@ -39,6 +39,8 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
       it is larger than this.
     - `recovery_window_ms`: removes segments by age, too, but keeps those that a kept snapshot needs
       to restore the times within that window.
+
+    No limit removes the current snapshot, or a segment with entries after it.
     """
 
     segments_max: _Limit = 128

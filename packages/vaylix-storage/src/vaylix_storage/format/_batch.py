@@ -23,7 +23,12 @@ IDENTITY: Final = struct.Struct(">QIQBQ")
 
 
 class BatchKind(IntEnum):
-    """The kind of the payload of a batch."""
+    """The kind of the payload of a batch.
+
+    NOOP changes no data. KEYSPACE holds commands on keys, ACCESS changes of users and roles, and
+    CONFIGURATION the members of a cluster. SEMANTICS activates a version of the rules for applying
+    the log, and MAINTENANCE switches the maintenance mode.
+    """
 
     NOOP = 0
     KEYSPACE = 1

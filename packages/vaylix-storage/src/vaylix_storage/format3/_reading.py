@@ -50,6 +50,9 @@ class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
     `entries` are value, version and absolute expiry (0: none) of every key, expired ones included.
     `last_sequence` is the last entry of the log, `last_term` its term and `last_timestamp_ms` the
     latest time in the snapshot or the log. `warnings` say what was left out or looked odd.
+
+    `is_sealed` says that the directory has a keyring for encrypted files. `auth` is None if it has
+    no file of users and roles.
     """
 
     entries: dict[bytes, StoredEntry]

@@ -87,7 +87,10 @@ _ENTRY_OVERHEAD_BYTES: Final = 64
 
 
 class MigrationOutcome(Enum):
-    """The result of a migration."""
+    """The result of a migration.
+
+    MIGRATED means that this call has converted the directory.
+    """
 
     MIGRATED = "migrated"
     # An earlier call had moved the old directory aside, and was interrupted before it put the new
@@ -102,6 +105,9 @@ class MigrationReport(msgspec.Struct, frozen=True, kw_only=True):
 
     `carried_over` are files that were copied as they are, `left_behind` what is only in the
     original. `warnings` describe oddities in the old directory, and files that could not be copied.
+
+    `original` is the path at which the old directory is kept, and `last_sequence` the index of its
+    last log entry.
     """
 
     outcome: MigrationOutcome

@@ -74,7 +74,10 @@ class FileKeyProvider:
         return self._path
 
     def prepare(self) -> None:
-        """Create the key file unless it exists; FileSystemError for an invalid location."""
+        """Create the key file unless it exists; FileSystemError for an invalid location.
+
+        The folders `wal` and `snapshots` of a data directory are invalid locations.
+        """
         with file_errors(
             "cannot create the key file",
             self._path,
@@ -99,7 +102,10 @@ class FileKeyProvider:
         return _unwrap(self._key(), wrapped, context, f"the key file {self._path}")
 
     def next_key(self) -> NextFileKeyProvider:
-        """Return the provider of a new key that is going to replace the one in this file."""
+        """Return the provider of a new key that is going to replace the one in this file.
+
+        Pass it to `rewrap_keyring`. Until the replacement, the new key lies in the file `NAME.new`.
+        """
         return NextFileKeyProvider(self._path, vfs=self._vfs, random_bytes=self._random_bytes)
 
     def settle(self) -> None:

@@ -73,6 +73,8 @@ class KeyInfo(msgspec.Struct, frozen=True):
     """Facts about a storage key.
 
     `providers` names the key providers that can unwrap it; usually there is one.
+
+    `is_active` marks the key that encrypts new files.
     """
 
     key_id: bytes

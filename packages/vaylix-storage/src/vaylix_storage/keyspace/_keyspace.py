@@ -133,7 +133,8 @@ class Keyspace(KeyspaceState):
     ) -> bytes | list[Result]:
         """Carry out encoded commands as `apply_encoded` does, and return their results.
 
-        If they come as bytes, decode them with `encoded.decode_results`.
+        The results come as bytes if the native table carries out all commands; decode them with
+        `encoded.decode_results`.
 
         As in `apply_encoded`, reads do not change the table's `hit_count` and `miss_count`.
         """
@@ -307,6 +308,8 @@ class Keyspace(KeyspaceState):
 
         One key costs about half a microsecond. `now_ms` must not be later than the time of any
         batch still to be applied, or replicas could disagree.
+
+        A key is *dead* if it has expired, but is still in memory.
         """
         if self.restore is not None and self.restore.is_given_up(now_ms):
             self.drop_restore()
@@ -394,7 +397,7 @@ class Keyspace(KeyspaceState):
     # As a whole
 
     def begin_iteration(self) -> ShardIterator:
-        """Iterate over all present entries, dead ones included, while the keyspace changes.
+        """Iterate over all present entries, expired ones included, while the keyspace changes.
 
         For a snapshot (`KeyspaceDump`) or a backup (`SortedIterator`). The iterator shows the state
         at this call. Raises StorageBusyError while another iteration is open.

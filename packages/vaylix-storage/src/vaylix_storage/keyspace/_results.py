@@ -37,7 +37,12 @@ class Answer(Enum):
 
 
 class FailureCode(Enum):
-    """Why a command was refused."""
+    """Why a command was refused.
+
+    NO_SUCH_RESTORE: the restore that the command continues was given up, or has lost a chunk.
+    ONCE_KEY_IN_USE: the key of a `Once` holds something other than the record of this request.
+    WRONG_KIND: the key holds another type of value than the command needs, such as a hash.
+    """
 
     NOT_AN_INTEGER = "ENG-015"
     NUMERIC_OVERFLOW = "ENG-016"
@@ -62,6 +67,9 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     `key` is the key that it failed on and `value` what was found there, if that matters. For a
     reply or a value that is too large, `reply_bytes` is a lower bound of its size, and
     `reply_bytes_max` the limit.
+
+    The exception is a result above `Keyspace.reply_bytes_max`: unless the command is inside a
+    `Bounded`, its writes have taken effect.
     """
 
     code: FailureCode

@@ -40,6 +40,8 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     full: followers may need them. `releases_history` makes two exceptions: `Log.open` may remove
     them, and so may an append after `Log.release_history`. With `skips_history`, `Log.open` neither
     checks nor needs the segments that the base covers.
+
+    `timeline` is the 16-byte id that all files of this log carry; see `DataDirectory.timeline`.
     """
 
     timeline: bytes

@@ -13,6 +13,9 @@ class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
     The numbers exclude any part of the file that a crash or a truncation has invalidated. Without
     entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of the first
     and the last batch.
+
+    `number` rises with each new file. `key_id` names the storage key that encrypts the file, and
+    `is_sealed` says that the file accepts no more entries.
     """
 
     path: Path

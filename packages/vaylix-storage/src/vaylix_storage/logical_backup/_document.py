@@ -35,7 +35,10 @@ _SHOWN_BYTES: Final = 40
 
 
 class BackupEntry(msgspec.Struct, frozen=True, gc=False):
-    """One key of a dump. `expires_at_ms` is Unix time, or None if the key does not expire."""
+    """One key of a dump. `expires_at_ms` is Unix time, or None if the key does not expire.
+
+    `version` counts the writes of the key since it was created.
+    """
 
     key: bytes
     value: bytes

@@ -70,6 +70,8 @@ class BackupDirectory:
     """A directory for dumps. Paths that lead outside of it are refused.
 
     It need not exist before the first file is written. Methods may be called by any thread.
+
+    In all methods, `text` is the path of a dump, either absolute or relative to this directory.
     """
 
     __slots__ = ("_base", "_claimed", "_lock", "_random_bytes", "_vfs")
@@ -145,9 +147,12 @@ class BackupDirectory:
     # Reading
 
     def measure(self, text: str) -> tuple[int, int]:
-        """Return a dump's size in bytes, and its number of entries; 0 without a matching sidecar.
+        """Return a dump's size in bytes, and its number of entries.
 
         Raises what `resolve_for_reading` raises, and BackupFileError.
+
+        The number comes from the sidecar. It is 0 if that is missing, malformed or states another
+        size.
         """
         path = self.resolve_for_reading(text)
         with self._opened(path) as file:
@@ -287,6 +292,8 @@ class BackupDirectory:
         If `owner`, a node id, is given, an existing file is refused if it is no dump, or if its
         sidecar does not name that node. Raises what `resolve_for_writing` raises,
         ForeignBackupError, and BackupFileError.
+
+        A dump without a sidecar, as a crash can leave it, is replaced whoever wrote it.
         """
         path = self.resolve_for_writing(text)
         with _as_backup_error(path):
@@ -322,7 +329,8 @@ class BackupDirectory:
 
         Nothing is removed while a new dump is being written under that name.
 
-        Return whether it is gone. Raises OSError, and what `resolve_for_writing` raises.
+        Return whether this call has removed both files. Raises OSError, and what
+        `resolve_for_writing` raises.
         """
         path = self.resolve_for_writing(text)
         try:

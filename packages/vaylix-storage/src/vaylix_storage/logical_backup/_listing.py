@@ -40,7 +40,10 @@ class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def list_backups(base: Path, vfs: Vfs) -> list[StoredBackup]:
-    """Return the readable dumps below a directory, which need not exist. Raises OSError."""
+    """Return the readable dumps below a directory, which need not exist. Raises OSError.
+
+    Every regular file counts as a dump, unless its name ends in `.manifest.json` or `.tmp`.
+    """
     if not vfs.exists(base):
         return []
     found: list[StoredBackup] = []

@@ -134,8 +134,8 @@ def parse_document(data: bytes) -> BackupDocument:
     """Read a document of version 1 or 2.
 
     Raises BackupFormatError, BackupVersionError, and BackupVerificationError for a wrong checksum.
-    A value that is not base64 is an error only if its entry has not expired. That depends on the
-    time, so `check_document` checks it.
+    In a document without a checksum, a value that is not base64 is an error only if its entry has
+    not expired. That depends on the time, so `check_document` checks it.
     """
     written = _read_written(data)
     if written is not None:

@@ -52,7 +52,11 @@ _COPY_BYTES: Final = 1024 * 1024
 
 
 class CopyResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of `copy_directory`. `left_behind` names the source's files that it skipped."""
+    """The result of `copy_directory`. `left_behind` names the source's files that it skipped.
+
+    `size_bytes` counts the copied log files and snapshots. `has_key` says that the file
+    `storage.key` was copied, and `verification` is the check of the copy.
+    """
 
     source: Path
     target: Path

@@ -131,7 +131,10 @@ def describe(value: object) -> JsonValue:
 
 
 def decode_store_batch(batch: Batch) -> Sequence[JsonValue]:
-    """Return the commands of a batch that a `Store` wrote."""
+    """Return the commands of a batch that a `Store` wrote.
+
+    For a batch that holds no commands on keys, the only value is its payload in hexadecimal.
+    """
     if batch.kind != BatchKind.KEYSPACE:
         return [{"hex": batch.payload.hex()}]
     return [describe(command) for command in decode_commands(batch.payload, batch.count)]

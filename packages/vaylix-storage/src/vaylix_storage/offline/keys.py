@@ -37,7 +37,10 @@ __all__ = ["KeyStatus", "KeyUse", "key_status", "rewrap_keys", "rotate_keys"]
 
 
 class KeyUse(msgspec.Struct, frozen=True, kw_only=True):
-    """A key that encrypts stored data. `used_by` lists the files that need it, archived or not."""
+    """A key that encrypts stored data. `used_by` lists the files that need it, archived or not.
+
+    `is_active` marks the key that encrypts new files. `is_in_use` says that `used_by` is not empty.
+    """
 
     key_id: str
     created_at_ms: int

@@ -126,7 +126,11 @@ class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """What a repair would discard. `result` verifies the directory as it would be afterwards."""
+    """What a repair would discard. `result` verifies the directory as it would be afterwards.
+
+    `copies` is the directory that gets the original of each file that the repair changes or
+    removes.
+    """
 
     path: Path
     problems: tuple[Problem, ...]
@@ -144,7 +148,11 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a repair. Without a plan there was nothing to repair."""
+    """The result of a repair. Without a plan there was nothing to repair.
+
+    `is_done` is false then, and also if `confirm` has declined the plan. `verification` describes
+    the directory as it is now.
+    """
 
     plan: RepairPlan | None
     is_done: bool

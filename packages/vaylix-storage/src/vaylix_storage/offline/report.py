@@ -19,7 +19,9 @@ FORMAT_VERSION: Final = 4
 class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
     """A committed snapshot.
 
-    `items` has the number of items in each section. It is empty if the snapshot was not read.
+    `items` has the number of items in each section. It is empty if the snapshot is damaged or
+    missing; `is_whole` is false then. `installed` says that it came from another node, a restore or
+    a migration.
     """
 
     path: str
@@ -39,6 +41,8 @@ class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
 
     Without entries, `last_index` is `first_index` - 1 and the times are 0. `size_bytes` is the
     valid part of the `file_bytes`.
+
+    `is_sealed` is true for every file but the newest.
     """
 
     path: str

@@ -64,7 +64,11 @@ _LIVE_NOTE: Final = (
 
 
 class State(Enum):
-    """The overall result of a verification."""
+    """The overall result of a verification.
+
+    CORRUPT means that `Verification.problems` lists damage. CLEAN means that the directory is
+    neither corrupt nor torn.
+    """
 
     CLEAN = "clean"
     # A crash has left bytes at the end that were never wholly written; a start leaves them out.
@@ -105,12 +109,16 @@ def verify_directory(
     live: bool = False,
     progress: Progress = no_progress,
 ) -> Verification:
-    """Read and check everything in a data directory. Changes and creates nothing.
+    """Read and check the identity, keyring, snapshots and log of a data directory.
 
     Damage is reported in the result. The call raises only if no verdict is possible:
     FileSystemError for a path that is missing or cannot be read, DirectoryLockedError for a
     directory in use unless `live`, MigrationRequiredError and ForeignFormatError for other formats,
     KeyringError for a wrong key.
+
+    The call changes and creates nothing. It does not check other files, such as dumps. With `live`,
+    a server may use the directory meanwhile, and an unfinished write at the end of the log counts
+    as clean.
     """
     with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
         if not live:

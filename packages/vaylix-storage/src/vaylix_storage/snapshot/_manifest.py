@@ -69,7 +69,8 @@ class ManifestEntry(msgspec.Struct, frozen=True):
 
     `end_tag` is the authentication tag of its last chunk, which identifies the file.
 
-    `installed` says that it came from a peer or a restore, so the log need not reach back to it.
+    `installed` says that it came from a peer or a restore, so it may be ahead of the log, or
+    contradict it. A start then discards the log's entries.
     """
 
     meta: SnapshotMeta

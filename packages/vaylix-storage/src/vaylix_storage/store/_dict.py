@@ -134,6 +134,9 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         """Write many items, in atomic batches of up to 4 MiB.
 
         If any key or value has a wrong type, nothing is written.
+
+        A larger item gets a batch of its own. After a crash, only the first batches may have been
+        written.
         """
         groups: list[dict[bytes, bytes]] = []
         room = 0

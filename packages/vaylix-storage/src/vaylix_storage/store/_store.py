@@ -77,7 +77,7 @@ class Store:
 
     Keys and values are bytes; one key and its value together take at most 16 MiB. Times to live are
     in ms. After a write has failed with LogPoisonedError nothing more is written: open the store
-    again. Every method raises LogClosedError after `close`, TypeError for what is not exactly
+    again. Reads and writes raise LogClosedError after `close`, TypeError for what is not exactly
     bytes, int or bool where it should be, and ValueError for numbers that make no sense; nothing is
     changed then.
     """
@@ -311,7 +311,10 @@ class Store:
         return self._write(Persist(key)) is True
 
     def rename(self, source: bytes, destination: bytes) -> bool:
-        """Move value and time to live to another key; False if there is no source."""
+        """Move value and time to live to another key; False if there is no source.
+
+        An existing `destination` is overwritten.
+        """
         check_bytes(source, destination)
         return self._write(Rename(source, destination)) is True
 
@@ -344,14 +347,16 @@ class Store:
         """Write all unexpired keys to a JSON file.
 
         Its checksum goes into a *sidecar*, the file `NAME.manifest.json` beside it. The backup is
-        not encrypted, and any Vaylix can read it. Keys must be UTF-8, or BackupEncodingError.
-        Others may read and write meanwhile.
+        not encrypted, and a Vaylix server can restore it, too. Keys must be UTF-8, or
+        BackupEncodingError. Others may read and write meanwhile.
 
         Raises subclasses of BackupError, among them:
 
         - BackupPathError for a path in a data directory, except in its folder `backups`;
         - BackupNameError for a name that ends in `.manifest.json`, as that of a sidecar does;
         - ForeignBackupError if the file exists, and is not an earlier backup of this store.
+
+        A backup that has lost its sidecar has no known owner, and is replaced.
         """
         self._copies.backup(Path(path))
 

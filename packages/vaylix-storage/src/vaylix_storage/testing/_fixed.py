@@ -12,7 +12,10 @@ if TYPE_CHECKING:
 
 
 def counting_random_bytes(seed: int = 0) -> Callable[[int], bytes]:
-    """Return a source of bytes that look random and are the same in every run."""
+    """Return a source of bytes that look random and are the same in every run.
+
+    The source takes the number of bytes, from 1 to 64.
+    """
     counter = seed << 32
 
     def random_bytes(size: int) -> bytes:

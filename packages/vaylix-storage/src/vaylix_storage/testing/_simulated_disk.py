@@ -25,7 +25,13 @@ _Change: TypeAlias = tuple[int, bytes | None]
 
 
 class Survival(Enum):
-    """Which part of what was not synced is on the disk after a power cut."""
+    """Which part of what was not synced is on the disk after a power cut.
+
+    The unsynced writes of a file are split at the borders of 512-byte sectors, and the parts are
+    numbered from 0 in the order of writing. FIRST_HALF keeps the earlier half of them, and
+    EVEN_SECTORS and ODD_SECTORS those with even or odd numbers. For directory entries, each
+    creation, rename or removal is one part.
+    """
 
     NOTHING = "nothing"
     EVERYTHING = "everything"

@@ -35,6 +35,11 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
 
     If `force` has moved an existing target aside, `replaced` is its new path. `problems` describe
     the damage that was met, and what was skipped. `notes` are remarks that mean no damage.
+
+    `sequence` is the last restored log entry. `snapshot_sequence` is the last entry of the snapshot
+    that the restore starts from, or None without one. `unconfirmed` counts the source's durable
+    entries that are not known to be committed. After a dry run, `is_done` is false, and the ids of
+    the new directory are None.
     """
 
     source: Path
