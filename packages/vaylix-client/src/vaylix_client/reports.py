@@ -111,8 +111,9 @@ class DumpRow(NamedTuple):
     """A dump (a JSON file with all keys) in the backup directory of a node.
 
     `manifest` is `fits` if the dump has the length that the file `NAME.manifest.json` beside it
-    states, `differs` if not, and `missing` without that file. `time_ms`, the time of creation, and
-    `keys` come from that file.
+    states, `differs` if not, and `missing` if that file is absent, inaccessible or malformed.
+    `time_ms`, the time of creation, and `keys`, the number of keys, come from that file. They are
+    None if it is `missing`.
     """
 
     node: str

@@ -95,11 +95,11 @@ class MemoryFileSystem:
     # For tests
 
     def crash_at(self, call: int) -> None:
-        """Raise SimulatedCrash instead of the `call`-th changing call, counted from the start."""
+        """Raise SimulatedCrash instead of the changing call that brings `call_count` to `call`."""
         self._crash_call = call
 
     def fail_at(self, call: int) -> None:
-        """Let the `call`-th changing call, counted from the start, raise OSError, once."""
+        """Let the changing call that brings `call_count` to `call` raise OSError."""
         self._fail_call = call
 
     def cut_short_at(self, call: int) -> None:

@@ -77,7 +77,7 @@ class MemorySnapshots:
         self._received = bytearray()
 
     def latest(self) -> SnapshotMeta | None:
-        """Return the newest snapshot."""
+        """Return the metadata of the newest snapshot, or None if there is no snapshot."""
         return self.meta
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:

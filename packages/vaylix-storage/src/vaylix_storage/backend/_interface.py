@@ -208,7 +208,10 @@ class SnapshotSink(Protocol):
     """Writes one snapshot, chunk by chunk. One thread at a time, any thread."""
 
     def begin_section(self, name: str) -> None:
-        """End the previous section, if any, and begin one with a name that is not used yet."""
+        """End the previous section, if any, and begin the section `name`.
+
+        The caller must use each name only once in a snapshot.
+        """
 
     def add(self, plain: bytes, item_count: int) -> None:
         """Write a non-empty chunk of the section, which holds `item_count` of its items."""

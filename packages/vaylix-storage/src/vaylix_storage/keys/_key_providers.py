@@ -40,7 +40,11 @@ class KeyProvider(Protocol):
         ...
 
     def prepare(self) -> None:
-        """Make sure that a wrapping key exists. Called before a keyring is created or rewrapped."""
+        """Make sure that a wrapping key exists.
+
+        It is called before a keyring is created or rewrapped, and before the server's tools wrap
+        the key that encrypts an external database.
+        """
         ...
 
     def wrap(self, key: bytes, context: bytes) -> bytes:

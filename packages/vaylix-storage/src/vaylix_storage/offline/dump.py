@@ -92,7 +92,12 @@ class DumpEntry(msgspec.Struct, frozen=True, tag_field="record", tag="entry"):
 
 
 class DumpDamage(msgspec.Struct, frozen=True, tag_field="record", tag="damage"):
-    """A part that cannot be read; the next record is of the next segment."""
+    """A part of the log that `dump_log` cannot read.
+
+    After damage within a segment, the dump skips the rest of that segment. An unreadable header is
+    reported before all segments. The dump then lacks that segment and, if a newer one is readable,
+    all older ones.
+    """
 
     path: str
     offset: int | None

@@ -168,7 +168,10 @@ class SnapshotWriter:
         return self._is_abandoned
 
     def begin_section(self, name: str) -> None:
-        """End the previous section, if any, and begin one with a name that is not used yet."""
+        """End the previous section, if any, and begin the section `name`.
+
+        The caller must use each name only once in a snapshot.
+        """
         self._end_section()
         if len(self._sections) >= SECTIONS_MAX or name in {part.name for part in self._sections}:
             raise ValueError(f"there cannot be another section '{name}'")
