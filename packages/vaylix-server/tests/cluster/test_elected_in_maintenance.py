@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import vaylix_protocol as vtp
-from support.local_cluster import QUICK, LocalCluster
+from support.local_cluster import QUICK, LocalCluster, until
 from support.remedies import send
 from vaylix_client import connect
 from vaylix_client.errors import MaintenanceModeError
@@ -19,8 +19,19 @@ ELECTION_SECONDS = QUICK.replication_election_timeout_max_ms / 1000
 async def elect_among_nodes_in_maintenance(cluster):
     """Return the stopped leader, its successor and the other node."""
     former, *others = await cluster.roles()
+
+    async def report_to_each_other(*, is_unready) -> bool:
+        reports = [
+            node.server.services.cluster._views.reports().get(sender.name)
+            for node, sender in (others, others[::-1])
+        ]
+        return all(report is not None and report.is_unready == is_unready for report in reports)
+
+    await until(lambda: report_to_each_other(is_unready=False))
     for node in others:
         assert await send(node, "MAINTENANCE ON") == vtp.Ok()
+    # A node reports at its next tick. Until then, the successor would hand over to it.
+    await until(lambda: report_to_each_other(is_unready=True))
     await former.stop()
     return former, *await cluster.roles()
 
