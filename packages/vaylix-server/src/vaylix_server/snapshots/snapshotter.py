@@ -184,7 +184,7 @@ class Snapshotter:
         is_regular |= has_changed and has_archive_window(self._settings)
         if age_limit is not None and has_changed and not is_log_needed:
             # One time for both, so that the plan removes no base that the check has relied on.
-            now_ms = self._wall_ms()
+            now_ms = self._retention_ms()
             check = partial(needs_newer_base, storage, age_limit, now_ms)
             is_regular |= await self._write_path.between_batches(check)
             if storage.plan_by_age is not None:
@@ -264,6 +264,15 @@ class Snapshotter:
         self._waiting.append(done)
         self._begin()
         return done
+
+    def _retention_ms(self) -> int:
+        """Return the time from which the age limits of retention count back.
+
+        A member's log has the times of the cluster. By its own clock, a member that is ahead would
+        remove entries within their limit. A standalone server has no other clock to compare with.
+        """
+        now_ms, is_member = self._wall_ms(), self._before_removal is not None
+        return min(now_ms, self._write_path.read_time_ms()) if is_member else now_ms
 
     def _first_interval(self, storage: Storage) -> float:
         """Return the seconds from the start until time asks for a regular snapshot."""
@@ -434,7 +443,7 @@ class Snapshotter:
                 # One more snapshot must not take the space that the next one needs.
                 is_interim = is_interim and not await self._disk.is_nearly_full()
             if interim is not None and interim.is_interim and not is_interim:
-                now_ms = self._wall_ms()
+                now_ms = self._retention_ms()
                 await self._write_path.between_batches(lambda: interim.make_regular(now_ms))
                 has_changed = True
         self._problems.resolve("snapshot_failed")
@@ -484,7 +493,7 @@ class Snapshotter:
             if writing is not None:
                 await writing
             await self._in_thread(writer.finish)
-            commit = partial(self._snapshots.commit, self._wall_ms())
+            commit = partial(self._snapshots.commit, self._retention_ms())
             await self._write_path.between_batches(interim.commit_interim if interim else commit)
         except BaseException:
             await self._in_thread(writer.abandon)
