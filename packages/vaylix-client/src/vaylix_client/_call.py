@@ -49,7 +49,7 @@ _TRANSACTION_CONTROL: Final = (Multi, Exec, Discard)
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[T_co]):
-    """A command, the decoder of its reply, and whether it can change anything.
+    """A command, the decoder of its reply, and whether the command only reads.
 
     `decode` raises the `ServerError` that an error reply stands for. The connection option
     `retry_reads` repeats only calls with `reads_only`.

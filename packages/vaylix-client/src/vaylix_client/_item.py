@@ -26,13 +26,14 @@ class Guarded(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A key as of one moment.
+    """The state of a key at the moment when the server read it.
 
     - `value`: `None` if the key is absent, or holds a hash and the connection option `kinds` is
       off.
     - `revision`: a number that the key gets with each new value, above all its earlier revisions; 0
       if the key is absent.
-    - `ttl`: the seconds that it had left then; `None` if it is absent or does not expire.
+    - `ttl`: the seconds from that moment until the key expires; `None` if the key is absent or does
+      not expire.
     - `expires_at_ms`: when the key expires, in Unix milliseconds by the clock of the server; 0
       means never.
     """
@@ -70,12 +71,18 @@ class Item:
 
     @property
     def guard(self) -> vtp.RevisionGuard:
-        """The condition that the key still has this revision, or is still absent."""
+        """The condition that `check(item)` adds to a transaction.
+
+        It holds if the key still has this revision, or is still absent.
+        """
         return vtp.RevisionGuard(self.key.encode(), self.revision)
 
     @property
     def tag(self) -> vtp.Tag:
-        """A value that changes when the key is written, deleted or expires; watches compare it."""
+        """A pair of numbers that changes when the key is written, deleted or expires.
+
+        `Client.watch` compares the tags of a key to detect its changes.
+        """
         return vtp.Tag(self.revision, 0 if self.value is None else 1)
 
 

@@ -80,7 +80,7 @@ class ClientError(Exception):
     hint: str = ""
     """The likely cause, if the client knows more than `message` says. `str()` ends with it.
 
-    Without one, `str()` has the usual remedy for the code, unless `message` names a remedy.
+    Without a hint, `str()` has the usual remedy for the code, unless `message` names a remedy.
     """
 
     def __init__(self, code: str, name: str, message: str, *, retryable: bool = False) -> None:
@@ -92,7 +92,7 @@ class ClientError(Exception):
 
     @classmethod
     def of(cls, code: ErrorCode, message: str, *, retryable: bool = False) -> Self:
-        """Return the error for a code of the catalogue."""
+        """Return an error of this class whose `code` and `name` come from the given `ErrorCode`."""
         return cls(code.code, code.title, message, retryable=retryable)
 
     def __str__(self) -> str:
@@ -120,7 +120,7 @@ class ConfigurationError(ClientError, ValueError):
 
 
 class InvalidCallError(ClientError, ValueError):
-    """The arguments of a call cannot be put on the wire. Nothing was sent."""
+    """The arguments of a call cannot be encoded as a request. Nothing was sent."""
 
 
 class ConnectError(ClientError):
@@ -139,7 +139,7 @@ class NotSentTimeoutError(NotSentError, TimeoutError):
 
 
 class OutcomeUnknownError(ClientError):
-    """Outcome unknown: the request left, its answer did not come.
+    """The request was sent, but no answer came. It may or may not have been executed.
 
     `retryable` is true when the command only reads, since repeating it cannot do harm.
     """
@@ -205,7 +205,7 @@ class UnsupportedCommandError(ServerError):
 
 
 class InvalidPermissionError(ServerError):
-    """SRV-018 no such permission."""
+    """SRV-018 the command names a permission that does not exist."""
 
 
 class AlreadyExistsError(ServerError):
@@ -229,7 +229,11 @@ class PasswordPolicyError(ServerError):
 
 
 class BackupError(ServerError):
-    """SRV-027 path refused; SRV-029 backup damaged; ENG-004, ENG-009 dump not readable."""
+    """A dump, which is a JSON file with all keys, could not be written, verified or restored.
+
+    SRV-027 the server refuses the file's path; SRV-029 the dump is damaged; ENG-004, ENG-009 its
+    content cannot be read.
+    """
 
 
 class MaintenanceModeError(ServerError):
@@ -267,7 +271,11 @@ class ConflictError(ServerError):
 
 
 class OnceKeyInUseError(ServerError):
-    """ENG-018 the key given as `once` holds the outcome of another request, or ordinary data."""
+    """ENG-018 the key given as `once` holds the outcome of another request, or ordinary data.
+
+    `once`, an argument of `add` and `transaction`, names the key in which the server records a
+    request's outcome, so that a repeated request is not applied twice.
+    """
 
 
 class WrongKindError(ServerError):

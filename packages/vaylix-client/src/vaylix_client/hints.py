@@ -1,7 +1,7 @@
 """Likely causes and remedies of errors, worded once for the libraries and all commands.
 
-A server keeps the bare messages of the catalogue, since programs may compare them. So the remedy is
-added here, where an error is put into words for a person.
+A server sends the standard texts of `vaylix_protocol.ErrorCode` unchanged, since programs may
+compare them. So the remedy is added here, where an error is put into words for a person.
 """
 
 from __future__ import annotations

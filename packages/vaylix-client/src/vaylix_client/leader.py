@@ -28,7 +28,8 @@ async def find_leader(url: str, **options: Unpack[ConnectOptions]) -> tuple[str,
 
     Wait for an election for up to `connect_timeout_seconds`. Raise the same as `connect`.
 
-    For the URL of a Unix socket, the result is only the default host and port.
+    For the URL of a Unix socket, return the default host and port, whether or not the server
+    listens there.
     """
     settings = resolve(url, options)
     login = (settings.user, settings.password) if settings.authenticate else None

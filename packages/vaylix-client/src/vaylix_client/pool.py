@@ -88,7 +88,7 @@ class Pool(AsyncCommands):
 
     @property
     def size(self) -> int:
-        """How many clients there are, idle and lent."""
+        """The number of the pool's clients, idle or lent. Each has at most one connection."""
         check_fork()
         return len(self._idle) + len(self._lent)
 
@@ -108,7 +108,10 @@ class Pool(AsyncCommands):
                 await self._watch_connections.close()
 
     def after_fork(self) -> None:
-        """Stop using the parent's connections, which stay open there. Called in a forked child."""
+        """Stop using the parent's connections, which stay open there.
+
+        This package calls the method in the child process after a fork.
+        """
         self._start_empty()
         self._watch_connections.after_fork()
 

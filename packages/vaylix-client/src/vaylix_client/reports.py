@@ -47,7 +47,10 @@ class NodeReply(NamedTuple):
 
 @dataclass(frozen=True)
 class Report(Generic[_Row]):
-    """A report: a `summary` in one sentence, its `rows`, and `notes` on what the rows lack."""
+    """A report: a `summary` in one sentence, its `rows`, and `notes` for the user.
+
+    The notes say, for example, which nodes are missing from the rows, and why.
+    """
 
     summary: str
     rows: Sequence[_Row]
@@ -78,7 +81,9 @@ class ClientRow(NamedTuple):
 class SlowRow(NamedTuple):
     """A slow command, or several of one connection that were answered together at `time_ms`.
 
-    `requests` is their number, and `command` the name of the last one.
+    A command is slow if it took longer than the server's threshold for SHOW SLOW. `requests` is the
+    number of commands, and `command` the name of the last one. `time_ms` is in Unix milliseconds.
+    `name`, `user`, `port` and `address` describe the connection, as in `ClientRow`.
     """
 
     node: str
@@ -96,9 +101,9 @@ class SlowRow(NamedTuple):
 class BackupRow(NamedTuple):
     """The state of a node's continuous backup, which it uploads to `--backup-url`.
 
-    `lag_seconds` is the time since the backup last held all acknowledged writes, or since the node
-    started. `oldest_time` and `newest_time` bound the period that can be restored, in the format of
-    `vaylix backup restore --to-time`.
+    `lag_seconds` is the time since the backup last held all acknowledged writes. If it has not held
+    them since the node started, it is the time since that start. `oldest_time` and `newest_time`
+    bound the period that can be restored, in the format of `vaylix backup restore --to-time`.
     """
 
     node: str
@@ -112,8 +117,8 @@ class DumpRow(NamedTuple):
 
     `manifest` is `fits` if the dump has the length that the file `NAME.manifest.json` beside it
     states, `differs` if not, and `missing` if that file is absent, inaccessible or malformed.
-    `time_ms`, the time of creation, and `keys`, the number of keys, come from that file. They are
-    None if it is `missing`.
+    `time_ms`, the time of creation in Unix milliseconds, and `keys`, the number of keys, come from
+    that file. They are None if it is `missing`.
     """
 
     node: str

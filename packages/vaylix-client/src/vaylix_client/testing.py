@@ -1,10 +1,9 @@
 """A toy server, for tests of programs that use this package.
 
 It speaks real VTP2 and keeps its keys in a dictionary. It knows the data commands, logins,
-transactions, and what locks and watches need. What it does not know, and what should go wrong, a
-test sets: `replies` answers a kind of command with a fixed reply, `faults` makes it misbehave. It
-is no database: one user, no quotas, time passes for keys only in `advance`, and SCAN cursors are
-simple offsets.
+transactions, and what locks and watches need. A test sets up other commands and failures: `replies`
+answers a kind of command with a fixed reply, `faults` makes it misbehave. It is no database: one
+user, no quotas, time passes for keys only in `advance`, and SCAN cursors are simple offsets.
 """
 
 from __future__ import annotations
@@ -72,7 +71,7 @@ class ToyServer:
     """A server in the running event loop: `async with ToyServer() as server:`.
 
     - `replies`: fixed replies by class of command, instead of executing it.
-    - `faults`: misbehaviour by class of command.
+    - `faults`: the `Fault` to simulate for each request, by class of command.
     - `received`: all requests so far, in order.
     - `connection_count`: connections that have been accepted so far.
 
@@ -128,7 +127,7 @@ class ToyServer:
         return f"vaylix://{user}:{password}@127.0.0.1:{self.port}"
 
     async def start(self) -> None:
-        """Listen."""
+        """Start to accept connections."""
         self._loop = asyncio.get_running_loop()
         if self.socket_path is not None:
             self._server = await self._loop.create_unix_server(

@@ -82,7 +82,7 @@ class BlockingNode(Generic[_Result]):
         self.close()
 
     def start(self) -> Self:
-        """Start the node, as entering a `Node` does, and return it."""
+        """Start the node, as `async with` starts a `Node`, and return it."""
         self._check_caller()
         started: Future[None] = Future()
         with self._lock:
@@ -104,7 +104,10 @@ class BlockingNode(Generic[_Result]):
         return self
 
     def close(self) -> None:
-        """End all calls, and release port and directory. Does nothing in a forked child."""
+        """Stop the node, and wait until it has released its port and its data directory.
+
+        Calls that other threads have in progress end. In a forked child, this does nothing.
+        """
         if self._thread is None or os.getpid() != self._process_id:
             return
         self._check_caller()
@@ -153,8 +156,8 @@ class BlockingNode(Generic[_Result]):
     def propose(self, command: bytes, *, timeout_seconds: float = 30.0) -> _Result:
         """See `Node.propose`.
 
-        The caller gets the result of `apply` in another thread. So `apply` must return no mutable
-        object that later commands change.
+        The state machine's `apply` runs in the node's thread, and the caller uses its result in
+        another. So `apply` must return no mutable object that later commands change.
         """
         return self._change(
             lambda: self._node.propose(command, timeout_seconds=timeout_seconds), timeout_seconds
@@ -165,9 +168,10 @@ class BlockingNode(Generic[_Result]):
     ) -> _T:
         """Return `function()`, which runs in the node's thread while no command is applied.
 
-        The read is linearizable, and raises as `Node.read_barrier`. With `stale`, it needs no
-        majority, and may see an outdated state. The function must be quick, and return a copy of
-        any mutable state.
+        The read is linearizable: it sees every command that was committed before the call. It
+        raises the errors of `Node.read_barrier`. With `stale`, it does not contact other nodes, and
+        may see an outdated state. The function must be quick, and return a copy of any mutable
+        state.
 
         `ReadTimeoutError` is also raised if the state machine blocks the node's thread beyond the
         timeout. After that error, `function` is never called.

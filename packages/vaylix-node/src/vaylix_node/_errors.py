@@ -8,7 +8,7 @@ class NodeError(Exception):
 
 
 class NotAppliedError(NodeError):
-    """The change has certainly not happened, and never will. It is safe to repeat it."""
+    """The command or cluster change was not applied, and never will be. It is safe to repeat it."""
 
 
 class NodeStoppedError(NotAppliedError):
@@ -19,11 +19,11 @@ class NodeStoppedError(NotAppliedError):
 
 
 class OutcomeUnknownError(NodeError):
-    """The change may have happened, or may still happen."""
+    """The requested operation, such as a proposed command, may have happened, or may still."""
 
 
 class ReadTimeoutError(NodeError, TimeoutError):
-    """The node could not confirm in time that its state is current."""
+    """The node could not confirm within a read's timeout that it has all committed commands."""
 
 
 class DirectoryError(NodeError):

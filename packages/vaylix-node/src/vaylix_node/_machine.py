@@ -43,13 +43,17 @@ class StateMachine(Protocol[_Result_co]):
 class PersistentStateMachine(ABC, Generic[_Result_co]):
     """The base of a state machine that keeps its state across starts, such as in a database.
 
-    It stores the log index in the same transaction as each change. It need not sync: the node
-    applies lost commands again. The other rules are those of `StateMachine`.
+    A command's *log index* is its position in the replicated log. The subclass must store it in the
+    same transaction as the command's change. It need not sync to disk: at a start, the node applies
+    all commands after the stored index again. The other rules are those of `StateMachine`.
     """
 
     @abstractmethod
     def applied_index(self) -> int:
-        """Return the stored index, or 0 for an empty state. Called once, at the start."""
+        """Return the log index that `apply` or `restore` stored last, or 0 for an empty state.
+
+        The node calls this once, when it starts.
+        """
 
     @abstractmethod
     def apply(self, command: bytes, index: int, /) -> _Result_co:
@@ -64,4 +68,7 @@ class PersistentStateMachine(ABC, Generic[_Result_co]):
 
     @abstractmethod
     def restore(self, snapshot: Any, index: int, /) -> None:  # noqa: ANN401 - as above
-        """Replace the whole state and the stored index, in one transaction."""
+        """Replace the state by `snapshot`, and the stored log index by `index`, in one transaction.
+
+        `snapshot` has the form that `StateMachine.restore` describes.
+        """

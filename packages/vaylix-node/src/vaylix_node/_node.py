@@ -1,4 +1,9 @@
-"""`Node`, the public interface: the lifetime of a node, and its coroutines."""
+"""`Node`, the public interface: the lifetime of a node, and its coroutines.
+
+A *voter* is a member that takes part in elections, and a *majority* is more than half of the
+voters. The elected *leader* orders all commands in a log. It *commits* a command once a majority
+has stored it, and each node then passes the command to the `apply` of its state machine.
+"""
 
 from __future__ import annotations
 
@@ -145,7 +150,7 @@ class Node(Generic[_Result]):
 
     @property
     def status(self) -> Status:
-        """Role, term, leader, voters, majority and lag, as far as this node knows."""
+        """This node's present view of the cluster; `Status` explains the fields."""
         runtime = self._runtime
         if runtime is None or runtime.refusal is not None:
             return Status(role=Role.STOPPED)
@@ -154,9 +159,9 @@ class Node(Generic[_Result]):
     async def watch_status(self) -> AsyncIterator[Status]:
         """Yield the status now and after each change; the last one has `Role.STOPPED`.
 
-        A change of `lag` alone yields nothing. Nothing is queued: a slow reader gets the newest
-        status. Do not use the role for mutual exclusion: a leader that is cut off or paused learns
-        late of its successor.
+        A change of `Status.lag` alone yields nothing. Nothing is queued: a slow reader gets the
+        newest status. Do not use the role for mutual exclusion: a leader that is cut off or paused
+        learns late of its successor.
         """
         runtime, last = await self._started(), None
         while last is None or last.role is not Role.STOPPED:
@@ -171,7 +176,8 @@ class Node(Generic[_Result]):
 
         When the call returns, the command is on the disks of a majority. If the leader changes, the
         call continues with the new one, and no command is applied twice. Concurrent calls on one
-        node are applied in their order, and share syncs.
+        node are applied in the order in which they were made, and one disk sync can cover several
+        of them.
 
         Raises `NotAppliedError` or `OutcomeUnknownError`. After a cancellation the outcome is
         unknown, too.
@@ -233,9 +239,10 @@ class Node(Generic[_Result]):
     ) -> None:
         """Add the node that waits at `address` with an empty directory.
 
-        If `node_id` is a member already, only its address changes. A new node gets the state, and
-        votes once it has caught up; with `wait_for_vote`, the call returns only then. Raises
-        `NotAppliedError` or `OutcomeUnknownError`; the call may be repeated after both.
+        If `node_id` is a member already, only its address changes. A new node receives the
+        replicated state, and becomes a voter once it has caught up with the leader; with
+        `wait_for_vote`, the call returns only then. Raises `NotAppliedError` or
+        `OutcomeUnknownError`; the call may be repeated after both.
         """
         check_member(node_id, str(address))
         runtime, now = await self._running(timeout_seconds), asyncio.get_running_loop().time

@@ -25,10 +25,11 @@ from vaylix_storage.errors import StorageError
 class Recovery:
     """The directory as `recover` has found it.
 
-    `log_end` is the term and index of its last entry. If several nodes have survived, compare it in
-    dry runs, and recover the node with the greatest. `unconfirmed_entries` counts the entries that
-    were not known to be committed; the recovery commits them. `removed_members` has the ids of all
-    other members, which the recovery removes.
+    `log_end` is the Raft term and index of the last entry in the node's log. If several nodes have
+    survived, call `recover` with `dry_run` on each, and recover the one with the greatest
+    `log_end`. `unconfirmed_entries` counts the entries that were not known to be committed; the
+    recovery commits them. `removed_members` has the ids of all other members, which the recovery
+    removes.
     """
 
     node_id: str
@@ -42,9 +43,10 @@ def recover(
 ) -> Recovery:
     """Make a stopped node the only member of a new cluster, after the majority is lost for good.
 
-    Commands that only other nodes have are lost, even acknowledged ones. `dry_run` only reports.
-    The call blocks its thread. Raises `DirectoryError`, or `OutcomeUnknownError` if the disk fails.
-    Repeat an interrupted recovery before the node starts.
+    Commands that only other nodes have are lost, even acknowledged ones. With `dry_run`, the call
+    returns the same `Recovery`, but recovers nothing. The call blocks its thread. Raises
+    `DirectoryError`, or `OutcomeUnknownError` if the disk fails. Repeat an interrupted recovery
+    before the node starts.
     """
     path, key = Path(directory).absolute(), encode_secret(secret)
     no_member = DirectoryError(

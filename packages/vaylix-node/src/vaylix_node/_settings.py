@@ -31,7 +31,7 @@ class Tls:
     """The PEM files for TLS between nodes, which are read at the start.
 
     `certificate` must be valid for the host in this node's address, and `key` is its private key.
-    `authority` has signed the certificates of all nodes.
+    `authority` is the certificate of the CA that has signed the certificates of all nodes.
     """
 
     certificate: str | os.PathLike[str]

@@ -18,8 +18,8 @@ class Role(StrEnum):
     """The role of a node.
 
     The `LEADER` orders all commands. A `CANDIDATE` is a voter that is trying to be elected, and any
-    other voter is a `FOLLOWER`. A `JOINING` node waits for its cluster, or does not vote yet. A
-    `STOPPED` node has not started, or no longer runs.
+    other voter is a `FOLLOWER`. A `JOINING` node is not in a cluster yet, or is a member that does
+    not vote yet. A `STOPPED` node has not started, or no longer runs.
     """
 
     LEADER = "leader"
@@ -33,9 +33,11 @@ class Role(StrEnum):
 class Status:
     """One node's view of the cluster. It can take a few election timeouts to show a partition.
 
-    `has_majority` says that this node leads, or hears from a leader; a leader without a majority
-    steps down. On a leader, `lag` has the number of committed log entries that each other member
-    has not confirmed. It changes with each write, so `==` on two statuses ignores it.
+    `term` is Raft's election counter, and `voters` has the ids of the members that vote.
+    `has_majority` says that this node leads, or has heard from a leader within two election
+    timeouts. That implies a majority, since a leader that cannot reach one steps down. On a leader,
+    `lag` has the number of committed log entries that each other member has not confirmed. It
+    changes with each write, so `==` on two statuses ignores it.
     """
 
     role: Role

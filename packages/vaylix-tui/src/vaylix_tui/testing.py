@@ -87,7 +87,7 @@ class ConsoleDriver:
         await self._pilot.resize_terminal(width, height)
 
     async def see(self, text: str, *, seconds: float = 20.0) -> None:
-        """Wait until the screen shows a text."""
+        """Wait until the screen shows `text`. Raise `AssertionError` after `seconds` without it."""
         try:
             async with asyncio.timeout(seconds):
                 while text not in self.screen:
@@ -105,7 +105,7 @@ Hands = ConsoleDriver  # The former name of `ConsoleDriver`, which existing test
 async def open_console(
     settings: ConsoleSettings, *, size: tuple[int, int] = (80, 24)
 ) -> AsyncIterator[ConsoleDriver]:
-    """Run the console without a terminal."""
+    """Run the console without a terminal, and yield its driver. `size` is (columns, lines)."""
     console = Console(settings)
     async with console.run_test(size=size) as pilot:
         yield ConsoleDriver(console, pilot)
@@ -138,7 +138,7 @@ class ToyCluster:
 
     @property
     def addresses(self) -> dict[str, str]:
-        """Where the nodes listen."""
+        """The `host:port` of each server, by its node name."""
         return {name: f"127.0.0.1:{server.port}" for name, server in self.nodes.items()}
 
     def say(
@@ -187,7 +187,9 @@ def replication(
 ) -> dict[str, str]:
     """Return the fields of a fake reply of node `name` to SHOW REPLICATION.
 
-    For each follower, `lags` has its lag in log entries and `silences` its idle time in ms.
+    By the name of a follower, `lags` has the number of log entries that it is behind the leader,
+    and `silences` the milliseconds since it last answered. Both apply only if `name` is the
+    `leader`.
     """
     pairs = {
         "node_id": name,
@@ -236,7 +238,10 @@ def node(
     said: Mapping[str, str] | None = None,
     **others: Any,  # noqa: ANN401 - any field of the facts
 ) -> NodeFacts:
-    """Return the facts of a node that answered just now; `said` replaces parts of HEALTH."""
+    """Return the facts of a node that answered just now.
+
+    `said` overrides fields of its reply to HEALTH, and `others` override fields of `NodeFacts`.
+    """
     fields: dict[str, Any] = {
         "address": _unreachable_address(NAMES.index(name) + 1),
         "health": health(name, leader=leader, **(said or {})),

@@ -42,9 +42,11 @@ class Lock(LockBase):
     the lock was lost, for example by expiring. If the block raises an exception of its own, that
     exception gets the `LockLostError` as a note instead.
 
-    Losing the lock never interrupts the block, so check the event `lost`. Protect writes to Vaylix
-    with `check(lock)` of a transaction, and writes to other systems with the fencing `token`. While
-    the event loop is blocked, the lock is not renewed.
+    Losing the lock never interrupts the block, so check the event `lost`. To protect writes to
+    Vaylix, call `check(lock)` in their transaction, which then fails if the lock was lost. To
+    protect writes to another system, send it the fencing `token`: each holder gets a higher number,
+    so that system can refuse an earlier holder. While the event loop is blocked, the lock is not
+    renewed.
     """
 
     def __init__(
@@ -70,13 +72,15 @@ class Lock(LockBase):
         """An event that is set once the lock must be considered lost.
 
         That is when a renewal finds the lock gone, or when the server has confirmed no renewal for
-        90 % of the lock's `ttl`.
+        90 % of the `ttl` given to `Client.lock`, the time after which an unrenewed lock expires.
         """
         self._acquired()
         return self._lost
 
     async def acquire(self) -> Self:
-        """Wait for the lock, and hold it until `release`. A cancellation leaves no lock behind.
+        """Wait for the lock, and hold it until `release`.
+
+        If the task is cancelled during this call, the lock does not stay held.
 
         Raise `NotALockError` if the key holds a value that is not a lock, and the errors of
         `Client.execute`. Raise `LockTimeoutError` after the `wait` given to `Client.lock`, or at
@@ -110,7 +114,7 @@ class Lock(LockBase):
         return self
 
     async def release(self) -> None:
-        """Release the lock, from any task. A cancellation does not stop that.
+        """Release the lock, from any task. The release goes on even if that task is cancelled.
 
         Raise `LockLostError` if it was lost, and `RuntimeError` if it is not held.
         """

@@ -91,7 +91,7 @@ class Watch(AsyncGenerator[T, None]):
                         self._release()
 
     def close(self) -> None:
-        """End the watch, and the iteration of a task that waits. Any thread may call this."""
+        """End the watch, and any `async for` loop over it. Any thread may call this."""
         was_closed, self._follower.is_closed = self._follower.is_closed, True
         if self._loop is not None and not was_closed:
             # A loop that is closed has ended the step and the connection.

@@ -38,6 +38,6 @@ class Pending(Generic[T_co]):
         return self._outcome is not None
 
     def settle(self, outcome: Reply | ClientError) -> None:
-        """Store the outcome; done once, by the batch."""
+        """Store the call's reply or error. Its pipeline or transaction calls this, once."""
         assert self._outcome is None, "settled twice"
         self._outcome = outcome

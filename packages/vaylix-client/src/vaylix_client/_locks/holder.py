@@ -44,9 +44,9 @@ class Holder:
     - `value`: the value given to `Client.lock`. A lock with `host` and `pid` has none.
     - `session`, `session_name`: the id and name of the session that holds a lock of the HTTP port.
       `host` is then the node name that the session was created with.
-    - `is_lock_delay`: that session has ended, and nobody can acquire the lock until the session's
-      waiting period, its *lock delay*, is over.
-    - `ttl`: the seconds that are left without a renewal; `None` if there is no limit.
+    - `is_lock_delay`: that session has ended, and no client can acquire the lock until the
+      session's waiting period, its *lock delay*, is over.
+    - `ttl`: the seconds until the lock expires unless it is renewed; `None` if there is no limit.
     """
 
     host: str | None = None

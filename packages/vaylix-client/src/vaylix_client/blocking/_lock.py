@@ -56,9 +56,11 @@ class Lock(LockBase):
     the lock was lost, for example by expiring. If the block raises an exception of its own, that
     exception gets the `LockLostError` as a note instead.
 
-    Losing the lock never interrupts the block, so check the event `lost`. Protect writes to Vaylix
-    with `check(lock)` of a transaction, and writes to other systems with the fencing `token`. A
-    child process that is forked while the lock is held neither renews nor releases it.
+    Losing the lock never interrupts the block, so check the event `lost`. To protect writes to
+    Vaylix, call `check(lock)` in their transaction, which then fails if the lock was lost. To
+    protect writes to another system, send it the fencing `token`: each holder gets a higher number,
+    so that system can refuse an earlier holder. A child process that is forked while the lock is
+    held neither renews nor releases it.
     """
 
     def __init__(
@@ -84,13 +86,15 @@ class Lock(LockBase):
         """An event that is set once the lock must be considered lost.
 
         That is when a renewal finds the lock gone, or when the server has confirmed no renewal for
-        90 % of the lock's `ttl`.
+        90 % of the `ttl` given to `Client.lock`, the time after which an unrenewed lock expires.
         """
         self._acquired()
         return self._lost
 
     def acquire(self) -> Self:
-        """Wait for the lock, and hold it until `release`. An interrupt leaves no lock behind.
+        """Wait for the lock, and hold it until `release`.
+
+        If this call is interrupted, as by Ctrl-C, the lock does not stay held.
 
         Raise `NotALockError` if the key holds a value that is not a lock, and the errors of
         `Client.execute`. Raise `LockTimeoutError` after the `wait` given to `Client.lock`, or at

@@ -80,7 +80,10 @@ class Pool(BlockingCommands):
             self._close_idle()
 
     def after_fork(self) -> None:
-        """Forget what other threads of the parent have borrowed. Called in a child process."""
+        """Stop counting the connections that other threads had borrowed towards `size_max`.
+
+        This package calls the method in a forked child, where those threads do not exist.
+        """
         self._semaphore.after_fork()
 
     @contextmanager

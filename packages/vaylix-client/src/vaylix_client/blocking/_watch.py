@@ -120,7 +120,7 @@ class Watch(Generator[T, None, None]):
                 return follower.deliver(step.outcome)
 
     def close(self) -> None:
-        """End the watch, and the iteration of a thread that waits. It does not block."""
+        """End the watch, and any `for` loop over it in any thread. This call does not block."""
         self._follower.is_closed = True
         if (step := self._step) is not None:
             step.wakeup.put(None)
@@ -139,5 +139,8 @@ class Watch(Generator[T, None, None]):
         return super().throw(*exception)
 
     def after_fork(self) -> None:
-        """Drop the background wait, whose thread only the parent has. Called after a fork."""
+        """Forget the running fetch of the next state, since its thread exists only in the parent.
+
+        This package calls the method in a forked child.
+        """
         self._step = None

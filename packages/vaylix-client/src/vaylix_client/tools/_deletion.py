@@ -23,7 +23,8 @@ class PrefixDeletion:
 
     `count` and `delete` return an *operation*, which sends nothing until `tools.run` executes it.
     `counted` and `deleted` are the numbers of keys so far, also after an error. Whenever one grows,
-    the operation calls `advance` with the increase. An empty prefix raises `InvalidCallError`.
+    the operation calls the caller's progress function `advance` with the increase. An empty prefix
+    raises `InvalidCallError`.
     """
 
     def __init__(self, prefix: str) -> None:

@@ -55,7 +55,10 @@ class UsageGroup:
 
     @property
     def label(self) -> str:
-        """The prefix as a line of a tree, indented by depth. Control characters are unescaped."""
+        """The prefix, indented by two spaces per `depth`, with "(at least)" unless `is_exact`.
+
+        Control characters are not escaped, so the caller must do that before it prints the label.
+        """
         return (
             "  " * self.depth + (self.prefix or "(all keys)") + " (at least)" * (not self.is_exact)
         )
@@ -84,7 +87,8 @@ class Usage:
     def next_page(self) -> Steps[None]:
         """Return an operation, for `tools.run`, that adds the next page of keys to the figures.
 
-        Repeat it until `scanned` is 1. After a cancellation, the next one reads the same page.
+        Repeat it until `scanned` is 1. If an operation is cancelled, the next operation reads the
+        same page.
         """
         if self.scanned == 1:
             return
@@ -106,7 +110,10 @@ class Usage:
         self.scanned = min(0.99, self._cursor / _CURSOR_END) if self._cursor else 1.0
 
     def share(self, group: UsageGroup) -> float:
-        """Return the share of a group in all bytes, or in all keys if there are no sizes."""
+        """Return the group's fraction, from 0 to 1, of all bytes counted so far.
+
+        If the server reports no sizes, return its fraction of all keys counted so far.
+        """
         if self.total.bytes:
             return group.bytes / self.total.bytes
         return group.keys / max(1, self.total.keys)

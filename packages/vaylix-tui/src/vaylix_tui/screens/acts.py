@@ -23,7 +23,7 @@ _SHOWN: Final = {
 class Action:
     """A key binding. It calls the screen's `do_<method>`; `does` is its help text.
 
-    One without a label appears in the help but not in the footer.
+    `label` is its text in the footer. With an empty label, it appears in the help but not there.
 
     `permission` is the server permission that the action needs. `changes` says that it changes
     something on the server, so that a read-only console does not offer it.
@@ -42,7 +42,11 @@ class Action:
         return _SHOWN.get(self.key, self.key)
 
     def is_offered(self, rights: Rights) -> bool:
-        """Whether `rights` allow the action. Permissions that are not known count as granted."""
+        """Whether the console offers the action to a user with these `rights`.
+
+        If the console does not know the user's permissions, it assumes that `permission` is
+        granted.
+        """
         return rights.allow(self.permission, changes=self.changes)
 
 

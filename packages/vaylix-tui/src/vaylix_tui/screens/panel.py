@@ -25,7 +25,7 @@ class PanelContext:
 
     @property
     def cluster(self) -> ClusterFacts:
-        """The latest state of the cluster."""
+        """The state of the cluster, as the console has last polled it from the nodes."""
         return self._console.fleet.cluster
 
     def say(self, text: str) -> None:
@@ -39,8 +39,8 @@ class PanelContext:
     async def run(self, command: Command, title: str, lines: Sequence[str] = ()) -> Reply | None:
         """Run a command, after a confirmation dialog if it needs one, and return its reply.
 
-        A command about one node goes to the selected node. Other reads go to a node that answers,
-        and other changes to the leader.
+        A command about one node goes to the node that the user has selected in the console. Other
+        reads go to a node that answers, and other changes to the leader.
 
         `title` and `lines` describe the command in the dialog. This method waits for the user, so
         call it in a coroutine given to `work`. Return `None` if the command was cancelled or
@@ -54,7 +54,11 @@ class PanelContext:
 
 @dataclass(frozen=True, kw_only=True)
 class Panel:
-    """A screen that a digit key opens, for users who have `permission`."""
+    """A plugin's screen, which the user opens with a digit key.
+
+    The console calls `screen` to create it. `permission` is the server permission that a user needs
+    to open it; with `None`, every user may.
+    """
 
     name: str
     screen: Callable[[PanelContext], ConsoleScreen]

@@ -63,13 +63,13 @@ class TableScreen(ConsoleScreen):
 
     @abstractmethod
     async def load(self) -> None:
-        """Fetch the rows and show them."""
+        """Fetch the rows, for example with `ask`, and put them into the table `self.rows`."""
 
     def show_facts(self, cluster: ClusterFacts) -> None:
         """Ignore a newly polled state of the cluster, since only `load` changes the table."""
 
     def on_screen_resume(self) -> None:
-        """Reload the table."""
+        """Reload the table. Textual calls this whenever the screen becomes the active one."""
         super().on_screen_resume()
         self.do_now()
 
@@ -106,7 +106,7 @@ class TableScreen(ConsoleScreen):
         return (cluster.leader_name or "", *(node.address for node in cluster.answering))
 
     def do_now(self) -> None:
-        """Reload the table."""
+        """Reload the table. This is the action of the key `r`."""
         node, self._loaded_from = self.node, self._sources
         if self.extension and node and node.health and self.extension not in node.extensions:
             name = self.extension.replace("_", " ").upper()
@@ -127,7 +127,7 @@ class TableScreen(ConsoleScreen):
         return is_known
 
     def caption(self, text: str, more: str = "") -> None:
-        """Set the title and the lines below it."""
+        """Show `text` as the title above the table, and the lines of `more` below the title."""
         when = "" if self.read_at is None else f" · as of {clock(self.read_at)}"
         title = line((f" {text}", HEAD), (when, DIM))
         self.query_one("#title", Lines).show(
@@ -143,8 +143,8 @@ class TableScreen(ConsoleScreen):
     async def ask(self, node: NodeFacts | None, call: Call[T]) -> T | None:
         """Send a call to `node`, and return its result.
 
-        If it fails, show the error in the screen's title, and return `None`. Without a node, only
-        return `None`.
+        If it fails, show the error in the screen's title, and return `None`. If `node` is `None`,
+        send nothing, and return `None`.
         """
         if node is None:
             return None

@@ -21,7 +21,7 @@ GAP: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column; one without a width fills the remaining space.
+    """A table column. Widths are in characters; without a `width`, it fills the remaining space.
 
     Columns that do not fit are dropped from the right. A column is also hidden while the table is
     narrower than its `screen_width_min`. With `is_identifier` and a width, long texts are shortened
@@ -37,7 +37,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A row; its key identifies it across updates.
+    """A table row. When the rows are replaced, the cursor stays on the row with the same `key`.
 
     A cell is a text, or a pair of a text and its style.
     """
