@@ -1,4 +1,4 @@
-"""One end of a VTP2 connection as a state machine without I/O.
+"""One end of a connection of VTP2, Vaylix's own protocol, as a state machine without I/O.
 
 Each end first sends a *hello*, its handshake message. Every message travels in a *frame*: a header
 and a *payload*. The payload is the *body* of the message, compressed or not.
@@ -194,7 +194,10 @@ class Connection:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether the server has rejected the client, or will for its protocol version."""
+        """Whether the server has rejected the client, or is going to.
+
+        A server is going to reject a client whose hello names an unsupported protocol version.
+        """
         return self._rejected
 
     @property
@@ -202,20 +205,25 @@ class Connection:
         """Whether `receive_data(b"")` may return further events without further input.
 
         Compressed input can stand for far more than its size, so one call decompresses a bounded
-        amount, and with `one_at_a_time` one frame. Handle the events, then call again, before the
-        next input.
+        amount, and with `one_at_a_time` one frame. While this is true, handle the events and call
+        `receive_data(b"")`, before you pass further input.
         """
         return self._reader.has_more
 
     @property
     def buffered_bytes(self) -> int:
-        """The bytes received but not decoded: an incomplete frame, or input left by `has_more`."""
+        """The number of bytes that were received, but are not decoded yet.
+
+        They are an incomplete frame. While `has_more` is true, they can include complete frames.
+        """
         return self._reader.buffered_bytes
 
     # Input.
 
     def limit_input(self, frame_bytes_max: int) -> None:
-        """Accept no larger frame than this from now on, nor a larger one than was negotiated.
+        """From now on, limit the payload of each incoming frame to `frame_bytes_max` bytes.
+
+        The negotiated limit still applies if it is lower. A larger frame causes `ConnectionBroken`.
 
         A server can thus set a low limit at first, and raise it once the client has logged in.
         Frames that are still buffered are checked when they are decoded.
@@ -226,7 +234,11 @@ class Connection:
         self._reader.frame_bytes_max = min(frame_bytes_max, negotiated)
 
     def receive_data(self, data: bytes) -> list[Event]:
-        """Return the events that `data` completes, in order."""
+        """Take the next bytes from the peer; return events for the messages that are now complete.
+
+        The events are in the order of the messages. An incomplete message is kept for the next
+        call.
+        """
         assert not (self._eof and data), "data after the end"
         events: list[Event] = []
         if self._incoming is _OPEN:
@@ -355,7 +367,10 @@ class Connection:
         return self._reader.decompress(payload)
 
     def compress(self, body: bytes) -> bytes | None:
-        """Compress a body, for a caller that builds frames itself; None: send it uncompressed."""
+        """Compress a body, for a caller that builds frames itself.
+
+        Return the compressed payload, or None if the caller should send the body uncompressed.
+        """
         return self._writer.compress(body)
 
     # Output of a client.
@@ -378,7 +393,8 @@ class Connection:
         `request_id` is 16 raw bytes, unique among the requests without a response. Raise
         LocalProtocolError, which leaves the connection unchanged:
 
-        - TRN-004 for `Help`, `Exit`, and an extension whose opcode is not in `extensions`.
+        - TRN-004 for `Help`, `Exit`, and an opcode from `EXTENSION_OPCODE_MIN` on that is not in
+          the attribute `extensions`.
         - TRN-006 for a request over the negotiated size limit or `request_bytes_max`.
         - TRN-008 and TRN-012 for fields that cannot be encoded.
         - TRN-018 before the server's hello, or if `outstanding_max` requests are unanswered.
@@ -405,7 +421,9 @@ class Connection:
     # Output of a server.
 
     def accept(self, hello: ClientHello, server_id: bytes) -> bytes:
-        """Return the server's hello. It accepts the client unless its protocol version differs.
+        """Return the bytes of the server's hello, which answers the client's `hello`.
+
+        The answer accepts the client, unless the client's version is not `PROTOCOL_VERSION`.
 
         `server_id` is 16 raw bytes, new for each connection. Send the result in either case. If
         `is_rejected` is true afterwards, then close the connection.
@@ -433,10 +451,10 @@ class Connection:
         return self._writer.frame(encode_server_hello(reject_hello(refusal)))
 
     def send_reply(self, request_id: bytes, reply: Reply) -> bytes:
-        """Return the bytes of any reply.
+        """Return the bytes that answer the request `request_id` with `reply`, of any kind.
 
-        Raise LocalProtocolError: TRN-006 for a body over the negotiated limit, after which a
-        server closes the connection; TRN-008 and TRN-012 for fields that cannot be encoded.
+        Raise LocalProtocolError: TRN-006 for a body over the negotiated limit, after which the
+        caller should close the connection; TRN-008 and TRN-012 for fields that cannot be encoded.
         """
         assert self._role is Role.SERVER
         self._check_output()
@@ -502,9 +520,10 @@ class Connection:
         return b"".join(parts)
 
     def send_values(self, request_ids: list[bytes], values: list[bytes | None]) -> bytes:
-        """Return the bytes of `Value(data)`, or of `NotFound()` for None, for each request.
+        """Return the bytes that answer each request with the element of `values` at its index.
 
-        Errors as for `send_reply`; then nothing is returned for any of them.
+        None is sent as `NotFound()`, and any other element as a `Value`. If one reply cannot be
+        encoded, the whole call raises as `send_reply` does.
         """
         uncompressed_value_bytes_max = self._uncompressed_value_bytes_max
         parts: list[bytes] = []

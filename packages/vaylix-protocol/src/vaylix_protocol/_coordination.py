@@ -2,7 +2,7 @@
 
 READ returns keys as items. WAIT blocks until keys change. ATOMIC runs commands in one step if all
 its *guards*, which are conditions on keys, hold. A *revision* is a number that a key gets with each
-new value, above all its earlier revisions.
+new value, above all its earlier revisions. A *prefix* stands for all keys that begin with it.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ class Tag(msgspec.Struct, frozen=True, gc=False):
     `count` is how many of those keys exist, and `revision` the highest of their revisions. Equal
     tags mean equal keys and values, on every node. `Tag(0, 0)` means that no such key exists.
 
-    If a data engine keeps the keys in an external database, the tag of a prefix has a digest in
-    place of the highest revision.
+    If a data engine keeps the keys in an external database, `revision` in the tag of a prefix is a
+    digest, so compare it only for equality.
     """
 
     revision: int
@@ -34,7 +34,9 @@ class Tag(msgspec.Struct, frozen=True, gc=False):
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """A key as of one moment. An absent one has no value and revision 0.
+    """A key with its value, revision and expiry at the moment of a read.
+
+    For an absent key, `value` is None and `revision` is 0.
 
     `expires_at_ms` is Unix time by the clock of the server; 0 means never.
     """
@@ -46,12 +48,12 @@ class Item(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def tag(self) -> Tag:
-        """The tag of this key, for WAIT."""
+        """The `Tag` of the key in this state. WAIT with it returns once the key has changed."""
         return Tag(self.revision, 0 if self.value is None else 1)
 
     @property
     def kind(self) -> int:
-        """The type of the value: 0 for a string, or `hashes.KIND`."""
+        """The type of the value: 0 for a string, or `hashes.KIND` for a Redis hash."""
         return 0
 
 
@@ -67,7 +69,7 @@ class TypedItem(Item, frozen=True, gc=False):
 def make_item(
     key: bytes, value: bytes | None, revision: int, expires_at_ms: int, kind: int
 ) -> Item:
-    """Return an `Item` for kind 0, and a `TypedItem` otherwise."""
+    """Return an `Item` if `kind`, the type of the value, is 0 (string), else a `TypedItem`."""
     if kind:
         return TypedItem(key, value, revision, expires_at_ms, kind)
     return Item(key, value, revision, expires_at_ms)
@@ -126,7 +128,7 @@ class Once(msgspec.Struct, frozen=True, gc=False):
 
 
 class ExpireMs(msgspec.Struct, frozen=True, gc=False):
-    """Let a key expire after `ms`, or with `is_absolute` at the Unix time `ms`.
+    """Let a key expire in `ms` milliseconds, or with `is_absolute` at the Unix time `ms`.
 
     It works only within ATOMIC. Its result is a `Bool`: whether the key existed.
     """

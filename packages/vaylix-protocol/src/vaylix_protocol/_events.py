@@ -1,4 +1,8 @@
-"""What a connection reports: the values that `receive_data` and `receive_eof` return."""
+"""What a connection reports: the values that `receive_data` and `receive_eof` return.
+
+A *hello* is the handshake message that each end sends first. The *payload* of a request is the
+encoded arguments of its command.
+"""
 
 from __future__ import annotations
 
@@ -11,17 +15,18 @@ from vaylix_protocol._replies import Reply
 from vaylix_protocol.commands import Command, Get, InvalidPayload, Set
 from vaylix_protocol.errors import RemoteProtocolError
 
-# Payload overhead of a GET, and of a SET without options, in addition to key and value.
+# The bytes that the payload of a GET, and of a SET without options, has beside key and value.
 _GET_BYTES: Final = 2
 PLAIN_SET_BYTES: Final = 11
 
 
 class Metadata(msgspec.Struct, frozen=True, gc=False):
-    """Optional facts about a request; None means absent.
+    """Optional fields that a client can attach to a request; None means absent.
 
     `trace_id` is 16 raw bytes, the numbers are 64 bits wide. A server acts on them in only two
-    cases: it refuses a request with a deadline of 0, and a request with a sequence number inside a
-    transaction.
+    cases: it refuses a request whose `deadline_ms` is 0, and a request that has a `sequence`
+    between MULTI and EXEC. It enforces no other deadline, and does not order requests by
+    `sequence`.
     """
 
     deadline_ms: int | None = None
@@ -118,7 +123,7 @@ class SetRun(msgspec.Struct, frozen=True, gc=False):
 
 
 class Response(msgspec.Struct, frozen=True, gc=False):
-    """A reply as the client sees it, in the order of the requests."""
+    """The server's reply to the request `request_id`. A client gets them in request order."""
 
     request_id: bytes
     reply: Reply
@@ -129,10 +134,11 @@ class ConnectionClosed(msgspec.Struct, frozen=True, gc=False):
 
 
 class ConnectionBroken(msgspec.Struct, frozen=True):
-    """The peer violated the protocol, or was lost inside a message. Always the last event.
+    """The peer violated the protocol, or its stream ended within a message or the handshake.
 
-    Nothing that comes later is read. This event holds an exception, which can be part of a
-    reference cycle. So unlike all other events, it is tracked by the garbage collector.
+    This is always the last event: later input is ignored. This event holds an exception, which can
+    be part of a reference cycle. So unlike all other events, it is tracked by the garbage
+    collector.
     """
 
     error: RemoteProtocolError

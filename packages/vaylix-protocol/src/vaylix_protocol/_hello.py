@@ -38,7 +38,10 @@ _OPTIONAL: Final = Capabilities.RECOVERY | Capabilities.CERTIFICATE_LOGIN
 
 
 class Negotiation(msgspec.Struct, frozen=True, gc=False):
-    """What both ends agreed on in the handshake. `max_frame_bytes` limits both directions."""
+    """What both ends agreed on in the handshake.
+
+    `max_frame_bytes` is the largest payload that either end may send in one frame (message).
+    """
 
     compression: Compression
     capabilities: Capabilities

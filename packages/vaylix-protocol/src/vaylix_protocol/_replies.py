@@ -1,4 +1,9 @@
-"""One immutable value class for each kind of reply."""
+"""One immutable value class for each kind of reply.
+
+An *item* is a key with its value, expiry and *revision*, a number that rises with each new value of
+the key. A *prefix* stands for all keys that begin with it. A field `now_ms` is the Unix time in
+milliseconds, by the server's clock, at which the server executed the request.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +16,13 @@ from vaylix_protocol._coordination import Item, ItemGroup, Tag
 
 
 class Ok(msgspec.Struct, frozen=True, gc=False):
-    """Done; there is nothing to return."""
+    """The reply to a command that has succeeded, and has no result to return."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.OK
 
 
 class NotFound(msgspec.Struct, frozen=True, gc=False):
-    """There is no such value: the null of the protocol."""
+    """The reply if the requested value does not exist, as for GET of an absent key."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.NOT_FOUND
 
@@ -31,7 +36,7 @@ class Value(msgspec.Struct, frozen=True, gc=False):
 
 
 class Bool(msgspec.Struct, frozen=True, gc=False):
-    """Yes or no."""
+    """A reply that is true or false, such as that to EXISTS."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.BOOL
 
@@ -39,7 +44,7 @@ class Bool(msgspec.Struct, frozen=True, gc=False):
 
 
 class CountReply(msgspec.Struct, frozen=True, gc=False):
-    """A number of things, 0 to 2^64 - 1."""
+    """A count from 0 to 2^64 - 1, such as the number of keys that DEL has deleted."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.COUNT
 
@@ -55,7 +60,10 @@ class Integer(msgspec.Struct, frozen=True, gc=False):
 
 
 class Entries(msgspec.Struct, frozen=True, gc=False):
-    """Pairs of key and value, in the order of the server."""
+    """Pairs of key and value, in the order in which the server sent them.
+
+    They are stored keys for LIST, and named fields for a report such as INFO.
+    """
 
     kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
 
@@ -63,7 +71,7 @@ class Entries(msgspec.Struct, frozen=True, gc=False):
 
 
 class Strings(msgspec.Struct, frozen=True, gc=False):
-    """One value for each key that was asked for; None where there is none."""
+    """One value for each key that was asked for; None for an absent key."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.STRINGS
 
@@ -71,7 +79,10 @@ class Strings(msgspec.Struct, frozen=True, gc=False):
 
 
 class ScanPage(msgspec.Struct, frozen=True, gc=False):
-    """A page of keys, and the cursor of the next one; 0 ends the iteration."""
+    """The reply to SCAN: a page of keys, and the `cursor` to send for the next page.
+
+    A `cursor` of 0 means that this page is the last.
+    """
 
     kind: ClassVar[ReplyKind] = ReplyKind.SCAN
 
@@ -101,7 +112,7 @@ class ErrorReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class Json(msgspec.Struct, frozen=True, gc=False):
-    """JSON text between cluster nodes, neither read nor checked here."""
+    """A reply in JSON between cluster nodes of Vaylix 0.9. This package does not parse it."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.JSON
 
@@ -119,7 +130,10 @@ class Queued(msgspec.Struct, frozen=True, gc=False):
 
 
 class Sum(msgspec.Struct, frozen=True, gc=False):
-    """The number after ADD, and the time to live of its key; None if it does not expire."""
+    """The reply to ADD: the key's new value, and its remaining time to live.
+
+    `ttl_ms` is None if the key does not expire.
+    """
 
     kind: ClassVar[ReplyKind] = ReplyKind.SUM
 
@@ -153,11 +167,15 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Changes(msgspec.Struct, frozen=True, gc=False):
-    """The reply to `ReadChanges`: how a prefix differs from the `ItemGroup`s of the client.
+    """The reply to `ReadChanges`: what has changed among the keys of a prefix.
+
+    The server divides the items into groups, each identified by a digest of its content. The client
+    keeps the groups of earlier replies, and has sent their digests in the request.
 
     To get the state at `now_ms`, drop the groups whose digests are in `gone`, and add `groups`.
-    With `has_more` the result is incomplete, so ask again. A prefix of more than `PREFIX_KEYS_MAX`
-    keys has no `tag`, and then the reply says nothing else.
+    With `has_more` the result is incomplete, so ask again with the updated digests. `tag` is a
+    fingerprint of the whole prefix. For more than `PREFIX_KEYS_MAX` keys it is None, and the reply
+    lists no changes.
     """
 
     kind: ClassVar[ReplyKind] = ReplyKind.CHANGES

@@ -1,4 +1,7 @@
-"""What one end of a connection wants, before the other end is asked."""
+"""The settings that one end of a connection has before the handshake.
+
+A *frame* is one message on the wire: a header and a payload.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class ConnectionSettings:
       and `CERTIFICATE_LOGIN` if its own settings have them.
     - `compression`: what this end would like. ZSTD is used only if both ends want it.
     - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end accepts or
-      sends; 1 byte to 8 MiB. The smaller one of both ends counts for both directions.
+      sends; 1 byte to 8 MiB. If the two ends differ, the smaller limit applies in both directions.
     - `compression_threshold_bytes`: smaller messages are sent uncompressed, even with ZSTD.
     - `outstanding_max`: the most requests of a client that may be unanswered at a time.
     - `groups_runs`: a server gets consecutive GETs, or SETs without options, as one `GetRun` or

@@ -12,7 +12,7 @@ NAME_LENGTH_MAX: Final = 1024
 
 
 def listed_name(name: str) -> str:
-    """Return a name as one word of printable ASCII; other characters are percent-encoded.
+    """Return a client's name as one word of printable ASCII; other characters are percent-encoded.
 
     The result is cut to `NAME_LENGTH_MAX` characters.
     """

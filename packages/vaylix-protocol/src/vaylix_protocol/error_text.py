@@ -1,7 +1,8 @@
 """Errors as people read them.
 
-Many messages of the catalogue begin by restating the name of their code: `Filesystem I/O Failure:
-filesystem I/O failed: ...`. Replies keep these words, since programs may compare them.
+The *catalogue* is `ErrorCode`, which has a name and a message for each code. Many messages begin by
+restating the name of their code: `Filesystem I/O Failure: filesystem I/O failed: ...`. Replies keep
+these words, since programs may compare them.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ _CODES: Final = {error_code.code: error_code for error_code in ErrorCode}
 
 
 def describe_error(code: str, name: str, message: str) -> str:
-    """Return `[CODE] Name: message`, without the words of the catalogue that restate the name."""
+    """Return `[CODE] Name: message`, without an opening of `message` that restates the name.
+
+    The opening is the text before the first colon. It is dropped only if it comes from the
+    catalogue.
+    """
     known = _CODES.get(code)
     layer = found[0] if (found := _LAYER.match(message)) else ""
     opening, _, rest = message.removeprefix(layer).partition(": ")

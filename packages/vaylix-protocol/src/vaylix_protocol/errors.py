@@ -1,7 +1,8 @@
 """The error catalogue, and the exceptions of this package.
 
-Every client relies on the codes and names. A code says what went wrong; its `Aftermath` says
-what a client may do about it, which decides about retries:
+The *catalogue* is `ErrorCode`, which has a name and a message template for each code. Every client
+relies on the codes and names. A code says what went wrong; its `Aftermath` says what a client may
+do about it, which decides about retries:
 
 - FINAL: asking again gives the same answer. Nothing was changed.
 - RETRY: nothing was changed, and the same request may succeed later or at another node.
@@ -430,7 +431,7 @@ class ErrorCode(enum.Enum):
         return self.template.format(**fields)
 
     def reply(self, message: str) -> ErrorReply:
-        """Return the reply with this code, and a message instead of the template."""
+        """Return an `ErrorReply` with this code and exactly `message`; the template is not used."""
         return ErrorReply(self.code, self.title, message)
 
     def describe(self, message: str) -> str:
@@ -439,7 +440,10 @@ class ErrorCode(enum.Enum):
 
 
 class ProtocolError(Exception):
-    """Base of all exceptions of this package. Abstract: raise one of the three below."""
+    """Base of all exceptions of this package.
+
+    It is abstract: raise `LocalProtocolError`, `RemoteProtocolError` or `CommandError`.
+    """
 
     def __init__(self, error_code: ErrorCode, message: str) -> None:
         if type(self) is ProtocolError:
@@ -450,7 +454,7 @@ class ProtocolError(Exception):
 
     @classmethod
     def of(cls, error_code: ErrorCode, **fields: object) -> Self:
-        """Create the error with the message of the catalogue."""
+        """Create the error whose message is the template of `error_code`, filled with `fields`."""
         return cls(error_code, error_code.message(**fields))
 
     def __reduce__(self) -> tuple[type[Self], tuple[ErrorCode, str]]:
@@ -463,7 +467,7 @@ class ProtocolError(Exception):
 
 
 class LocalProtocolError(ProtocolError):
-    """This end asked for something that the protocol forbids; nothing was sent."""
+    """The caller tried to send something that the protocol forbids; nothing was sent."""
 
 
 class RemoteProtocolError(ProtocolError):

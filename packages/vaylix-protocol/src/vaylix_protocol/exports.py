@@ -1,7 +1,7 @@
 """The lines of an export, which the client and `vaylix backup export` both write.
 
-Each line is a JSON object for one key. `kind` is the type of a value: 0 for a string, or
-`hashes.KIND` for a hash.
+An *export* is a text file of keys, in which each line is a JSON object for one key. `kind` is the
+type of a value: 0 for a string, or `hashes.KIND` for a hash.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ __all__ = ["encode_line", "fields_of", "value_field"]
 def value_field(value: bytes, kind: int) -> tuple[str, object]:
     """Return the name and the content of the JSON field that holds a value in an export.
 
-    The name is `value`, `value_base64`, `hash` or `hash_base64`. For the base64 forms the content
-    has bytes, which msgspec encodes as base64.
+    The name is `value` for a string and `hash` for a hash, or `value_base64` and `hash_base64` if
+    the data are not valid UTF-8. For the base64 forms the content has bytes, which msgspec encodes
+    as base64.
 
     Raises ValueError for a malformed hash or an unknown kind.
     """

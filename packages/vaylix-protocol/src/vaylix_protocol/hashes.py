@@ -6,9 +6,10 @@ with the key.
 The encoding is a stored format, in MessagePack. A *page* is a map from `bin` to `bin` with at least
 one field. A small hash is one page, in the order in which its fields were created.
 
-A larger hash is `[[start ...], [page as bin ...]]`. The starts ascend from 0, and a field lies in
-the last page whose start is at most the CRC-32 of its name. So a command decodes only the pages of
-its fields, and a start is a cursor that stays valid while the hash changes.
+A larger hash is `[[start ...], [page as bin ...]]`. Each page has a *start*, the lowest checksum of
+a field name that it covers. The starts ascend from 0, and a field lies in the last page whose start
+is at most the CRC-32 of its name. So a command decodes only the pages of its fields, and a start is
+a cursor that stays valid while the hash changes.
 """
 
 from __future__ import annotations
@@ -43,19 +44,19 @@ _DECODE_PAGED: Final = msgspec.msgpack.Decoder(tuple[list[int], list[bytes]]).de
 
 
 def encode_hash(fields: dict[bytes, bytes]) -> bytes:
-    """Return the value for these fields; raises ValueError if there are none."""
+    """Return the encoded hash with these fields; raises ValueError if there are none."""
     if not fields:
         raise ValueError("a hash needs at least one field")
     return Hash().updated(fields)[0].value
 
 
 def decode_hash(value: bytes) -> dict[bytes, bytes]:
-    """Return the fields of a value; raises ValueError if it is malformed."""
+    """Return the fields of an encoded hash; raises ValueError if it is malformed."""
     return {name: each for page in checked_pages(value) for name, each in page.items()}
 
 
 def checked_pages(value: bytes) -> Iterator[dict[bytes, bytes]]:
-    """Yield the fields of a value page by page; raises ValueError if it is malformed.
+    """Yield the fields of an encoded hash page by page; raises ValueError if it is malformed.
 
     Unlike `decode_hash`, this lets an event loop serve other clients between two pages.
     """
@@ -86,7 +87,7 @@ class Hash:
     def __init__(self, value: bytes = b"") -> None:
         self._value = value
         self.size = len(value)
-        """An upper bound of `len(value)` that needs no encoding; 0 without fields."""
+        """An upper bound of `len(self.value)`, known without encoding; 0 for an empty hash."""
         self._starts, self._pages = (
             _DECODE_PAGED(value) if value[:1] == _PAGED else (_ONE_START, [value or _EMPTY_PAGE])
         )
@@ -112,7 +113,10 @@ class Hash:
         return [found[name] for name in names]
 
     def page(self, cursor: int) -> tuple[dict[bytes, bytes], int]:
-        """Return the fields at a cursor, and the next cursor. A scan begins and ends with 0."""
+        """Return the fields of the page at `cursor`, and the cursor of the next page.
+
+        Pass 0 for the first page. A returned cursor of 0 means that this page is the last.
+        """
         following = bisect(self._starts, cursor)
         cursor = self._starts[following] if following < len(self._starts) else 0
         return _DECODE_PAGE(self._pages[following - 1]), cursor
@@ -122,7 +126,11 @@ class Hash:
         return map(_DECODE_PAGE, self._pages)
 
     def compactions(self) -> Iterator[bytes]:
-        """Yield ever shorter encodings of this hash, each with half the pages, down to one."""
+        """Yield ever shorter encodings of this hash, all with the same fields.
+
+        Each merges the pages of the one before in pairs, until one page is left. An import uses
+        them for a hash that exceeds the server's size limit.
+        """
         starts, pages = self._starts, list(self.pages())
         while len(pages) > 1:
             pairs = zip(pages[::2], [*pages[1::2], {}], strict=False)

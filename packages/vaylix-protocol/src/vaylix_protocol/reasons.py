@@ -41,12 +41,15 @@ def describe(name: str, explanation: str) -> str:
 
 
 def join(problems: Iterable[str | None]) -> str:
-    """Return the texts or bare names of problems as one reason; empty if there are none."""
+    """Return the texts or bare names of problems as one value for the field `reason`.
+
+    None and empty strings are skipped. Without any problem, the result is empty.
+    """
     return "; ".join(filter(None, problems))
 
 
 def split(reason: str) -> dict[str, str]:
-    """Return the whole text of each problem by its name, in the order of the reason."""
+    """Map the name of each problem in `reason` to its text `name: explanation`, in order."""
     problems = [] if reason in {"", "none"} else _BOUNDARY.split(reason)
     return {problem.partition(":")[0]: problem for problem in problems}
 
@@ -58,7 +61,10 @@ def first(reason: str) -> tuple[str, str]:
 
 
 def explain_memory(held_bytes: int, limit_bytes: int) -> str:
-    """Return the explanation of `MEMORY_LOW`."""
+    """Return the explanation of the problem `MEMORY_LOW`: the server is near its memory limit.
+
+    `held_bytes` is the memory that the server's process uses, and `limit_bytes` is that limit.
+    """
     return (
         f"the process holds {held_bytes} of {limit_bytes} bytes; at the limit no key is added; "
         "remove keys, or raise --max-memory-bytes"

@@ -1,4 +1,7 @@
-"""The entries that answer `Recover`: a request id in hex, and the body of its response.
+"""Encodes and decodes the reply to `Recover`.
+
+That reply has an *entry*, a pair of key and value, for each request that it reports. The key is the
+request id in hex, and the value is the encoded response to that request.
 
 The server has kept the results of the requests, but not their commands. So inside the results of
 EXEC and ATOMIC it sends every number as an `Integer`. `read_entry` turns that back into a
@@ -31,7 +34,8 @@ __all__ = ["NO_REQUEST", "UNRECOVERABLE", "entry_key", "read_entry", "write_entr
 
 # The `first_id` of a `Recover` that asks for no replies, and only closes the origin.
 NO_REQUEST: Final = b"\xff" * 16
-# How the error message begins if a node cannot know the outcomes, however long the client waits.
+# The start of the error message for a `Recover` if the node will never know which requests of the
+# lost connection were applied.
 UNRECOVERABLE: Final = "the outcome cannot be recovered: "
 
 

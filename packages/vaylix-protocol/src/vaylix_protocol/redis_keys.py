@@ -40,7 +40,7 @@ _BACKSLASH: Final = ESCAPE + b"!"
 
 
 def stored_key(database: int, key: bytes) -> bytes:
-    """Return the key under which Vaylix stores a client's key."""
+    """Return the key under which Vaylix stores `key` of the Redis database `database`."""
     return prefixed(database, key if key.isascii() else escaped(key))
 
 
@@ -60,7 +60,7 @@ def escaped(data: bytes) -> bytes:
 
 
 def database_of(stored: bytes) -> int:
-    """Return the database to which a stored key belongs."""
+    """Return the number of the Redis database to which the Vaylix key `stored` belongs."""
     prefix = _PREFIX.match(stored)
     return int(prefix[1]) if prefix else 0
 

@@ -76,7 +76,10 @@ SERVER_ID: Final = bytes.fromhex("0198c0de000070008000000000000051")
 
 
 class ConnectedPair:
-    """A client and a server, wired back to back, that have exchanged their hellos."""
+    """Two `Connection`s, `client` and `server`, that have completed their handshake.
+
+    There is no socket: the test passes the bytes that one returns to `receive_data` of the other.
+    """
 
     def __init__(
         self,
@@ -95,7 +98,10 @@ class ConnectedPair:
 
 
 def feed(connection: Connection, data: bytes) -> list[Event]:
-    """Give all of `data` to a connection and return all events, in as many calls as it takes."""
+    """Give all of `data` to a connection and return all events, however much it holds.
+
+    This calls `receive_data` again as long as `has_more` is true.
+    """
     events = connection.receive_data(data)
     while connection.has_more:
         events += connection.receive_data(b"")
@@ -103,7 +109,7 @@ def feed(connection: Connection, data: bytes) -> list[Event]:
 
 
 def drip(connection: Connection, data: bytes, chunk_bytes: int = 1) -> list[Event]:
-    """Give `data` to a connection in small chunks and return all events."""
+    """Give `data` to a connection in chunks of `chunk_bytes`, and return all events."""
     events: list[Event] = []
     for start in range(0, len(data), chunk_bytes):
         events += feed(connection, data[start : start + chunk_bytes])

@@ -30,7 +30,8 @@ class TextFileError(ValueError):
 def read_limited(stream: BinaryIO, name: str) -> bytes:
     """Return the content of a buffered stream that holds settings or a secret.
 
-    Raise `TextFileError` beyond 16 MiB, so that a wrong path cannot fill the memory.
+    Raise `TextFileError` beyond 16 MiB, so that a wrong path cannot fill the memory. `name` is what
+    the error message calls the file.
     """
     data = stream.read(_BYTES_MAX + 1)
     if len(data) > _BYTES_MAX:

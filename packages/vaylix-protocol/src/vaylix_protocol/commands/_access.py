@@ -47,7 +47,11 @@ class CreateUser(CommandBase, frozen=True, gc=False):
 
 
 class AlterUserPassword(CommandBase, frozen=True, gc=False):
-    """Change the password of a user, or its kind of login as in `CreateUser`."""
+    """Change the password of a user, or how the user logs in.
+
+    If `password` is the word "certificate" or "token", the user logs in with a client certificate
+    or a token from then on.
+    """
 
     opcode: ClassVar[Opcode] = Opcode.ALTER_USER_PASSWORD
     spec: ClassVar[Spec] = Spec(

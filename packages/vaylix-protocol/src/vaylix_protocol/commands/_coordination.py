@@ -1,8 +1,8 @@
 """Commands for locks, compare-and-set and watches.
 
 They are extensions, which Vaylix 0.9 lacks. Only ADD can be queued between MULTI and EXEC. An
-*item* is a key with its value, revision and expiry. A *linearizable* read sees every write that was
-acknowledged before the read began.
+*item* is a key with its value, expiry and *revision*, a number that rises with each new value of
+the key. A *linearizable* read sees every write that was acknowledged before the read began.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ class Read(CommandBase, frozen=True, gc=False):
 class ReadPrefix(CommandBase, frozen=True, gc=False):
     """Read a page of the sorted items whose keys begin with `prefix`, which has no wildcards.
 
-    Linearizable on every node. The page begins after the key `after`, and has up to `count` items.
+    Linearizable on every node. The page begins after the key `after`, or with None at the first
+    key. It has up to `count` items; with None, the server chooses the limit.
     """
 
     opcode: ClassVar[Opcode] = Opcode.READ_PREFIX
@@ -107,7 +108,8 @@ class ReadChanges(CommandBase, frozen=True, gc=False):
 class Wait(CommandBase, frozen=True, gc=False):
     """Wait until a key or prefix of `selectors` differs from the state that the client has seen.
 
-    The server also answers after `timeout_ms`, or when the connection sends its next request.
+    Each selector has a `tag`, a fingerprint of that state from an earlier read. Even without a
+    change, the server answers after `timeout_ms`, or when the connection sends its next request.
     """
 
     opcode: ClassVar[Opcode] = Opcode.WAIT
@@ -125,10 +127,10 @@ class Wait(CommandBase, frozen=True, gc=False):
 
 
 class Add(CommandBase, frozen=True, gc=False):
-    """Add to a decimal number, and keep its expiry.
+    """Add `delta` to the decimal integer at `key` (0 if absent), and keep the key's expiry.
 
-    The stored number must have no leading zeros and no plus sign. `ttl_ms` applies only if the key
-    has no expiry.
+    The stored number must have no leading zeros and no plus sign. If the key has no expiry and
+    `ttl_ms` is given, the key gets that time to live.
     """
 
     opcode: ClassVar[Opcode] = Opcode.ADD
@@ -152,11 +154,12 @@ class Add(CommandBase, frozen=True, gc=False):
 
 
 class SetTyped(CommandBase, frozen=True, gc=False):
-    """Set a key to a value of another type than string, which `kind` names.
+    """Set a key to a value that is not a string. `kind` is the number of the value's type.
 
     `vaylix_protocol.hashes` has the kind and the encoding of a hash.
 
-    `expires_at_ms` is Unix time: 0 means never, None keeps the expiry, and a past time deletes.
+    `expires_at_ms` is Unix time: 0 means never, None keeps the key's present expiry, and a past
+    time deletes the key.
     """
 
     opcode: ClassVar[Opcode] = Opcode.SET_TYPED
@@ -241,7 +244,7 @@ class Atomic(CommandBase, frozen=True, gc=False):
 
     @property
     def reads_only(self) -> bool:
-        """Whether all its commands are reads, and it has no `once`, which writes a record."""
+        """Whether all its commands are reads, and it has no `once`, which stores the outcome."""
         return self.once is None and all(
             not isinstance(part, ExpireMs) and part.reads_only for part in self.commands
         )

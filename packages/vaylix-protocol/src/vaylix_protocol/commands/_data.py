@@ -58,7 +58,7 @@ class GetDel(CommandBase, frozen=True, gc=False):
 
 
 class GetEx(CommandBase, frozen=True, gc=False):
-    """Read the value of a key, and set its `expiration` or, with `persist`, remove it.
+    """Read the value of a key, and set its `expiration` or, with `persist`, remove its expiry.
 
     If both are given, `persist` is ignored.
     """
@@ -89,7 +89,7 @@ class GetEx(CommandBase, frozen=True, gc=False):
 
     @property
     def reads_only(self) -> bool:
-        """Whether it has no option, and is therefore a GET."""
+        """Whether neither `expiration` nor `persist` is set, so that it acts as a GET."""
         return self.expiration is None and not self.persist
 
 
@@ -97,7 +97,8 @@ class Set(CommandBase, frozen=True, gc=False):
     """Write a value.
 
     The write happens only if `condition` holds and, when given, `if_version` is the version of the
-    key: the count of its writes since it was created. With an `expiration`, `keep_ttl` is ignored.
+    key: the count of its writes since it was created. `keep_ttl` keeps the key's present expiry,
+    unless an `expiration` is given. `return_previous` asks for the value before the write.
 
     The kind of the reply depends on the options, so use `reply_kind_of`. The attribute `reply_kind`
     is right only without `condition`, `if_version` and `return_previous`.
@@ -271,7 +272,7 @@ class Expire(CommandBase, frozen=True, gc=False):
 
 
 class Ttl(CommandBase, frozen=True, gc=False):
-    """Ask for the remaining seconds of a key: -1 without expiration, -2 if it is missing."""
+    """Ask for the seconds until a key expires: -1 if it never does, -2 if the key is absent."""
 
     opcode: ClassVar[Opcode] = Opcode.TTL
     spec: ClassVar[Spec] = Spec(
@@ -399,7 +400,7 @@ class Count(CommandBase, frozen=True, gc=False):
 class List(CommandBase, frozen=True, gc=False):
     """Ask for all pairs of key and value, ordered by key.
 
-    They must fit into one reply.
+    There are no pages: the command fails if they exceed the size limit of one reply.
     """
 
     opcode: ClassVar[Opcode] = Opcode.LIST

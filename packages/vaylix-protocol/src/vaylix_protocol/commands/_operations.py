@@ -36,7 +36,7 @@ class Auth(CommandBase, frozen=True, gc=False):
 
 
 class Ping(CommandBase, frozen=True, gc=False):
-    """Check that the server answers: the reply is the message, or `PONG`."""
+    """Check that the server answers: the reply is `message`, or `PONG` if that is None."""
 
     opcode: ClassVar[Opcode] = Opcode.PING
     spec: ClassVar[Spec] = Spec(
@@ -52,7 +52,7 @@ class Ping(CommandBase, frozen=True, gc=False):
 
 
 class Multi(CommandBase, frozen=True, gc=False):
-    """Open a transaction."""
+    """Open a transaction: the server queues this connection's commands until EXEC or DISCARD."""
 
     opcode: ClassVar[Opcode] = Opcode.MULTI
     spec: ClassVar[Spec] = Spec(
@@ -66,7 +66,7 @@ class Multi(CommandBase, frozen=True, gc=False):
 
 
 class Exec(CommandBase, frozen=True, gc=False):
-    """Run what the transaction has queued, atomically."""
+    """Atomically run the commands that this connection has queued since `Multi`."""
 
     opcode: ClassVar[Opcode] = Opcode.EXEC
     spec: ClassVar[Spec] = Spec(
@@ -80,7 +80,7 @@ class Exec(CommandBase, frozen=True, gc=False):
 
 
 class Discard(CommandBase, frozen=True, gc=False):
-    """Drop the transaction."""
+    """End the transaction that `Multi` has opened, without running its queued commands."""
 
     opcode: ClassVar[Opcode] = Opcode.DISCARD
     spec: ClassVar[Spec] = Spec(
@@ -94,7 +94,7 @@ class Discard(CommandBase, frozen=True, gc=False):
 
 
 class Info(CommandBase, frozen=True, gc=False):
-    """Ask for facts about the server."""
+    """Ask for the server's state and limits, as pairs of name and value."""
 
     opcode: ClassVar[Opcode] = Opcode.INFO
     spec: ClassVar[Spec] = Spec(
@@ -122,7 +122,7 @@ class Metrics(CommandBase, frozen=True, gc=False):
 
 
 class MetricsProm(CommandBase, frozen=True, gc=False):
-    """Ask for the counters in the text format of Prometheus."""
+    """Ask for the server's metrics in the text format of Prometheus."""
 
     opcode: ClassVar[Opcode] = Opcode.METRICS_PROM
     spec: ClassVar[Spec] = Spec(
@@ -136,7 +136,7 @@ class MetricsProm(CommandBase, frozen=True, gc=False):
 
 
 class Health(CommandBase, frozen=True, gc=False):
-    """Ask whether the node is ready, and why not."""
+    """Ask whether the node is ready to serve requests, and which problems it has."""
 
     opcode: ClassVar[Opcode] = Opcode.HEALTH
     spec: ClassVar[Spec] = Spec(

@@ -59,8 +59,8 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
     """Return `reply` as text, without a newline at the end.
 
     Data that is not UTF-8 is shown as `0x` and hexadecimal digits, keys and values of entries
-    included. Entries are sorted by key, then value; inside EXEC they keep the order of the server.
-    The mode JSONL neither sorts nor uses the `0x` form.
+    included. Entries are sorted by key, then value; within the results of EXEC they keep the order
+    in which the server sent them. The mode JSONL neither sorts nor uses the `0x` form.
     """
     if mode is OutputMode.JSONL:
         return json_line(reply)

@@ -41,8 +41,9 @@ Parser: TypeAlias = Callable[[Tokens], ParsedCommand]
 def parse_command(line: str) -> ParsedCommand:
     """Return the command that `line` asks for.
 
-    Raise CommandError, whose message is meant for the user: CMD-001 to CMD-006 and CMD-008, or
-    TRN-012 for a lone Unicode surrogate that cannot be encoded as bytes.
+    Raise CommandError, whose message is meant for the user: CMD-001 to CMD-006 for an empty line,
+    an unknown command, or wrong operands or options, CMD-008 for an unclosed quote, or TRN-012 for
+    a lone Unicode surrogate that cannot be encoded as bytes.
     """
     _check_encoding(line)
     return parse_tokens(tokenize(line))

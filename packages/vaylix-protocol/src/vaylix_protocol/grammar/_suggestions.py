@@ -57,8 +57,8 @@ _WORD_LENGTH_MAX: Final = 32
 def suggestion(line: str) -> str:
     """Return advice, such as `did you mean "get"?`, for an unknown command or topic of `help`.
 
-    The advice is empty if the keywords are right, or no command is similar. It never quotes an
-    operand of the line.
+    The advice is empty if `line` begins with the name of a known command, or no command is similar.
+    It never quotes an operand of the line.
     """
     words = [fold(word[:_WORD_LENGTH_MAX]) for word in line.split(maxsplit=3)[:3]]
     if words[:1] == ["help"]:

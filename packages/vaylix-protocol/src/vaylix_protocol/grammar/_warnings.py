@@ -32,8 +32,10 @@ def line_warnings(line: str) -> list[str]:
     One is a trailing `# comment`, which is parsed as operands. The other is a backslash in double
     quotes that begins no escape, and is dropped.
 
-    The warnings quote no part of the line, which may hold a password. A line that is no command is
-    split leniently, as for `parse_typed_line`; raise CommandError CMD-008 if that fails, too.
+    The warnings quote no part of the line, which may hold a password. If the line does not parse as
+    a command, it is split into tokens by the rules of `parse_typed_line`, which allow single quotes
+    and unquoted JSON. Raise CommandError CMD-008 if a quoted string does not end even by those
+    rules.
     """
     if "#" not in line and not has_unknown_escape(line):
         return []
