@@ -24,8 +24,8 @@ _CODES: Final = {error_code.code: error_code for error_code in ErrorCode}
 def describe_error(code: str, name: str, message: str) -> str:
     """Return `[CODE] Name: message`, without an opening of `message` that restates the name.
 
-    The opening is the text before the first colon. It is dropped only if it comes from the
-    catalogue.
+    The opening is the text before the first colon, or the second if the message begins with
+    `engine failure:` or `transport failure:`. It is dropped only if it comes from the catalogue.
     """
     known = _CODES.get(code)
     layer = found[0] if (found := _LAYER.match(message)) else ""
