@@ -72,7 +72,7 @@ class RealVfs:
         return status is not None and stat.S_ISDIR(status.st_mode)
 
     def is_mount_point(self, path: Path) -> bool:
-        """Return whether a file system, or a part of one, is mounted here."""
+        """Return whether `path` is a directory that is a mount point, also of a bind mount."""
         status, parent = _stat(path), _stat(path.parent)
         if status is None or parent is None or not stat.S_ISDIR(status.st_mode):
             return False
@@ -130,7 +130,7 @@ class RealVfs:
         path.unlink()
 
     def sync_directory(self, path: Path) -> None:
-        """Return when all names in the directory are on the disk."""
+        """Make the creations, renames and removals in a directory survive a power cut."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             sync_to_disk(descriptor, is_directory=True)
@@ -190,7 +190,7 @@ class RealVfs:
         Unlike `lock`, this does not lock the directory.
 
         Raises BlockingIOError if the file is locked already. On a file system without locks, the
-        call succeeds and excludes nobody.
+        call succeeds but does not keep other processes out.
         """
         lock = _RealLock()
 

@@ -12,6 +12,8 @@ Only then may the original be removed. Files with other names are not part of th
 
 A *segment* is one file of the log; it is *sealed* once it accepts no more entries. A *timeline* is
 the id of one history of a log; a point-in-time recovery begins a new one.
+
+The *storage keys* are the keys that encrypt the log and the snapshots.
 """
 
 from __future__ import annotations
@@ -108,7 +110,10 @@ def archive_segment(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) -> 
 
 
 def archive_snapshot(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) -> Path:
-    """Copy a snapshot into the archive unless it is there; as `archive_segment`."""
+    """Copy a snapshot into the archive unless it is there; return the path of the copy.
+
+    The guarantees and errors are those of `archive_segment`.
+    """
     if parse_snapshot_name(path.name) is None:
         raise ValueError("only a finished snapshot can be archived")
     _check_timeline(path, read_snapshot_header(path, vfs).timeline, timeline)

@@ -8,6 +8,11 @@
 
 `node.json` is the first file that is made. A directory without it that holds files of an older
 format, or anything that is not ours, is refused before anything is created in it.
+
+The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
+*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
+The *timeline* is an id that all log files and snapshots of a directory carry; a restored directory
+gets a new one.
 """
 
 from __future__ import annotations
@@ -212,19 +217,22 @@ class DataDirectory:
     def settle_keyring(self, keyring: Keyring) -> None:
         """Make sure that the keyring is durable before its keys encrypt anything.
 
-        An interrupted rotation may have left a keyring that is readable but not synced. A keyring
-        with a single key needs nothing.
+        A rotation, which adds a storage key, can be interrupted. It may then have left a keyring
+        that is readable but not synced. A keyring with a single key is left as it is.
         """
         if len(keyring.keys) > 1:
             settle_keyring(self.path / KEYRING_NAME, vfs=self._vfs)
 
     @property
     def log_has_begun(self) -> bool:
-        """Whether there has been a log, so that finding none means that it is lost."""
+        """Whether `mark_log_begun` was ever called for this directory, by any process.
+
+        If so, a missing log means lost data, and not a new directory.
+        """
         return has_log_begun(self.path, self._vfs)
 
     def mark_log_begun(self) -> None:
-        """Note that there is a log now; call it once `Log.open` has returned."""
+        """Create the marker file `wal.begun`; call this once `Log.open` has returned."""
         path = self.path / LOG_BEGUN_NAME
         with file_errors("cannot write", path):
             if not self._vfs.exists(path):

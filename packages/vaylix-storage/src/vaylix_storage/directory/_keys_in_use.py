@@ -3,6 +3,9 @@
 A retired key may be dropped only when no file names it. Every file that could hold data is checked,
 also when the log or the manifest does not reach it. A file that cannot be read is an error, since
 it is unknown which key it needs. Only headers are read.
+
+The *storage keys* are the keys that encrypt the log and the snapshots. The *archive* is a separate
+directory that keeps old log files and snapshots for restores.
 """
 
 from __future__ import annotations

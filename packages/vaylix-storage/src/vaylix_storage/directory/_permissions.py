@@ -74,7 +74,7 @@ class ModeFinding(msgspec.Struct, frozen=True):
 
     @property
     def remedy(self) -> str:
-        """The command that restricts the mode."""
+        """The shell command with which an operator can restrict the mode."""
         return f"chmod {self.mode & self.wanted:o} {shlex.quote(str(self.path))}"
 
     def __str__(self) -> str:
@@ -90,9 +90,9 @@ def find_loose_modes(
 ) -> list[ModeFinding]:
     """Return what other users can access: `directory` itself, and the Vaylix files in it.
 
-    Changes nothing. Foreign files are ignored. `others` are further files, such as a key file that
-    lies elsewhere; symbolic links are followed for these, but not in the directory. What does not
-    exist is passed over. Raises FileSystemError.
+    Changes nothing. Files in the directory that are not Vaylix's are ignored. `others` are further
+    files, such as a key file that lies elsewhere; symbolic links are followed for these, but not in
+    the directory. Missing paths are skipped. Raises FileSystemError.
 
     A file of `others` outside the directory is accepted if it belongs to another user and has mode
     0440, since Kubernetes and systemd hand secrets over like that.
@@ -115,8 +115,9 @@ def find_loose_modes(
 
 
 def tighten_modes(findings: Iterable[ModeFinding], *, vfs: Vfs) -> list[ModeFinding]:
-    """Restrict the modes; return the findings that belong to others or cannot be changed.
+    """Remove from each finding's path the permissions that its `wanted` mode lacks.
 
+    Return the findings that remain, because the path belongs to another user or `chmod` has failed.
     No permission is ever added.
     """
     left = []

@@ -37,8 +37,9 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     - `snapshot_age_ms_max`: the age of each snapshot but the current one.
     - `follower_bytes_max`: the log that a follower still needs is kept despite these limits, unless
       it is larger than this.
-    - `recovery_window_ms`: removes segments by age, too, but keeps those that a kept snapshot needs
-      to restore the times within that window.
+    - `recovery_window_ms`: how far back from now a point-in-time restore should reach. Older
+      segments are removed, except those that lead from a kept snapshot into that period. The other
+      limits apply regardless.
 
     No limit removes the current snapshot, or a segment with entries after it.
     """

@@ -3,6 +3,9 @@
 A batch holds `count` commands in one opaque payload. It is made once, at one position, in one
 term, and never split or merged afterwards. The log never looks inside, so a thousand small
 commands cost it one Python call.
+
+Each command is one log entry, and its *index* is its number in the log. *Term* is Raft's election
+term.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Annotated, Final
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-# The largest payload of one batch.
+# The largest payload of one batch, in bytes.
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
 VOTE_BYTES_MAX: Final = 255
 
@@ -41,8 +44,9 @@ class BatchKind(IntEnum):
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """`count` commands from `first_index` on, proposed in `term` at `timestamp_ms` (Unix time).
 
-    `kind` is a `BatchKind`, or a number of the application's own. `checksum` is the identity of
-    the batch: equal index and term with another checksum is corruption.
+    `kind` is a `BatchKind`, or a number of the application's own. `checksum` identifies the
+    content: if two batches have the same index and term but different checksums, one of them is
+    corrupt.
     """
 
     first_index: Annotated[int, msgspec.Meta(ge=1, le=2**62)]
@@ -88,7 +92,8 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class HardState(msgspec.Struct, frozen=True, gc=False):
     """The state that a Raft node must not lose: its term, its vote in it, and its commit index.
 
-    `vote` is empty when no vote was given, else up to 255 bytes of the caller's choosing.
+    `vote` identifies the candidate that the node voted for in `term`, in up to 255 bytes whose
+    encoding the caller chooses. It is empty if the node has not voted.
     """
 
     term: int = 0

@@ -1,4 +1,4 @@
-"""Users and roles of format 3: JSON in an envelope."""
+"""Users and roles of Vaylix 0.9 (storage format 3): JSON in an envelope (see `_envelope`)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,8 @@ class Format3Grant(msgspec.Struct, frozen=True):
 class Format3Role(msgspec.Struct, frozen=True):
     """A role. `permissions` apply to all keys, and `grants` to the keys of a pattern.
 
-    `permissions` is the form of version 1 of the file `auth.bin`.
+    Version 1 of the file `auth.bin`, which holds users and roles, stores a role's rights in
+    `permissions`.
     """
 
     permissions: tuple[Permission, ...] = ()
@@ -62,7 +63,11 @@ class _BootstrapAdmin(msgspec.Struct, frozen=True):
 
 
 class Format3Auth(msgspec.Struct, frozen=True):
-    """Users and roles by name, and the name of the user that the server was started with."""
+    """The users and roles of a Vaylix 0.9 directory, each by name.
+
+    `bootstrap_admin` names the administrator from the old server's start settings, or is None if
+    the file records none.
+    """
 
     version: int
     users: dict[str, Format3User]

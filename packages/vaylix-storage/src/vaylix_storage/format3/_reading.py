@@ -1,4 +1,7 @@
-"""Reading a whole directory of format 3, without changing anything in it."""
+"""Reading a whole directory of format 3, without changing anything in it.
+
+Format 3 is the storage format of Vaylix 0.9.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +50,10 @@ _RESTORE: Final = "bring back the files from a copy, or restore a logical backup
 class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that a data directory of Vaylix 0.9 (storage format 3) holds.
 
-    `entries` are value, version and absolute expiry (0: none) of every key, expired ones included.
-    `last_sequence` is the last entry of the log, `last_term` its term and `last_timestamp_ms` the
-    latest time in the snapshot or the log. `warnings` say what was left out or looked odd.
+    `entries` maps every key, even an expired one, to its value, its version (the count of its
+    writes) and its expiry in Unix ms (0: none). `last_sequence` is the last entry of the log,
+    `last_term` its term and `last_timestamp_ms` the latest time in the snapshot or the log.
+    `warnings` are messages about data that the reader skipped or found irregular.
 
     `is_sealed` says that the directory has a keyring for encrypted files. `auth` is None if it has
     no file of users and roles.
@@ -81,9 +85,9 @@ def read_directory(
 ) -> Format3Contents:
     """Read a directory of format 3: state, users and roles. Nothing is created or changed.
 
-    `warn` is called with each of the `warnings` as it arises. `progress` is called periodically
-    with the bytes of the log that are done, and their total. Raises subclasses of StorageError,
-    each with the file, the offset and the remedy.
+    `warn` is called with each message of `Format3Contents.warnings` as it arises. `progress` is
+    called periodically with the bytes of the log that are done, and their total. Raises subclasses
+    of StorageError, each with the file, the offset and the remedy.
     """
     warnings: list[str] = []
 

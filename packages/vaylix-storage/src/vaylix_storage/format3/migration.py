@@ -103,8 +103,9 @@ class MigrationOutcome(Enum):
 class MigrationReport(msgspec.Struct, frozen=True, kw_only=True):
     """The report of a migration; also kept in `migration.json` of the new directory.
 
-    `carried_over` are files that were copied as they are, `left_behind` what is only in the
-    original. `warnings` describe oddities in the old directory, and files that could not be copied.
+    `carried_over` names the files that were copied unchanged to the new directory, and
+    `left_behind` those that remain only in the old one. `warnings` describe oddities in the old
+    directory, and files that could not be copied.
 
     `original` is the path at which the old directory is kept, and `last_sequence` the index of its
     last log entry.
@@ -155,10 +156,11 @@ def migrate(
     `sections` gets the old directory's contents, and returns the sections that the first snapshot
     holds besides the keys, such as users and roles.
 
-    A directory of the current format is reported and left alone. Raises subclasses of
-    StorageError, among them DirectoryLockedError, ForeignFormatError for what is no data
-    directory, and FileSystemError when space is short or a name is taken. After any error, and
-    after an interruption, nothing is lost, and a second call does the rest.
+    A directory of the current format is reported and left alone. Raises subclasses of StorageError,
+    among them DirectoryLockedError, ForeignFormatError for a path that is not a data directory, and
+    FileSystemError when space is short or a path that the migration needs, such as
+    `<path>.format3`, is occupied. After any error, and after an interruption, nothing is lost, and
+    a second call does the rest.
     """
     with file_errors("cannot migrate", path, remedy="fix the cause, then start it again"):
         migration = _Migration(path, vfs, hooks or MigrationHooks())

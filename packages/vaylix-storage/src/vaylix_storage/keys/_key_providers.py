@@ -2,6 +2,9 @@
 
 A provider never sees data, only the 32-byte storage keys of the keyring, and never makes a new
 wrapping key once a keyring exists: a key that cannot be found is an error, not a fresh start.
+
+The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
+*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 """
 
 from __future__ import annotations
@@ -36,14 +39,15 @@ class KeyProvider(Protocol):
 
     @property
     def name(self) -> str:
-        """The name of this provider in the keyring, at most 64 characters."""
+        """The provider's name, which the keyring stores with each key; at most 64 characters."""
         ...
 
     def prepare(self) -> None:
         """Make sure that a wrapping key exists.
 
-        It is called before a keyring is created or rewrapped, and before the server's tools wrap
-        the key that encrypts an external database.
+        Vaylix calls this before it creates a keyring with this provider, or encrypts an existing
+        one anew with it. The server's tools also call it before they wrap the key that encrypts
+        data in an external database, such as PostgreSQL.
         """
         ...
 
@@ -52,7 +56,7 @@ class KeyProvider(Protocol):
         ...
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
-        """Return the key that was wrapped."""
+        """Decrypt a result of `wrap`, given the same `context`, and return the original key."""
         ...
 
 
@@ -102,7 +106,7 @@ class FileKeyProvider:
         return _wrap(self._key(), key, context, self._random_bytes)
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
-        """Return the key that was wrapped."""
+        """Decrypt a result of `wrap`, given the same `context`, and return the original key."""
         return _unwrap(self._key(), wrapped, context, f"the key file {self._path}")
 
     def next_key(self) -> NextFileKeyProvider:
@@ -226,7 +230,7 @@ class EnvKeyProvider:
         self._random_bytes = random_bytes
 
     def prepare(self) -> None:
-        """Check the variable; a provider cannot create it."""
+        """Raise KeyringError unless the variable holds a valid key. This provider creates none."""
         self._key()
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
@@ -234,7 +238,7 @@ class EnvKeyProvider:
         return _wrap(self._key(), key, context, self._random_bytes)
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
-        """Return the key that was wrapped."""
+        """Decrypt a result of `wrap`, given the same `context`, and return the original key."""
         return _unwrap(self._key(), wrapped, context, f"the variable {self._variable}")
 
     def _key(self) -> bytes:

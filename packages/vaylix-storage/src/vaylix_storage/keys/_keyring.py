@@ -10,6 +10,9 @@ The CRC distinguishes damage from a wrong key. The HMAC keeps an attacker withou
 choosing which of them is active. While a rewrap is under way, the body lists each key twice,
 wrapped in the old way and then in the new one; a reader takes the first entry that its provider can
 open.
+
+The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
+*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 """
 
 from __future__ import annotations
@@ -158,8 +161,8 @@ class Keyring:
     def load(cls, path: Path, *, vfs: Vfs, provider: KeyProvider) -> Self:
         """Read a keyring and unwrap its keys. Changes nothing.
 
-        Raises KeyringError for a missing file, a wrong wrapping key, or one of another provider;
-        CorruptionError for damage.
+        Raises KeyringError for a missing file, a wrong wrapping key, or a keyring that another
+        provider has wrapped, and CorruptionError for damage.
         """
         content = read_keyring(path, vfs)
         body = decode_keyring(content, path)

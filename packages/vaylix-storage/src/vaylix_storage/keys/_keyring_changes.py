@@ -17,6 +17,9 @@ When a key file is replaced under its own name, the new key waits under `<name>.
 is on the disk, and takes its place before state 3. So the file opens the keyring at any moment. To
 complete a rewrap that was interrupted, do it again; if its new key was in place already, that makes
 another one.
+
+The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
+*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 """
 
 from __future__ import annotations
@@ -126,7 +129,8 @@ def rewrap_keyring(
     """Encrypt (*wrap*) all storage keys with another provider, or another key of the same one.
 
     With `rotate_at_ms`, a new storage key with that creation time becomes the active one. Without
-    it, the old provider and an old copy of the keyring can read later data, too.
+    it, the storage keys stay the same. The old wrapping key and an old copy of the keyring then
+    suffice to decrypt even data that are written after this call.
 
     To replace a key file under its own name, pass `old_provider.next_key()` as the new provider.
     Raises KeyringError, with nothing changed, when neither provider opens the keyring. When this is

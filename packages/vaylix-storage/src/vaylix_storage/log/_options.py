@@ -1,4 +1,7 @@
-"""The options of a log, and the report of its start."""
+"""The options of a log, and the report of its start.
+
+The *storage keys* are the keys that encrypt the log and the snapshots.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ SEGMENT_BYTES_MAX_DEFAULT: Final = 64 * 1024 * 1024
 
 
 class SyncPolicy(Enum):
-    """The effect of `Log.sync`. A changed term or vote is put on the disk under every policy.
+    """The effect of `Log.sync`. A changed Raft term or vote is synced under every policy.
 
     BUFFERED and FLUSH are the same: appended entries are written but not synced, so they survive
     the end of the process but not a power cut. The two names are those of Vaylix 0.9. SYNC puts the
@@ -35,11 +38,11 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     never.
 
     `must_exist` says that the log has been begun before, so that finding none is corruption and not
-    a fresh start. `base` is the current snapshot: the log has to continue it, and need not reach
-    further back. `keeps_history` forbids removing the segments that `base` covers when the disk is
-    full: followers may need them. `releases_history` makes two exceptions: `Log.open` may remove
-    them, and so may an append after `Log.release_history`. With `skips_history`, `Log.open` neither
-    checks nor needs the segments that the base covers.
+    a fresh start. `base` is the current snapshot: the log must hold all entries after the
+    snapshot's last one, and may lack earlier ones. `keeps_history` forbids removing the segments
+    that `base` covers when the disk is full: followers may need them. `releases_history` makes two
+    exceptions: `Log.open` may remove them, and so may an append after `Log.release_history`. With
+    `skips_history`, `Log.open` neither checks nor needs the segments that the base covers.
 
     `timeline` is the 16-byte id that all files of this log carry; see `DataDirectory.timeline`.
     """
@@ -63,7 +66,8 @@ class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
       written again.
     - `was_reset`: a snapshot from another node or a restore has replaced all entries.
     - `key_id`: the storage key that encrypts new log files.
-    - `batch_count`: excludes the history that `LogOptions.skips_history` left unread.
+    - `batch_count`: the number of batches found in the log, without those in history that
+      `LogOptions.skips_history` left unread.
     - `unreachable`: files of history that a damaged header or a missing file separates from the
       log. They stay where they are.
     """

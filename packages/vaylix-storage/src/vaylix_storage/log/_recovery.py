@@ -92,7 +92,7 @@ class RecoveryOutcome(Enum):
 
 
 class LogBase(msgspec.Struct, frozen=True, gc=False):
-    """The end of a snapshot: entries up to `index`, the last of which is of `term`, are in it.
+    """The snapshot that a log continues: its last entry has this `index` and Raft `term`.
 
     `installed` says that the snapshot came from a peer or a restore. The existing log is then
     discarded, unless it holds entry `index` with this `term`.

@@ -10,9 +10,9 @@ from vaylix_storage.format._segment_parts import FramePosition
 class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
     """Facts about one file of the log, known without reading it.
 
-    The numbers exclude any part of the file that a crash or a truncation has invalidated. Without
-    entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of the first
-    and the last batch.
+    Indexes and sizes exclude any part of the file that a crash or a truncation has invalidated.
+    Without entries, `last_index` is `first_index` - 1 and the times are 0. Otherwise the times are
+    the timestamps of the first and the last entry, in Unix ms.
 
     `number` rises with each new file. `key_id` names the storage key that encrypts the file, and
     `is_sealed` says that the file accepts no more entries.

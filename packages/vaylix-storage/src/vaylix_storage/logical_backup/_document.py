@@ -6,6 +6,8 @@ that it need not be in memory as a whole. So its checksum is the last field.
 An entry that is no string has `kind` and `typed_value_base64` in place of `value_base64`. Earlier
 releases ignore unknown fields, but refuse a document in which an entry lacks that one. The version
 cannot tell them, since it is written before the entries are known.
+
+A *document*, or *dump*, is the JSON text of a backup, with one *entry* for each key.
 """
 
 from __future__ import annotations
@@ -47,11 +49,11 @@ class BackupEntry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def kind(self) -> int:
-        """The kind of the value; 0 is a string."""
+        """The number of the value's data type, as in `commands.SetTyped`; 0 is a string."""
         return 0
 
     def is_live(self, now_ms: int) -> bool:
-        """Return whether a restore at `now_ms` would write this entry."""
+        """Return whether the key has not expired at `now_ms`, so that a restore would write it."""
         return self.expires_at_ms is None or self.expires_at_ms > now_ms
 
 
@@ -62,7 +64,7 @@ class TypedBackupEntry(BackupEntry, frozen=True):
 
 
 class EntryLimits(msgspec.Struct, frozen=True):
-    """The longest key and value in bytes, for readers that limit them."""
+    """The longest key and value, in bytes, that a check or restore of a dump is to accept."""
 
     key_bytes_max: int
     value_bytes_max: int
@@ -87,8 +89,9 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     `source_sequence` is the log index of the dumped state. `warning` is what its writer wants a
     reader to know, such as that the data may be old. `source_revision` is at or above the revisions
-    of all keys in the dumped database. Revisions follow the clock, so the field is left out if
-    `created_at_ms` already implies such a bound.
+    of all keys in the dumped database. A *revision* is a rising number that a key gets with each
+    new value, and is derived from the time of the write. So `created_at_ms` usually gives such a
+    bound, and the field is set only if the source's revisions are ahead of its wall clock.
     """
 
     version: int = VERSION_WRITTEN
@@ -100,13 +103,13 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class BackupDocument(msgspec.Struct, frozen=True):
-    """A parsed document. It is valid, except that some values may not be base64.
+    """A parsed dump. It is valid, except that some values may not be valid base64.
 
-    The entries with such a value have an empty one here.
+    Such an entry has an empty value in `entries`, and `bad_values` maps its position there to an
+    error message. `check_document` refuses the document unless all of these entries have expired.
 
-    `bad_values` maps their positions in `entries` to a message. `check_document` refuses the
-    document unless all of these entries have expired. `has_checksum` is false for a document of an
-    earlier release or of another program; a checksum that is there has been compared.
+    `has_checksum` is false if the dump states no checksum, as one of an earlier release or of
+    another program. Otherwise the parser has verified the checksum.
     """
 
     header: BackupHeader
@@ -219,7 +222,9 @@ class DocumentWriter:
         return self._count(_ENCODER.encode(self.header)[:-1] + b',"entries":[')
 
     def feed(self, entries: Sequence[BackupEntry]) -> bytes:
-        """Return the bytes of some entries, whose keys ascend and follow those fed before.
+        """Return the next bytes of the document, which encode `entries`.
+
+        The caller must pass the keys in ascending order, within a call and across calls.
 
         Raises BackupEncodingError for a key that is not UTF-8, which JSON cannot hold.
         """

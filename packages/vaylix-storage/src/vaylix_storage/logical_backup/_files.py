@@ -7,6 +7,11 @@ renamed, so a file with its name is always whole. Its sidecar follows it; the ol
 first. So a crash leaves the old dump or the new one, with the sidecar that belongs to it or with
 none, never with one of the other. A lock file keeps other processes from writing the same name
 meanwhile; on a file system without locks, only the writers of one `BackupDirectory` are kept apart.
+
+A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
+
+RESTORE FROM, RESTORE CHECK FROM and BACKUP VERIFY FROM are the server's commands that read a dump
+from a file.
 """
 
 from __future__ import annotations
@@ -89,9 +94,10 @@ class BackupDirectory:
     # Paths
 
     def resolve_for_reading(self, text: str) -> Path:
-        """Return the file that a path means; relative ones begin in this directory.
+        """Return the resolved path of the existing dump `text`.
 
-        Raises BackupPathError for one outside, BackupFileError for a missing one.
+        Raises BackupPathError if the path leads outside this directory, and BackupFileError if the
+        file is missing.
         """
         path = self._locate(text)
         with _as_backup_error(path):
@@ -293,7 +299,7 @@ class BackupDirectory:
         sidecar does not name that node. Raises what `resolve_for_writing` raises,
         ForeignBackupError, and BackupFileError.
 
-        A dump without a sidecar, as a crash can leave it, is replaced whoever wrote it.
+        A dump without a sidecar, as a crash can leave it, is replaced regardless of `owner`.
         """
         path = self.resolve_for_writing(text)
         with _as_backup_error(path):
@@ -310,7 +316,10 @@ class BackupDirectory:
             raise
 
     def write(self, text: str, writer: DocumentWriter, pieces: Iterable[bytes]) -> Path:
-        """Write a dump from the `pieces` that `writer` makes, and its sidecar; return its path."""
+        """Write a dump and its sidecar; return the dump's path.
+
+        `pieces` must yield, in order, the bytes that `begin`, `feed` and `end` of `writer` return.
+        """
         file = self.create(text, owner=writer.source_node_id)
         try:
             for piece in pieces:

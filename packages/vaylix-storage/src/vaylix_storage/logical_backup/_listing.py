@@ -1,4 +1,7 @@
-"""The dumps of a backup directory, by what their sidecars say of them."""
+"""The dumps of a backup directory, by what their sidecars say of them.
+
+A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,8 @@ class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
     """A dump on the disk.
 
     `sidecar` is the content of the file `NAME.manifest.json` beside it, or None if that is missing
-    or unreadable. `fits` compares only lengths: BACKUP VERIFY FROM checks the content.
+    or unreadable. `fits` compares only the dump's length with the sidecar. The server's command
+    BACKUP VERIFY FROM checks the content.
     """
 
     name: str

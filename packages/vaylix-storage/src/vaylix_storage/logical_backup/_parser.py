@@ -105,7 +105,7 @@ _ENCODER: Final = msgspec.json.Encoder()
 
 
 class VerifyReport(msgspec.Struct, frozen=True):
-    """The answer to BACKUP VERIFY.
+    """The result of `verify_document`, with which the server answers the command BACKUP VERIFY.
 
     `entries` counts the unexpired entries, and `entry_count` all of them. `sha256` is the digest of
     the dump, and `warning` a note that its writer has left in it. `has_checksum` is false if the
@@ -119,7 +119,7 @@ class VerifyReport(msgspec.Struct, frozen=True):
     has_checksum: bool = True
 
     def pairs(self) -> list[tuple[str, str]]:
-        """Return the lines of the answer, in their order."""
+        """Return the report as pairs of name and value, in the order of the server's answer."""
         return [
             ("status", "ok"),
             ("entries", str(self.entries)),
@@ -154,8 +154,9 @@ def parse_document(data: bytes) -> BackupDocument:
 def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> int:
     """Return how many entries a restore at `now_ms` would write.
 
-    An entry is counted even if a later one has the same key. Raises BackupFormatError when the
-    value of one of them is not base64, or when one exceeds the `limits`.
+    These are the entries that have not expired. An entry is counted even if a later one has the
+    same key. Raises BackupFormatError when the value of one of them is not base64, or when one
+    exceeds the `limits`.
     """
     for index, reason in document.bad_values.items():
         if document.entries[index].is_live(now_ms):
@@ -174,10 +175,10 @@ def verify_document(
     sidecar: bytes | None = None,
     limits: EntryLimits | None = None,
 ) -> VerifyReport:
-    """Check a document, and that it is the one its sidecar describes, if that is given.
+    """Check the dump `data`. If `sidecar` is given, also check that it describes this dump.
 
-    Raises BackupVerificationError for what is wrong with the document as a whole, and
-    BackupFormatError for an entry.
+    Raises BackupVerificationError for a fault of the whole document, such as a wrong checksum, and
+    BackupFormatError for an invalid entry.
     """
     written = _read_written(data)
     if written is not None:

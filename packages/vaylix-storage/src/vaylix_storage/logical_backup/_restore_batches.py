@@ -1,4 +1,8 @@
-"""A document as the batches of the log that restore it."""
+"""A document as the batches of the log that restore it.
+
+A *document*, or *dump*, is the JSON text of a backup, with one *entry* for each key. A *batch* is a
+group of consecutive log entries that are written together, with one payload.
+"""
 
 from __future__ import annotations
 
@@ -39,12 +43,13 @@ def restore_batches(
 ) -> Iterator[list[Command]]:
     """Return the commands of a restore, a list for each batch, to be logged in this order.
 
-    The result of the last command is the number of entries that were written. A small document is
-    one batch. `now_ms` must not be later than the time of the first batch; `restore_id` is random
-    and distinguishes restores that interleave in a log. Raises, before anything is logged,
-    BackupFormatError as `check_document` does and EntryTooLargeError. These checks pass over all
-    entries, so call this function in a thread when a document is large. The returned iterator makes
-    each batch in a millisecond.
+    When the last command is applied, its result is the number of restored entries. A small document
+    needs one batch. Entries that have expired at `now_ms` are left out, so `now_ms` must not be
+    later than the timestamp that the caller gives the first batch. The caller chooses `restore_id`
+    at random; it distinguishes restores that interleave in a log. Raises, before anything is
+    logged, BackupFormatError as `check_document` does, and EntryTooLargeError for a key and value
+    that do not fit into a batch. These checks pass over all entries, so call this function in a
+    thread when a document is large. The returned iterator makes each batch in a millisecond.
     """
     check_document(document, now_ms, limits)
     for entry in document.entries:

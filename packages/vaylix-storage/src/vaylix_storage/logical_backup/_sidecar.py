@@ -1,4 +1,7 @@
-"""The sidecar: what a dump has to be, in a small file beside it."""
+"""The sidecar: what a dump has to be, in a small file beside it.
+
+A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
+"""
 
 from __future__ import annotations
 
@@ -64,9 +67,10 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
             raise BackupVerificationError(str(error)) from error
 
     def verify(self, actual: Sidecar) -> None:
-        """Refuse a dump that is not the one described; `actual` was made from its bytes.
+        """Raise BackupVerificationError unless this sidecar matches `actual`.
 
-        Raises BackupVerificationError. Digests are compared as text, as Vaylix 0.9 does.
+        The caller computes `actual` from the bytes of the dump. The hexadecimal digests are
+        compared as text, as in Vaylix 0.9, so their letter case matters.
         """
         if self.manifest_version != MANIFEST_VERSION:
             raise BackupVerificationError(f"unsupported manifest version {self.manifest_version}")

@@ -89,7 +89,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
-    """Bytes at the end of the log that were never wholly written; a start leaves them out."""
+    """An incomplete write at the end of the log, which is ignored when the log is next opened."""
 
     path: Path
     offset: int

@@ -55,7 +55,8 @@ class CopyResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of `copy_directory`. `left_behind` names the source's files that it skipped.
 
     `size_bytes` counts the copied log files and snapshots. `has_key` says that the file
-    `storage.key` was copied, and `verification` is the check of the copy.
+    `storage.key`, which unlocks the encryption keys, was copied, and `verification` is the check of
+    the copy.
     """
 
     source: Path
@@ -81,11 +82,11 @@ def copy_directory(
     """Copy a data directory, in use or not, to `target`, which must not exist or be empty.
 
     `provider_for` returns the `KeyProvider` for a directory. The source's file `storage.key` is
-    copied, unless it is a symbolic link. Nothing is changed in the source. What lies there beside
-    the data, such as backups, is left behind.
+    copied, unless it is a symbolic link. Nothing is changed in the source. Unrelated files in it,
+    such as backups, are not copied.
 
     Raises CorruptionError for a source that is damaged, FileSystemError, and what
-    `verify_directory` raises; then there is no target. After a crash it can be done again.
+    `verify_directory` raises; then there is no target. After a crash the call can be repeated.
     """
     with file_errors("cannot be copied", source):
         check_is_directory(source, ReadOnlyVfs(vfs))

@@ -3,6 +3,8 @@
 Only unreadable parts are reported as damage: entries that a cut has superseded are not shown,
 those after the known commit are. What a payload means is up to the application that wrote it, so
 the caller passes a decoder; that of a plain `Store` is the default.
+
+A *batch* is a group of consecutive log entries that are written together, with one payload.
 """
 
 from __future__ import annotations
@@ -115,7 +117,11 @@ DumpRecord: TypeAlias = DumpSegment | DumpHardState | DumpEntry | DumpDamage
 
 
 def describe(value: object) -> JsonValue:
-    """Return a decoded payload as JSON: commands by name, bytes as text if they are UTF-8."""
+    """Convert a decoded command, or another value, to lists, dicts and scalars for JSON.
+
+    A command becomes a dict of its fields, with its class name under "command". Bytes become text
+    if they are UTF-8, and otherwise `{"hex": ...}`.
+    """
     if value is None or isinstance(value, bool | int | float | str):
         return value
     if isinstance(value, bytes):
@@ -158,7 +164,8 @@ def dump_log(
     `decode` returns one value for each entry of a batch, or a single value for the whole batch. If
     it raises ValueError or StorageError, the error's text becomes the value. Raises what
     `verify_directory` raises, but damage of the log is yielded as a `DumpDamage`. With `live`,
-    another process may use the directory, and what it wrote after this began is missing.
+    another process may use the directory, and entries that it writes after the dump has begun are
+    not shown.
     """
     with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
         view = ConsistentViewVfs(path, read_only) if live else read_only

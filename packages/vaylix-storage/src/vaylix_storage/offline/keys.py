@@ -1,6 +1,10 @@
 """The keys of a data directory: what they are needed for, and their change, offline.
 
 The steps, and why a crash between any two of them is harmless, are in `_keyring_changes`.
+
+The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
+*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
+The *archive* is a separate directory that keeps old log files and snapshots for restores.
 """
 
 from __future__ import annotations
@@ -121,7 +125,10 @@ def rotate_keys(
 def rewrap_keys(
     path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider, now_ms: int | None = None
 ) -> KeyStatus:
-    """Encrypt all storage keys with `new`, and activate a fresh one that `old` cannot decrypt.
+    """Wrap all storage keys with the provider `new` instead of `old`.
+
+    The call also adds a new active storage key, which `old` has never wrapped. So an old copy of
+    the keyring cannot decrypt later data.
 
     No key is dropped. After an interruption, repeat the call to complete it. `now_ms` dates the new
     key; the default is the system's time.

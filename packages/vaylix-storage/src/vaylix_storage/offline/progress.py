@@ -2,6 +2,8 @@
 
 The work reports each step; how often it is displayed is up to the caller's clock. Nothing here
 knows a terminal.
+
+A *phase* is one named stage of an operation, such as reading the log.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ class Progress(Protocol):
 
 
 def no_progress(what: str, done: int, total: int) -> None:
-    """Show nothing."""
+    """Ignore a progress report. This is the `Progress` callback for callers that show none."""
     del what, done, total
 
 

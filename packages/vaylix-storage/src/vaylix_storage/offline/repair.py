@@ -18,6 +18,9 @@ what would then be clean or torn is offered. The steps, each on the disk before 
 
 A crash before 4 leaves a directory as corrupt as it was, after it one that is repaired a little
 more with each step; in each case the same work can be done again.
+
+A *segment* is one file of the log. A log entry is *committed* once no change of the leader can undo
+it; without a cluster, every synced entry is.
 """
 
 from __future__ import annotations
@@ -64,8 +67,8 @@ class LostTail(msgspec.Struct, frozen=True, kw_only=True):
     """The damaged end of the newest log file, which the repair cuts off.
 
     Entries from `first_index` on are lost. `last_index` is the last of them if the file's name
-    states it, as after a clean stop, and otherwise None. `commit_index` is the last entry that was
-    known to be committed.
+    states it, as after a clean stop, and otherwise None. `commit_index` is the last entry that is
+    committed according to the remaining log.
     """
 
     path: Path
@@ -104,10 +107,12 @@ class DroppedSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
-    """Segments that a snapshot covers, up to the last damaged one, to be set aside.
+    """Old segments that the repair moves out of the log: a damaged one, and all before it.
 
-    No data are lost. The log no longer restores the moments from entry `first_index` until the
-    snapshot of entry `restorable_index`, whose time is `restorable_ms`.
+    No current data are lost, since an intact snapshot holds the effects of their entries. But a
+    point-in-time restore can no longer reach the entries from `first_index` to `restorable_index` -
+    1. The earliest restorable point is then the snapshot of entry `restorable_index`, whose Unix
+    time is `restorable_ms`.
     """
 
     paths: tuple[Path, ...]
@@ -126,7 +131,9 @@ class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """What a repair would discard. `result` verifies the directory as it would be afterwards.
+    """What a repair would discard.
+
+    `result` is the verification that the directory would have after the repair.
 
     `copies` is the directory that gets the original of each file that the repair changes or
     removes.
@@ -148,10 +155,10 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a repair. Without a plan there was nothing to repair.
+    """The result of a repair. `plan` is None if there was nothing to repair.
 
-    `is_done` is false then, and also if `confirm` has declined the plan. `verification` describes
-    the directory as it is now.
+    `is_done` is false then, and also if the `confirm` callback of `repair_directory` has declined
+    the plan. `verification` describes the directory as the call has left it.
     """
 
     plan: RepairPlan | None
@@ -173,7 +180,9 @@ def repair_directory(
     progress: Progress = no_progress,
     drops_history: bool = False,
 ) -> RepairResult:
-    """Repair a corrupt directory if that is possible, and if `confirm` accepts the loss.
+    """Repair a corrupt data directory, if that is possible.
+
+    `confirm` is called with the `RepairPlan`, and nothing is changed unless it returns True.
 
     Damaged log files that a snapshot covers are set aside only with `drops_history`: set that only
     if `confirm` takes the loss in `plan.history` into account. Raises CorruptionError with a remedy

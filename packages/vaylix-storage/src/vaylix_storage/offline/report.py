@@ -3,6 +3,8 @@
 All numbers cover live data only, read from the records themselves: segments that a cut has
 superseded and snapshots that the manifest does not name are excluded, as is space that is only
 reserved.
+
+A *segment* is one file of the log.
 """
 
 from __future__ import annotations
@@ -17,11 +19,11 @@ FORMAT_VERSION: Final = 4
 
 
 class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """A committed snapshot.
+    """A snapshot that the directory's manifest, its list of valid snapshots, names.
 
-    `items` has the number of items in each section. It is empty if the snapshot is damaged or
-    missing; `is_whole` is false then. `installed` says that it came from another node, a restore or
-    a migration.
+    `items` has the number of items, such as keys, in each named part of the snapshot. It is empty
+    if the snapshot is damaged or missing; `is_whole` is false then. `installed` says that it came
+    from another node, a restore or a migration.
     """
 
     path: str
@@ -39,8 +41,8 @@ class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
 class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
     """One file of the log, described up to its first damage, if any.
 
-    Without entries, `last_index` is `first_index` - 1 and the times are 0. `size_bytes` is the
-    valid part of the `file_bytes`.
+    Without entries, `last_index` is `first_index` - 1 and the times are 0. `file_bytes` is the
+    length of the file, and `size_bytes` that of its valid part.
 
     `is_sealed` is true for every file but the newest.
     """
@@ -65,7 +67,7 @@ class StorageReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def newest_sequence(self) -> int | None:
-        """The last entry that is known, in the log or in the current snapshot."""
+        """The index of the last entry in the log or in the newest snapshot; None without any."""
         newest = 0
         if self.snapshots:
             newest = self.snapshots[-1].index
@@ -75,7 +77,10 @@ class StorageReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def active_start(self) -> int:
-        """The first index of the segment that accepts appends; without one, the next index."""
+        """The index at which the segment that accepts appends begins.
+
+        Without such a segment, it is the index that the next log entry would get.
+        """
         if self.segments and not self.segments[-1].is_sealed:
             return self.segments[-1].first_index
         return (self.newest_sequence or 0) + 1

@@ -77,10 +77,12 @@ class State(Enum):
 
 
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a verification. `problems` make it corrupt; `notes` are harmless.
+    """The result of `verify_directory`.
 
-    `report` holds what is known in spite of the problems; `ending` is the value of a
-    `RecoveryOutcome`, such as "clean end".
+    `problems` lists the damage; if there is any, `state` is CORRUPT. `notes` are remarks that mean
+    no damage. `report` describes the snapshots and log files as far as they could be read. `ending`
+    says how the log ends: the value of a `RecoveryOutcome`, such as "clean end", or None if the log
+    could not be recovered.
     """
 
     path: Path
@@ -109,7 +111,7 @@ def verify_directory(
     live: bool = False,
     progress: Progress = no_progress,
 ) -> Verification:
-    """Read and check the identity, keyring, snapshots and log of a data directory.
+    """Read and check `node.json`, `keyring.bin`, the snapshots and the log of a data directory.
 
     Damage is reported in the result. The call raises only if no verdict is possible:
     FileSystemError for a path that is missing or cannot be read, DirectoryLockedError for a

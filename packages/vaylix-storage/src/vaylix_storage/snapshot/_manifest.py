@@ -69,8 +69,9 @@ class ManifestEntry(msgspec.Struct, frozen=True):
 
     `end_tag` is the authentication tag of its last chunk, which identifies the file.
 
-    `installed` says that it came from a peer or a restore, so it may be ahead of the log, or
-    contradict it. A start then discards the log's entries.
+    `installed` says that it came from a peer or a restore, so the log may end before the snapshot's
+    last entry, or have another Raft term there. In these two cases, opening the directory discards
+    the log's entries.
     """
 
     meta: SnapshotMeta
@@ -88,7 +89,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     @property
     def current(self) -> ManifestEntry | None:
-        """The snapshot that the state is loaded from."""
+        """The newest snapshot, from which a start loads the state; None if there is none."""
         return self.snapshots[-1] if self.snapshots else None
 
 

@@ -3,6 +3,10 @@
 A snapshot is written under a staging name and renamed when it is whole and on the disk; it is
 committed once the manifest names it. The reader checks each chunk before it returns it, and the end
 chunk before it ends. So only a caller that has read to the end has the state that was written.
+
+A *section* is a named part of a snapshot, such as the keyspace. It consists of *chunks*: blocks of
+the caller's bytes, each compressed and encrypted on its own. The *end chunk* closes the file with
+the counts and a digest of all data. The *manifest* is a data directory's list of its snapshots.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class SnapshotWriter:
     """Writes one snapshot; `SnapshotWriter.create` makes one. One thread at a time, any thread.
 
     Compression, encryption and writing happen in `add`, outside of the interpreter lock. After an
-    error the writer is of no use but for `abandon`.
+    error the caller may only call `abandon`.
     """
 
     __slots__ = (
@@ -154,7 +158,7 @@ class SnapshotWriter:
 
     @property
     def meta(self) -> SnapshotMeta:
-        """Index, term and times of this snapshot."""
+        """The last log entry that this snapshot covers, and the time the snapshot was made."""
         return self._header.meta
 
     @property
@@ -179,7 +183,10 @@ class SnapshotWriter:
         self._name = name
 
     def add(self, plain: bytes, item_count: int) -> None:
-        """Write one chunk of the section, not empty, which holds `item_count` of its items."""
+        """Write `plain`, which must not be empty, as the next chunk of the current section.
+
+        `item_count` is the number of items, such as keys, that the caller has encoded in `plain`.
+        """
         if self._name is None:
             raise ValueError("a chunk belongs to a section")
         self._write_chunk(self._packer.pack(len(self._sections), plain))
@@ -206,7 +213,8 @@ class SnapshotWriter:
     def finish_copy(self, end: bytes, sections: tuple[SectionCounts, ...]) -> SnapshotInfo:
         """Finish a snapshot that was written with `copy`, as `finish` does otherwise.
 
-        `end` is the body of the final chunk. It and `sections` must match the copied chunks.
+        `end` is the other snapshot's end chunk, as `SnapshotReader.next_body` has returned it. It
+        and `sections` must match the copied chunks.
         """
         self._write_chunk(end)
         try:
@@ -224,7 +232,8 @@ class SnapshotWriter:
     def abandon(self) -> None:
         """Close and remove what was written so far; allowed at any time, any number of times.
 
-        The file of a finished snapshot that was not committed is removed when the next one begins.
+        After `finish`, this call leaves the file in place. The next `Engine.create_snapshot`
+        removes it, unless it was committed.
         """
         if self.is_done:
             self._is_abandoned = True
@@ -347,8 +356,8 @@ class SnapshotReader:
         """Open a snapshot, and check its header.
 
         The header must name `timeline`, the id of the log's history, unless that is None. With an
-        `end_tag`, `chunks` fails at the end unless the snapshot is the one that has it. Raises
-        CorruptionError, KeyringError, ForeignFormatError, FileSystemError. Changes nothing.
+        `end_tag`, `chunks` fails at the end unless the last chunk has this authentication tag.
+        Raises CorruptionError, KeyringError, ForeignFormatError, FileSystemError. Changes nothing.
         """
         try:
             file = vfs.open(path)
@@ -452,7 +461,10 @@ class SnapshotReader:
             counts.begin(*parse_section(body))
 
     def next_body(self) -> bytes:
-        """Return the next chunk decrypted, but not decoded. Raises FormatError, OSError."""
+        """Return the next chunk decrypted but still compressed, for `SnapshotWriter.copy`.
+
+        Raises FormatError for a damaged chunk, and OSError.
+        """
         self._chunk_offset = offset = self._offset
         self._number += 1
         header = self._file.read_at(offset, CHUNK_HEADER_BYTES)

@@ -28,6 +28,6 @@ def counting_random_bytes(seed: int = 0) -> Callable[[int], bytes]:
 
 
 def fixed_keyring() -> Keyring:
-    """Return a keyring with one well-known key, without any file."""
+    """Return a `Keyring` for tests, whose only encryption key is a constant. It needs no file."""
     key_id = b"k" * KEY_ID_BYTES
     return Keyring(key_id, {key_id: b"s" * 32})

@@ -64,7 +64,7 @@ class MemoryVfs:
         self._fail_errno = error
 
     def kill(self) -> None:
-        """End the process and start another: nothing written is lost, locks are released."""
+        """Simulate a kill and restart of the process: all writes stay, and locks are released."""
         self._restart()
 
     def power_cut(
@@ -82,14 +82,17 @@ class MemoryVfs:
         return bytes(self._disk.file(path).cached)
 
     def overwrite(self, path: Path, content: bytes) -> None:
-        """Put other bytes on the disk without the program noticing: bit rot, or an attacker."""
+        """Replace the content of a file at once and durably, to simulate bit rot or tampering.
+
+        This does not count as a changing call.
+        """
         inode = self._disk.file(path)
         inode.cached = bytearray(content)
         inode.durable = bytearray(content)
         inode.pending.clear()
 
     def remove(self, path: Path) -> None:
-        """Lose a file without the program noticing."""
+        """Delete a file to simulate its loss. This does not count as a changing call."""
         self._disk.lose(path)
 
     # What storage does to it
@@ -158,7 +161,10 @@ class MemoryVfs:
         self._disk.unlink(path)
 
     def sync_directory(self, path: Path) -> None:
-        """Put the names in a directory on the disk; when it fails, they never get there."""
+        """Make the creations, renames and removals in a directory survive a power cut.
+
+        If `fail_at` makes this call fail, even a later sync does not make those changes durable.
+        """
         directory = self._disk.directory(path)
         try:
             self._count_call()
@@ -173,7 +179,7 @@ class MemoryVfs:
         return self._node(path).mode
 
     def set_mode(self, path: Path, mode: int) -> None:
-        """Set the permissions of a file or directory, on the disk at once."""
+        """Set the permissions of a file or directory. The change is durable without a sync."""
         self._count_call()
         self._node(path).mode = mode
 
@@ -184,10 +190,10 @@ class MemoryVfs:
         return True
 
     def adopt_owner(self, path: Path, like: Path) -> None:
-        """Do nothing: all belongs to the user of this process."""
+        """Do nothing, since every simulated file belongs to the user of this process."""
 
     def disk_space(self, path: Path) -> DiskSpace:
-        """Return `capacity_bytes`, and what is left of them."""
+        """Return `capacity_bytes` (2**62 if it is None), and how many of these bytes are free."""
         self._check_up()
         self._disk.directory(path)
         total = 2**62 if self.capacity_bytes is None else self.capacity_bytes
@@ -232,14 +238,17 @@ class MemoryVfs:
         return self._disk.find(path) is inode
 
     def check_generation(self, generation: int) -> None:
-        """Raise SimulatedCrash if a file's `generation` is from before the last restart."""
+        """Raise SimulatedCrash if a file was opened before the last `kill` or `power_cut`.
+
+        The file passes the value that the property `generation` had when it was opened.
+        """
         if generation != self._generation:
             raise SimulatedCrash("this file belongs to a process that has ended")
         self._check_up()
 
     @property
     def generation(self) -> int:
-        """How often the machine or the process was restarted."""
+        """The number of calls of `kill` and `power_cut` so far."""
         return self._generation
 
     def _restart(self) -> None:

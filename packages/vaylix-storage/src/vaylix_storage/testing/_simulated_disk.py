@@ -40,8 +40,8 @@ class Survival(Enum):
     ODD_SECTORS = "odd sectors"
 
 
-# Pairs of the arguments `data` and `names` of `MemoryVfs.power_cut`. These pairs differ most, for
-# tests that cannot try all.
+# Pairs of the arguments `data` and `names` of `MemoryVfs.power_cut`. They are the combinations
+# whose effects differ most, for tests that cannot afford every pair of `Survival` values.
 SURVIVALS: Final = (
     (Survival.NOTHING, Survival.NOTHING),
     (Survival.EVERYTHING, Survival.EVERYTHING),

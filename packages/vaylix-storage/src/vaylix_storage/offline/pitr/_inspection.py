@@ -1,4 +1,8 @@
-"""Reading the history of a directory under its lock, and the window that can be restored."""
+"""Reading the history of a directory under its lock, and the window that can be restored.
+
+A log entry is *committed* once no change of the leader can undo it; without a cluster, every synced
+entry is.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,10 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def window_of(history: History) -> Window | None:
-    """Return what can be restored of a history, None if nothing can."""
+    """Return the committed entries to which `history`, a result of `inspect`, can be restored.
+
+    Return None if there is no such point.
+    """
     limit = history.committed_index
     intervals = history.intervals(limit)
     if not intervals:
@@ -77,10 +84,13 @@ def inspect(
     live: bool = False,
     progress: Progress = no_progress,
 ) -> History:
-    """Read what can be restored of a directory; changes nothing. Raises subclasses of StorageError.
+    """Return the snapshots and log entries of a data directory and of its `archive`.
 
-    With `live` another process may use it, and the newest entries may be missing. Snapshots that
-    are damaged are listed in `History.problems`, and are not used.
+    Pass the result to `window_of` to learn the restorable points. The call changes nothing, and
+    raises subclasses of StorageError.
+
+    With `live` another process may use the directory, and the newest entries may be missing.
+    Snapshots that are damaged are listed in `History.problems`, and are not used.
     """
     attempts = _ATTEMPTS_MAX if live else 1
     while True:

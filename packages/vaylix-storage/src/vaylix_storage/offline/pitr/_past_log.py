@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
     """The readable part of one log file; without entries, `last_index` is `first_index` - 1.
 
-    `continues` says that its first entry follows the last one of the segment before it.
+    `continues` says that its first entry follows the last one of the preceding file in
+    `History.segments`, without a gap.
     """
 
     path: Path

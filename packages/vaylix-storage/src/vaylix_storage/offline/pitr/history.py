@@ -7,6 +7,11 @@ one. Neither are the branches of a log that went back (`_branches`).
 A durable entry need not be committed. With a single voter it is: there a sync is the commit. A
 history that has held a change of the membership is that of a cluster, where the commit index that
 was written last decides.
+
+A *segment* is one file of the log. A *batch* is a group of consecutive log entries that are written
+together, with one payload. The *archive* is a separate directory that keeps old log files and
+snapshots for restores. A log entry is *committed* once no change of the leader can undo it; without
+a cluster, every synced entry is.
 """
 
 from __future__ import annotations
@@ -47,8 +52,8 @@ __all__ = ["History", "Interval", "PastSegment", "PastSnapshot", "read_history"]
 class PastSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A snapshot that can be restored.
 
-    `end_tag` is the authentication tag of its last chunk, as the directory's manifest records it.
-    It is None for an archived snapshot.
+    `end_tag` is the authentication tag of its last chunk, as the directory's list of snapshots
+    (`manifest.bin`) records it. It is None for an archived snapshot.
     """
 
     path: Path
@@ -76,9 +81,9 @@ class History:
     `read_history` makes one, for the directory's *timeline*: the id of its log's history. No method
     changes a file.
 
-    `problems` are snapshots and archived segments that are damaged or lost, and so of no use;
-    `lost_snapshots` describes the unusable snapshots whose position in the log is still known.
-    `notes` are harmless.
+    `problems` has messages about snapshots and archived segments that are damaged or lost, and so
+    of no use; `lost_snapshots` describes the unusable snapshots whose position in the log is still
+    known. `notes` has remarks that mean no damage.
     """
 
     def __init__(
@@ -103,7 +108,7 @@ class History:
 
     @property
     def last_index(self) -> int:
-        """The last entry that is known to have been durable, in the log or in a snapshot."""
+        """The highest index of any entry in the log or in a snapshot, even an unusable snapshot."""
         in_log = max((last for _, last in self._log.runs()), default=0)
         return max(in_log, self._last_in_snapshots)
 
@@ -176,7 +181,7 @@ class History:
     def batches(self, base_index: int, last_index: int) -> Iterator[Batch]:
         """Yield the batches after entry `base_index`, up to `last_index`.
 
-        Raises CorruptionError.
+        Nothing is yielded if the log has a gap in that range. Raises CorruptionError.
         """
         run = self._run_for(base_index, last_index)
         if run is not None and last_index > base_index:
@@ -185,8 +190,9 @@ class History:
     def batches_after(self, index: int) -> Iterator[Batch]:
         """Yield all readable batches with entries after `index`, also those behind a gap.
 
-        If the log once went back and was written anew, the batches of the abandoned branches
-        follow.
+        If the data directory was once replaced by an older copy, the archive can hold an abandoned
+        branch of the log, with other entries at the same indexes. The batches of such branches come
+        last, each from where it departs from this log.
         """
         after = [(self._log, index), *((log, log.last_shared(self._log)) for log in self._rivals)]
         for log, last_index in after:
@@ -225,7 +231,10 @@ class History:
         return found
 
     def read_whole(self, snapshot: PastSnapshot) -> tuple[SectionCounts, ...]:
-        """Read a snapshot to its end and return its sections. Raises subclasses of StorageError."""
+        """Verify a snapshot by reading all of it; return the counts of each of its named parts.
+
+        Raises subclasses of StorageError.
+        """
         with closing(self.open(snapshot)) as reader:
             deque(reader.chunks(), maxlen=0)
             if reader.meta != snapshot.meta:
@@ -243,7 +252,7 @@ class History:
         )
 
     def check_snapshots(self) -> None:
-        """Read each snapshot to its end, and leave out the damaged ones."""
+        """Read each snapshot to its end, and move the unreadable ones to `lost_snapshots`."""
         for snapshot in list(self.snapshots):
             try:
                 self.read_whole(snapshot)
@@ -251,7 +260,7 @@ class History:
                 self.drop(snapshot, error)
 
     def nothing_left(self, path: Path) -> CorruptionError:
-        """Return the error to raise where no point can be restored, with its causes."""
+        """Return the error to raise if no point can be restored; it lists `problems`."""
         return CorruptionError(
             f"nothing can be restored: {'; '.join(self.problems)}",
             path=path,
