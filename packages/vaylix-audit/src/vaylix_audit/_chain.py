@@ -1,8 +1,10 @@
 """The hash chain: each record names the hash of the previous one.
 
 In a valid chain no record was changed, removed, inserted or moved, unless all later hashes were
-computed again. The chain cannot show that, nor that records are missing at its end. Checkpoints
-show both.
+computed again. The chain cannot show that, nor that records are missing at its end. Checkpoints,
+which are signed positions of the log in a separate file, show both.
+
+A *record* is one line of the audit log, and its *sequence* is its number, counted from 1.
 """
 
 from __future__ import annotations
@@ -40,9 +42,10 @@ _ZEROS: Final = re.compile(rb"\x00+")
 
 @dataclass(frozen=True, slots=True)
 class ChainHead:
-    """A position in a chain: a record, its hash, and the size of the log up to its end.
+    """A position in a chain: the end of the record with this `sequence` and `event_hash`.
 
-    `size_bytes` includes the newline of that record, even if the file lacks that newline.
+    `size_bytes` is the length of the log file up to there. It includes the newline of that record,
+    even if the file lacks that newline.
     """
 
     sequence: int
@@ -58,8 +61,9 @@ GENESIS: Final = ChainHead(0, GENESIS_HASH, 0)
 class ChainProblem:
     """The first line that does not continue the chain.
 
-    `line` counts from 1, `offset` is where it begins, in bytes. `looks_torn`: a crash can be the
-    cause, because the last line is incomplete, or a sector in it was never written.
+    `line` counts from 1, `offset` is where it begins, in bytes. `looks_torn` is true if a crash can
+    be the cause: the line is the last one and incomplete, or it contains the zeros of a disk sector
+    that was never written.
     """
 
     line: int
@@ -81,7 +85,7 @@ class ChainReport:
 
     @property
     def record_count(self) -> int:
-        """Number of valid records."""
+        """The number of valid records, including those up to the `base` of `verify_chain`."""
         return self.head.sequence
 
 

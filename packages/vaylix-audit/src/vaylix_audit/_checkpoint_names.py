@@ -6,6 +6,8 @@ log keeps the short name, and writes its own name into an owner file. Other logs
 
 The checkpoints cannot tell their owner: those of another log look like those of a replaced one.
 A log that ends in `.log` creates no owner file, since no other such log has its short name.
+
+A *checkpoint* is a signed statement that the audit log was on disk up to a certain record.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class Signer(Protocol):
 
     @property
     def algorithm(self) -> str:
-        """Name that each checkpoint carries, such as `hmac-sha256`."""
+        """The name of the signature algorithm, such as `hmac-sha256`. Each checkpoint stores it."""
         ...
 
     def sign(self, message: bytes) -> bytes:
@@ -58,7 +58,8 @@ class Signer(Protocol):
 class HmacSigner:
     """Signs with HMAC-SHA-256: the key that verifies can also sign.
 
-    Keys have 32 bytes and must not be used for anything else. `former_keys` only verify.
+    Keys have 32 bytes and must not be used for anything else. `key` signs and verifies.
+    `former_keys` only verify, so that checkpoints from before a change of the key stay valid.
     """
 
     __slots__ = ("_keys",)
@@ -70,7 +71,7 @@ class HmacSigner:
 
     @property
     def algorithm(self) -> str:
-        """Name that each checkpoint carries."""
+        """The name of the signature algorithm, `hmac-sha256`. Each checkpoint stores it."""
         return "hmac-sha256"
 
     def sign(self, message: bytes) -> bytes:
@@ -78,7 +79,7 @@ class HmacSigner:
         return hmac.digest(self._keys[0], message, "sha256")
 
     def verify(self, message: bytes, signature: bytes) -> bool:
-        """Return whether one of the keys has signed the message."""
+        """Return whether `signature` was made for `message` with `key` or one of `former_keys`."""
         return any(
             hmac.compare_digest(hmac.digest(key, message, "sha256"), signature)
             for key in self._keys

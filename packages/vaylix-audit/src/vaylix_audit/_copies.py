@@ -29,7 +29,9 @@ _CHAINS_MAX: Final = 1000
 class CopiedChain:
     """The consecutive records `first` to `last` that `verify_copy` has found.
 
-    `log_id` names their log. It is empty if the lines have no syslog header.
+    `first` and `last` are record numbers, and `last_hash` is the hash of record `last`. `log_id` is
+    the id of their audit log, from the syslog header of the lines. It is empty if the lines have no
+    syslog header.
 
     `problem` says why they do not continue the earlier records of their log, and is None if nothing
     is wrong.
@@ -43,11 +45,14 @@ class CopiedChain:
 
 
 def verify_copy(lines: Iterable[bytes]) -> list[CopiedChain]:
-    """Verify audit records that a log collector has stored, and return their chains.
+    """Verify audit records that a log collector, such as a syslog server, has stored.
 
-    Lines without a whole record are skipped.
+    Return one `CopiedChain` for each run of records in which every record names the hash of the one
+    before. `lines` may be in any order, repeat records, and mix several logs. Lines without a whole
+    record are skipped.
 
-    The hashes are sorted in a temporary file. Raises FileSystemError if that fails.
+    This function sorts the records' numbers and hashes in a temporary file, and raises
+    FileSystemError if that fails.
     """
     import sqlite3  # noqa: PLC0415 - some builds of Python lack it.
 

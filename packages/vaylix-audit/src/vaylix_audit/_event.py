@@ -4,6 +4,9 @@ The bytes are those of Vaylix 0.9: fields in a fixed order, keys of `details` in
 code points, and a hash over everything but the hash itself. The hash covers values, not their
 notation: the order of keys, white space and unknown fields of a line are not protected, and the
 fields `peer`, `username` and `error_code` may be left out when they are null.
+
+A *record* is an event as the log stores it: with its sequence number, its own hash, and the hash of
+the record before it. These hashes link the records into a *chain*.
 """
 
 from __future__ import annotations
@@ -24,10 +27,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 
-# Longest line, without its newline. It bounds the memory for reading any file. A payload of 1 MiB
-# fits, even if each of its bytes needs a JSON escape of six bytes.
+# The length of the longest allowed line, without its newline. It bounds the memory for reading any
+# file. An event with 1 MiB of text fits, even if each byte needs a JSON escape of six bytes.
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
-# The previous hash of the first record.
+# The `previous_hash` of the first record, which has no record before it.
 GENESIS_HASH: Final = "0" * 64
 # The request id of an event that no request has caused.
 NIL_REQUEST: Final = UUID(int=0)
@@ -113,9 +116,10 @@ class _Unescaped(str):
 class AuditEvent:
     """An event to record. The defaults are those of an event that no request has caused.
 
-    `timestamp_ms` is Unix time. `peer` is an address with port, `username` the user of the session,
-    `error_code` that of the reply. Numbers are unsigned and have 64 bits. Values are checked when
-    the event is encoded. An event must not contain secrets or stored values.
+    `timestamp_ms` is Unix time. For an event that reports a request, `peer` is the client's address
+    with port, `username` the user who is logged in, and `error_code` the code of the error that the
+    client received, if any. Numbers are unsigned and have 64 bits. Values are checked when the
+    event is encoded. An event must not contain secrets or values of the database's keys.
 
     `request_id` is stored as text. It is decoded as a `UUID` if it has the notation of `str(UUID)`.
     """
@@ -181,7 +185,8 @@ def hash_record(record: AuditRecord) -> str:
 def decode_record(line: bytes) -> AuditRecord:
     """Decode a line, with or without its newline. Its position in a chain is not checked.
 
-    Raises InvalidLineError. Its messages are those of Vaylix 0.9, unless a field has a wrong type.
+    Raises InvalidLineError if the line is not a record. The message is worded as in release 0.9 of
+    Vaylix, unless a field has a wrong type.
     """
     try:
         text = line.decode()

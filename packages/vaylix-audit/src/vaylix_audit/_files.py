@@ -29,11 +29,11 @@ class File(Protocol):
     """An open regular file. One thread at a time may write, and one may sync."""
 
     def read_at(self, offset: int, size: int) -> bytes:
-        """Return up to `size` bytes from `offset`; none only at the end of the file."""
+        """Return up to `size` bytes from `offset`. An empty result means the end of the file."""
         ...
 
     def write_at(self, offset: int, data: bytes) -> int:
-        """Write at `offset` with one call; return the number of bytes written."""
+        """Write at `offset` with one system call; return how many bytes of `data` it has taken."""
         ...
 
     def size(self) -> int:
@@ -49,12 +49,12 @@ class File(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the file, and release its lock."""
+        """Close the file, and release the lock if `FileSystem.open_locked` has opened it."""
         ...
 
 
 class FileSystem(Protocol):
-    """A file system."""
+    """The file operations that the audit log needs. `RealFileSystem` is the default."""
 
     def exists(self, path: Path) -> bool:
         """Return whether there is something at this path."""
@@ -88,7 +88,7 @@ class FileSystem(Protocol):
         ...
 
     def sync_directory(self, path: Path) -> None:
-        """Return when all names in a directory are on the disk."""
+        """Make the creations, renames and removals of files in the directory `path` durable."""
         ...
 
 
@@ -199,7 +199,7 @@ class RealFileSystem:
         path.unlink()
 
     def sync_directory(self, path: Path) -> None:
-        """Return when all names in a directory are on the disk."""
+        """Make the creations, renames and removals of files in the directory `path` durable."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             sync_to_disk(descriptor, is_directory=True)

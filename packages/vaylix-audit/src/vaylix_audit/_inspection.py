@@ -1,4 +1,9 @@
-"""Checks a log against its checkpoints, without changing either."""
+"""Checks a log against its checkpoints, without changing either.
+
+The records of a log form a *chain*: each holds the hash of the one before. A *checkpoint* is a
+signed statement, in a separate file, that the log was on disk up to a certain record. The end of a
+file is *torn* if a crash has left it incomplete.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +57,9 @@ class LogCheck:
 
     `head` is the last complete record, and `checkpoint` the newest checkpoint. If a crash has left
     incomplete data after `head`, `torn` describes them, and `torn_bytes` is their length.
-    `is_missing`: there was no log, and none was expected.
+    `lacks_newline` is true if the last record is complete except for its newline. `is_missing` is
+    true if the log file does not exist, and neither a checkpoint nor the argument `expected` of the
+    check shows that it should.
     """
 
     head: ChainHead
@@ -110,8 +117,9 @@ def check_log(
 ) -> LogCheck:
     """Verify a whole log and its checkpoints; nothing is locked or changed.
 
-    These are the checks of `AuditLog.open`. That method skips the part of the log that matches a
-    signed digest, which the writer stores to speed up starts. This function checks every record.
+    The checks, `signer` and `expected` are those of `AuditLog.open`. That method skips the part of
+    the log that matches a signed digest, which the writer stores to speed up starts. This function
+    checks every record.
 
     Raises the errors of `AuditLog.open`, except AuditLogInUseError. The end of a log that is being
     written to may look torn.

@@ -21,7 +21,8 @@ _ID_BYTES: Final = 16
 class EventTemplate:
     """An event that is encoded once, to be recorded many times.
 
-    Each `Occurrence` adds its own time, request id and latency. Raises InvalidEventError.
+    Each `Occurrence` adds its own time, request id and latency. Those three fields of `event` are
+    not recorded. Raises InvalidEventError if `event` cannot be encoded.
     """
 
     __slots__ = ("parts",)
@@ -39,9 +40,10 @@ Occurrence: TypeAlias = tuple[EventTemplate, int, bytes, int]
 def chain_occurrences(
     occurrences: Iterable[Occurrence], sequence: int, event_hash: str
 ) -> tuple[bytes, int, str]:
-    """Encode occurrences as the records after the one with `sequence` and `event_hash`.
+    """Encode occurrences as lines of the audit log, to be appended to it.
 
-    Return their lines, and the sequence and hash of the last new record.
+    `sequence` and `event_hash` are the number and hash of the log's last record so far. Return the
+    joined lines, and the number and hash of the last new record.
     """
     lines = []
     for template, timestamp_ms, request_id, latency_ms in occurrences:

@@ -2,6 +2,10 @@
 
 `AuditError` is their base. A class has the code and name of the error catalogue of Vaylix; an error
 has what is wrong, the file, and a remedy.
+
+A *record* is one line of the audit log. Each holds the hash of the one before, so they form a
+*chain*. A *checkpoint* is a signed statement, in a separate file, that the log was on disk up to a
+certain record.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ class AuditError(Exception):
 
     @property
     def message(self) -> str:
-        """The text of the error catalogue, without path and remedy."""
+        """The standard message of this error's `code`, with `what` but without path and remedy."""
         return self._message.format(what=self.what)
 
     def __str__(self) -> str:
@@ -66,7 +70,7 @@ NEW_LOG_REMEDY: Final = (
 
 
 class FileSystemError(AuditError):
-    """The operating system refused a call; the cause is chained."""
+    """A file operation has failed. `__cause__` is the original error."""
 
 
 class AuditLogInUseError(AuditError):
@@ -76,8 +80,8 @@ class AuditLogInUseError(AuditError):
 class AuditLogFailedError(AuditError):
     """A write or sync has failed, now or earlier, so the content of the disk is unknown.
 
-    The first failure is chained as the cause. The log accepts nothing more; a restart reads the
-    disk and continues from there.
+    The first failure is chained as the cause. This `AuditLog` refuses all further writes. Close it;
+    the next `AuditLog.open` continues after the last complete record in the file.
     """
 
 
@@ -90,9 +94,9 @@ class InvalidEventError(AuditError):
 
 
 class InvalidLineError(AuditError):
-    """A line is not a valid record; `what` says why, in the words of Vaylix 0.9.
+    """A line is not a valid record; `what` says why, worded as in release 0.9 of Vaylix.
 
-    `is_cut`: the line ends before its JSON does, as after a crash.
+    `is_cut` is true if the line ends in the middle of its JSON object, as after a crash.
     """
 
     code = "SRV-028"
@@ -105,13 +109,13 @@ class InvalidLineError(AuditError):
 
 
 class InvalidTextError(AuditError):
-    """A line of the log is not UTF-8. Nothing was changed."""
+    """A line of the log is not UTF-8. The failed call changed nothing."""
 
 
 class BrokenChainError(AuditError):
-    """The hash chain of the log is broken. Nothing was changed.
+    """The hash chain of the log is broken. The failed call changed nothing.
 
-    `what` begins with the line: `line {n}: {reason}`.
+    `what` begins with the number of the first invalid line, counted from 1: `line {n}: {reason}`.
     """
 
     code = "SRV-028"
@@ -135,7 +139,10 @@ class Loss(Enum):
 
 
 class LostRecordsError(BrokenChainError):
-    """The chain is valid, but records that it once held are missing. Nothing was changed."""
+    """The chain is valid, but records that it once held are missing; `loss` says how.
+
+    The failed call changed nothing.
+    """
 
     def __init__(
         self, what: str, *, loss: Loss, path: Path | None = None, remedy: str | None = None

@@ -1,7 +1,8 @@
 """Ack modes: up to which index writes may be acknowledged. They never change what is committed.
 
-An ack mode is any object with a `name` and the method of `AckMode`; the kit in
-`vaylix_replication.testing` checks the contract.
+A write is *acknowledged* when the leader reports its success to the client. An ack mode is any
+object with a `name` and the method of `AckMode`; the kit in `vaylix_replication.testing` checks the
+contract.
 """
 
 from collections.abc import Mapping
@@ -13,8 +14,8 @@ import msgspec
 class AckProgress(msgspec.Struct, frozen=True, kw_only=True):
     """How far the log is replicated: the input of an `AckMode`.
 
-    `match` has, by node id, the last index that is durable on each member. A member that it lacks
-    counts as 0. `commit` is the commit index.
+    `match` has, by node id, the last index that is durable on each member. A member that is missing
+    from `match` counts as 0. `commit` is the commit index, and `own_id` the id of this node.
     """
 
     own_id: str
@@ -35,17 +36,23 @@ class AckMode(Protocol):
 
 
 class LocalDisk:
-    """`local`: the write is durable on the leader. A failover can lose acknowledged writes."""
+    """The mode `local`: acknowledge a write once it is durable on the leader.
+
+    A failover can lose acknowledged writes.
+    """
 
     name = "local"
 
     def acknowledged(self, progress: AckProgress) -> int:
-        """Return the index up to which the leader's log is durable."""
+        """Return the leader's last durable index, or the commit index if that is higher."""
         return max(progress.match.get(progress.own_id, 0), progress.commit)
 
 
 class Majority:
-    """`majority`: the write is committed. It survives the failure of any minority."""
+    """The mode `majority`: acknowledge a write once it is committed.
+
+    The write then survives the failure of any minority of the voters.
+    """
 
     name = "majority"
 
@@ -55,7 +62,10 @@ class Majority:
 
 
 class AllVoters:
-    """`all`: the write is committed and on every voter. One dead voter blocks every ack."""
+    """The mode `all`: acknowledge a write once it is committed and durable on every voter.
+
+    While one voter is down, no new write is acknowledged.
+    """
 
     name = "all"
 
@@ -66,7 +76,10 @@ class AllVoters:
 
 
 def find_ack_mode(name: str) -> AckMode:
-    """Return the mode of this name; `replica` is `majority`. Raises KeyError for others."""
+    """Return the ack mode named `local`, `majority` or `all`.
+
+    `replica` is an alias of `majority`. Raises KeyError for any other name.
+    """
     modes: dict[str, AckMode] = {
         "local": LocalDisk(),
         "majority": Majority(),

@@ -71,14 +71,14 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
         return tuple(m.node_id for m in self.members if m.kind is MemberKind.VOTER)
 
     def find(self, node_id: str) -> Member | None:
-        """Return the member of this id."""
+        """Return the member with the id `node_id`, or None if there is none."""
         for member in self.members:
             if member.node_id == node_id:
                 return member
         return None
 
     def encode(self) -> bytes:
-        """Return the payload of a CONFIGURATION batch."""
+        """Encode the members as bytes: the payload of the log entry that sets this membership."""
         return msgspec.msgpack.encode(self)
 
     @classmethod
@@ -88,7 +88,11 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class Join(msgspec.Struct, frozen=True):
-    """Add a voter, which has to catch up first; or change the address of a member."""
+    """A request to make `node_id` a voter, or to change its address if it is one already.
+
+    A new node or a learner first becomes JOINING, and gets its vote once it has caught up with the
+    leader's log. For `address` and `identity`, see `Member`.
+    """
 
     node_id: str
     address: str

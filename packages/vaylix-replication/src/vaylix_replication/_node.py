@@ -37,7 +37,6 @@ class RaftNode:
     only randomness. `log` and `snapshots` are read, never written. Not thread-safe: all calls come
     from one thread. No call blocks, except that `log` and `snapshots` may read their disk.
 
-
     The *driver* is the program that calls this class and does its I/O. Its duties are numbered in
     docs/internals/replication.md. A *tick* is the unit of the timeouts, and the driver chooses its
     length. A *lease* is a period in which no other leader can be elected, so that the leader
@@ -46,6 +45,10 @@ class RaftNode:
 
     Raises `SettingsError`, `UnknownSemanticsError` if the snapshot is of a version that this
     node does not support, and `CorruptionError` if the files on disk contradict each other.
+
+    A *batch* is a run of log entries with one timestamp, which is stored, committed and applied as
+    a whole. The minimum and maximum *election timeout* are `Settings.election_ticks_min` and
+    `Settings.election_ticks_max`.
     """
 
     def __init__(
@@ -106,10 +109,10 @@ class RaftNode:
     def read_index(self, context: int, *, time_ms: int = 0) -> None:
         """Request a linearizable read, which the caller identifies by `context`.
 
-        `Ready.reads` returns `context` when the read may be answered. A follower asks the leader.
-        The answer may get lost, so the caller needs a deadline. A leader may pass `time_ms` as with
-        `tick`, so that the read is answered as of the current time rather than that of the last
-        tick.
+        `Ready.reads` returns `context` when the read may be answered. A follower first asks the
+        leader which index the read must see. The leader's reply may get lost, so the caller needs a
+        deadline. On a leader, the caller may pass `time_ms` as with `tick`, so that the read is
+        answered as of the current time rather than that of the last tick.
 
         Raises `NotLeaderError` if no leader is known, and `ReadBacklogFullError` if too many reads
         are pending.
@@ -121,8 +124,8 @@ class RaftNode:
         """Return the index that must be applied for a linearizable read at `now` under the lease.
 
         `now` is on the clock of `lease_deadline`; see `tick`. The result is None without a valid
-        lease; then use `read_index`. Call this when the read is executed, and answer as of
-        `confirmed_time_ms`.
+        lease; then use `read_index`. Call this when the read is executed, and take the time for the
+        read, by which data expire, from `confirmed_time_ms`.
         """
         return _read_index.lease_index(self._state, now)
 
@@ -152,6 +155,8 @@ class RaftNode:
     def campaign(self) -> None:
         """Start an election now, with a pre-vote. On a leader, do nothing.
 
+        In a pre-vote, the node asks whether it could win before it begins a new term.
+
         Raises `LeaderHeardError` if this node has heard from a leader, or has restarted, within the
         minimum election timeout. Raises `MembershipRefusedError` if this node may not lead, for
         example because it is no voter or abstains.
@@ -167,9 +172,9 @@ class RaftNode:
         _elections.campaign_alone(self._state)
 
     def announce_commit(self) -> None:
-        """On a leader, send the commit index now, not with the next append or heartbeat.
+        """On a leader, send the commit index to the followers now. On any other node, do nothing.
 
-        On any other node, do nothing.
+        Without this call, followers learn the commit index with the next append or heartbeat.
         """
         if self._state.leading is not None:
             _sending.announce_commit(self._state, self._state.leading)
@@ -192,9 +197,10 @@ class RaftNode:
         _elections.report_down(self._state, node_id)
 
     def pause_applying(self) -> None:
-        """Keep `Ready.committed` empty; the node still stores, acknowledges and votes.
+        """Keep `Ready.committed` empty until `resume_applying` is called.
 
-        The batches wait on the disk, not in memory. A snapshot is still installed.
+        The node still stores and acknowledges entries, votes, and installs a snapshot that the
+        leader sends. Committed batches wait on the disk, not in memory.
         """
         self._state.is_applying = False
 
@@ -206,7 +212,10 @@ class RaftNode:
         self._state.is_applying = True
 
     def store_commit(self) -> None:
-        """Request a `Write` even without new entries, so that a restart knows the commit index."""
+        """Make the next `Ready` contain a `Write`, even if there are no new entries.
+
+        That write stores the current commit index, so that the node knows it after a restart.
+        """
         self._state.writes.is_requested = True
 
     def abstain(self, *, abstains: bool) -> None:
@@ -230,7 +239,10 @@ class RaftNode:
     # -- Reports ------------------------------------------------------------------------------
 
     def persisted(self, index: int, term: int) -> None:
-        """Report that the oldest unreported `Write`, which ends at `index`, is durable."""
+        """Report that the oldest `Write` that the driver has not yet reported is durable.
+
+        `index` and `term` are the fields of that `Write`.
+        """
         _output.persisted(self._state, index, term)
 
     def applied(self, index: int) -> None:
@@ -240,11 +252,18 @@ class RaftNode:
         state.applied = index
 
     def snapshot_received(self, meta: SnapshotMeta, *, valid: bool) -> None:
-        """Report that all chunks of a snapshot have arrived, and whether the file is valid."""
+        """Report that all chunks of a snapshot have arrived, and whether the file is valid.
+
+        The driver checks the file itself, for example against a digest in `meta.snapshot_id`.
+        """
         _follower.snapshot_received(self._state, meta, valid=bool(valid))
 
     def describe_snapshot(self, index: int, snapshot_id: bytes, size_bytes: int) -> SnapshotMeta:
-        """Return the metadata to store with a snapshot as of `index`, which must be applied."""
+        """Return the metadata to store with a snapshot as of `index`, which must be applied.
+
+        The driver chooses `snapshot_id`, such as a digest, to tell two snapshot files of the same
+        index apart. `size_bytes` is the length of the file.
+        """
         state = self._state
         assert index <= state.applied
         term, checksum = state.log.term_at(index), state.log.checksum_at(index)
@@ -336,9 +355,11 @@ class RaftNode:
     def confirmed_time_ms(self) -> int:
         """On a leader, the latest `time_ms` that a majority has confirmed; otherwise 0.
 
-        Evaluate a read under the lease at this time, or at the timestamp of the newest applied
-        batch if that is later, since a majority has that timestamp, too. `ReadState.time_ms` has
-        the same rule.
+        A voter confirms a time by replying to a message in which the leader has sent it.
+
+        If the application's data expire, evaluate a read under the lease at this time, or at the
+        timestamp of the newest applied batch if that is later, since a majority has that timestamp,
+        too. `ReadState.time_ms` has the same rule.
         """
         leading = self._state.leading
         return leading.confirmed_time_ms if leading is not None else 0
@@ -347,7 +368,8 @@ class RaftNode:
     def retention_index(self) -> int:
         """The index from which the driver should keep the log when it compacts.
 
-        On a leader, it is the first entry that a reachable voter lacks or that is not applied.
+        On a leader, it is the first entry that a reachable voter lacks or that this node has not
+        applied. A voter is reachable if it has replied within the maximum election timeout.
         Learners and unreachable voters do not count: they get a snapshot if they fall behind. On a
         follower, it is the first entry that is not applied.
         """

@@ -1,6 +1,8 @@
 """The work that a node hands to its driver: the value that `RaftNode.ready` returns.
 
 The *driver* is the program that calls `RaftNode` and does its disk and network I/O.
+
+A *batch* is a run of log entries that is stored, committed and applied as a whole.
 """
 
 import msgspec
@@ -14,17 +16,19 @@ Outgoing = tuple[str, Message]
 
 
 class Write(msgspec.Struct, frozen=True, kw_only=True):
-    """One unit of writing, in this order: install, truncate, append, hard state.
+    """Changes that the driver must make on disk.
 
-    `index` and `term` are the end of the log afterwards. When all of it is durable, pass them to
-    `RaftNode.persisted`, once for each write and in the order of the writes.
+    Carry out the fields in this order: `install`, `truncate_after`, `batches`, `hard_state`.
+    `index` and `term` are those of the last log entry afterwards. When all changes are durable,
+    pass both to `RaftNode.persisted`, once for each write and in the order of the writes.
     """
 
     index: int
     term: int
     # Store this term, vote and commit index in place of the previous ones.
     hard_state: HardState
-    # Replace log and state by this snapshot, which has been received and verified.
+    # Replace the log and the application's state by this snapshot, which the driver has already
+    # received and verified.
     install: SnapshotMeta | None = None
     # Remove all entries after this index from the log.
     truncate_after: int | None = None
@@ -51,9 +55,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
 class ReadState(msgspec.Struct, frozen=True):
     """Permission to answer the read that `RaftNode.read_index` was given as `context`.
 
-    Answer it from the applied state. If the application's data expires, evaluate the read at
-    `time_ms`, or at the timestamp of the newest applied batch if that is later. A majority knows
-    `time_ms`, and no batch after `index` has an earlier timestamp.
+    Answer the read from the application's state, to which the log is applied at least up to
+    `index`. If the application's data expires, evaluate the read at `time_ms`, or at the timestamp
+    of the newest applied batch if that is later. `time_ms` is on the clock that stamps batches. A
+    majority of the voters has learned that time, and no batch after `index` has an earlier
+    timestamp.
     """
 
     context: int
@@ -78,8 +84,8 @@ class Ready(msgspec.Struct, frozen=True, kw_only=True):
     committed: tuple[Batch, ...]
     # Reads that may be answered now.
     reads: list[ReadState]
-    # The contexts of reads that must not be answered: leadership was lost, or the leader rejected
-    # them.
+    # The `context` of each `RaftNode.read_index` call whose read must not be answered, because the
+    # leader has lost its leadership, has rejected the read, or has not replied in time.
     reads_dropped: list[int]
     # Parts of a snapshot from the leader, to be stored in order.
     snapshot_chunks: list[SnapshotChunk]

@@ -3,6 +3,9 @@
 The *driver* is the program that calls `RaftNode` and does its I/O. A *lease* is a period in which
 the leader answers reads without asking a majority. The *state machine version* numbers the
 application's rules for applying entries.
+
+A *tick* is one call of `RaftNode.tick`. A *batch* is a run of log entries that is stored and sent
+as a whole. A *group* is one Raft cluster.
 """
 
 import sys
@@ -28,9 +31,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster_id: str
     node_id: str
-    # A voter that has heard from a leader within this time refuses to elect another. With leases,
-    # set at least 10: a lease ends after 0.8 of this time, and the remaining 0.2 must exceed one
-    # tick plus the drift of the clocks.
+    # The minimum election timeout. A voter that has heard from a leader within this many ticks
+    # refuses to elect another. With leases, set at least 10: a lease ends after 0.8 of this time,
+    # and the remaining 0.2 must exceed one tick plus the drift between the nodes' clocks.
     election_ticks_min: int = 10
     # A leader that hears from no majority for this long steps down.
     election_ticks_max: int = 20
@@ -38,17 +41,21 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_ticks: int = 1
     # The target size of one append message. A single larger batch is still sent whole.
     append_bytes_max: int = 1024 * 1024
-    # How much a leader sends to one follower ahead of its acknowledgements. A slow link gets less.
+    # How many bytes of batches a leader may have sent to one follower that the follower has not yet
+    # acknowledged. On a slow link, the leader lowers this limit by itself.
     inflight_bytes_max: int = 8 * 1024 * 1024
-    # How much may be proposed but not committed. Further proposals are refused (backpressure).
+    # How many bytes of batches may be proposed but not committed. A proposal beyond that raises
+    # `BacklogFullError` (backpressure), unless all earlier proposals are committed.
     uncommitted_bytes_max: int = 8 * 1024 * 1024
-    # How much one `Ready` hands out to be applied.
+    # How many bytes of batches one `Ready.committed` hands to the driver to be applied.
     apply_bytes_max: int = 4 * 1024 * 1024
-    # How much of the durable log is kept in memory for slow followers.
+    # How many bytes of the newest batches stay in memory after they are durable, so that the leader
+    # can send them to slow followers without reading the disk.
     window_bytes_max: int = 16 * 1024 * 1024
     # The size of one chunk of a snapshot, at most 16 MiB.
     chunk_bytes_max: int = 1024 * 1024
-    # How many reads may wait for the confirmation of leadership.
+    # How many reads of `RaftNode.read_index` may be pending: waiting for the confirmation that the
+    # leader still leads, or for entries to be applied. One more raises `ReadBacklogFullError`.
     reads_waiting_max: int = 65_536
     # The newest state machine version that this node supports.
     semantics_version_max: int = 1
@@ -56,16 +63,19 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     # configuration lists `node_id` with another identity, this node does not regard itself as that
     # member.
     identity: str = ""
-    # Must be the same on every node of a group. False forbids leases. In return it allows
-    # `RaftNode.report_down`, votes without delay in a group that has never held an election, and
-    # follower reads without a round of heartbeats in a group of up to three voters.
+    # Whether the driver may use leases. Must be the same on every node of a group. False enables
+    # these shortcuts: The driver may call `RaftNode.report_down` and `RaftNode.campaign_alone`. In
+    # a group that has never held an election, nodes vote without first waiting for an election
+    # timeout. With up to three voters, the leader confirms another voter's read without a round of
+    # heartbeats.
     allows_leases: bool = True
     # How many chunks of a snapshot may be in flight to one follower. The follower's driver should
     # buffer as many while its disk is busy.
     inflight_chunks_max: int = 1
-    # The highest state machine version that the node reports as supported, even if it supports
-    # more. So no leader activates a higher one. If the node's log already has a higher version, the
-    # node still applies that, and then reports it.
+    # The highest state machine version that the node reports to the leader as supported, even if
+    # `semantics_version_max` is higher. A leader switches only to a version that all members
+    # report, so this holds the group back. If the node's log has already switched to a higher
+    # version that the node supports, the node applies and reports that version.
     semantics_version_hold: int = SEMANTICS_VERSION_MAX
 
     def validate(self) -> None:
@@ -114,8 +124,8 @@ def with_exact_types(settings: Settings) -> Settings:
 class Restored(msgspec.Struct, frozen=True, kw_only=True):
     """What a node finds on its disk when it starts, besides the log itself.
 
-    A first start has no hard state and a snapshot at index 0 with the initial members. A node that
-    will join a running group starts without members.
+    At a first start, `hard_state` has its default, and `snapshot` has index 0 and lists the initial
+    members; see `first_start`. A node that will join a running group starts without members.
 
     Set `applied` if the application's state already includes entries after `snapshot`. It is the
     index of the last of them, which must end a batch. The log must still hold those entries, for

@@ -1,4 +1,8 @@
-"""What a node reports about itself."""
+"""What a node reports about itself.
+
+A *tick* is one call of `RaftNode.tick`. The *state machine version* numbers the application's rules
+for applying log entries.
+"""
 
 from enum import IntEnum
 from typing import Final
@@ -38,11 +42,12 @@ PROBE: Final = ProgressMode.PROBE
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
+    """What a leader knows about another member.
 
-    `match` is the last index that the member has acknowledged. The `snapshot_` fields are 0 unless
-    the member is receiving a snapshot. If the leader has found in this term that the member has
-    lost entries which it had acknowledged, `lost_index` is the last of them; otherwise it is 0.
+    `contact_ticks` counts the ticks since the member's last reply. `match` is the last index that
+    the member has acknowledged. The `snapshot_` fields are 0 unless the member is receiving a
+    snapshot. If the leader has found in this term that the member has lost entries which it had
+    acknowledged, `lost_index` is the last of them; otherwise it is 0.
     """
 
     node_id: str
@@ -56,7 +61,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a node, for operators. `peers` is empty unless it leads."""
+    """The state of a node, for operators. `peers` is empty unless the node is the leader."""
 
     role: Role
     term: int

@@ -2,6 +2,9 @@
 
 The class of an exception says what a caller can do next. A broken invariant of the algorithm is a
 failed assertion instead: the node must stop.
+
+A *group* is one Raft cluster. The *state machine version* numbers the application's rules for
+applying log entries.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ class ReplicationError(Exception):
 
 
 class SettingsError(ReplicationError):
-    """The settings contradict themselves; nothing was started."""
+    """The `Settings` are invalid, or do not allow the `RaftNode` call that was made."""
 
 
 class InvalidNameError(SettingsError, ValueError):
@@ -54,8 +57,9 @@ class UnknownSemanticsError(ReplicationError):
 class CorruptionError(ReplicationError):
     """Two logs that must be equal are not. The node must stop and cannot repair this.
 
-    The reason is one of these: equal index and term with different checksums, a conflict at or
-    below the commit index, or two leaders in one term. A disk, a memory or a peer is at fault.
+    The reason is one of these: equal index and term with different checksums, a leader's entry that
+    differs from one that this node has committed, or two leaders in one term. A disk, a memory or a
+    peer is at fault.
     """
 
 
@@ -76,7 +80,10 @@ class ForeignMessageError(ReplicationError):
 
 
 class MalformedMessageError(ReplicationError):
-    """The bytes are not a message of this version. Close the connection; the node can go on."""
+    """The received bytes are not a valid message in the encoding that this package supports.
+
+    The caller should close the connection that they came from. The node can keep running.
+    """
 
 
 class RefusedError(ReplicationError):
@@ -98,7 +105,8 @@ class NotReadyError(RefusedError):
 class LeaderHeardError(RefusedError):
     """`campaign` is refused, since a leader may still be active.
 
-    To replace an active leader, call `RaftNode.transfer_leadership` on that leader.
+    This node has heard from a leader, or has restarted, within the minimum election timeout. To
+    replace an active leader, call `RaftNode.transfer_leadership` on that leader.
     """
 
 
@@ -107,19 +115,33 @@ class TransferInProgressError(RefusedError):
 
 
 class BacklogFullError(RefusedError):
-    """Backpressure: too many proposed bytes are uncommitted; retry when some are committed."""
+    """With this batch, the uncommitted batches would exceed `Settings.uncommitted_bytes_max`.
+
+    This is backpressure: propose again when earlier batches are committed.
+    """
 
 
 class ReadBacklogFullError(RefusedError):
-    """Backpressure: too many reads await confirmation; retry when some are answered."""
+    """`Settings.reads_waiting_max` reads of `RaftNode.read_index` are already pending.
+
+    This is backpressure: request the read again when earlier reads are answered.
+    """
 
 
 class ProposalMismatchError(RefusedError):
-    """The batch has a wrong index or term, or a stale timestamp. Make a new one."""
+    """The proposed batch does not fit the end of the leader's log, or has a reserved kind.
+
+    Make a new batch that begins at `RaftNode.next_index`, has `RaftNode.term`, and has a timestamp
+    of at least `RaftNode.time_ms`. Its kind must not be CONFIGURATION or SEMANTICS.
+    """
 
 
 class UnreadableBatchError(RefusedError):
-    """No peer could decode the batch: it is too large, out of range, or has a wrong checksum."""
+    """The proposed batch was refused, since no peer could decode it.
+
+    Its payload exceeds 16 MiB, its `count`, `kind` or `timestamp_ms` is out of range, or its
+    checksum is wrong.
+    """
 
 
 class MembershipRefusedError(RefusedError):
@@ -127,4 +149,7 @@ class MembershipRefusedError(RefusedError):
 
 
 class ChangeInProgressError(MembershipRefusedError):
-    """An earlier change is not committed yet. Raft allows one at a time (dissertation 4.1)."""
+    """An earlier change of the membership or of the state machine version is not committed yet.
+
+    Only one change may be in progress at a time (Ongaro's Raft dissertation, 4.1).
+    """

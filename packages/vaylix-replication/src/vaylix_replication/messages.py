@@ -9,8 +9,10 @@ Every message carries the group, its sender and the sender's term. It does not n
 because the same append goes to several peers and is encoded once. Decoding checks types, ranges and
 lengths before anything is built, and the checksum of every batch.
 
-The leader numbers its rounds of heartbeats, and a reply repeats the `round` of its request.
-`time_ms` is on the clock that stamps batches. "Dissertation" is Diego Ongaro's "Consensus: Bridging
+The leader numbers its rounds of heartbeats, and a reply repeats the `round` of its request. A
+*batch* is a run of log entries with one timestamp, and `time_ms` is on the clock of those
+timestamps. `semantics_version_max` is the newest version of the application's rules for applying
+entries that the sender reports as supported. "Dissertation" is Diego Ongaro's "Consensus: Bridging
 Theory and Practice".
 """
 
@@ -60,7 +62,10 @@ class _Message(
 
 
 class PreVote(_Message, frozen=True, tag=1, kw_only=True):
-    """Ask whether the recipient would vote for the sender in `term` (dissertation 9.6)."""
+    """Ask whether the recipient would vote for the sender in `term` (dissertation 9.6).
+
+    `last_index` and `last_term` are those of the last entry in the sender's log.
+    """
 
     last_index: Number
     last_term: Number
@@ -76,7 +81,12 @@ class PreVoteReply(_Message, frozen=True, tag=2, kw_only=True):
 
 
 class Vote(_Message, frozen=True, tag=3, kw_only=True):
-    """Ask for a vote in `term`. `forced`: the election is part of a leader transfer."""
+    """Ask for a vote in `term`.
+
+    `last_index` and `last_term` are those of the last entry in the sender's log. `forced` is true
+    if the election is part of a leader transfer. The recipient then considers the request even if
+    it has recently heard from a leader.
+    """
 
     last_index: Number
     last_term: Number
@@ -99,7 +109,8 @@ class Append(_Message, frozen=True, tag=5, kw_only=True):
     """Asks a follower to append `batches` after its entry `prev_index`.
 
     If that entry matches `prev_term` and `prev_checksum`, both logs are equal up to it. `round` is
-    the leader's current heartbeat round; `time_ms` is its time.
+    the leader's current heartbeat round; `commit` is its commit index, and `time_ms` the latest
+    time that it knows.
     """
 
     prev_index: Number
@@ -116,8 +127,9 @@ class AppendReply(_Message, frozen=True, tag=6, kw_only=True):
 
     Accepted: the sender's log equals the leader's up to `index`, and is durable up to there.
 
-    Rejected: the logs differ at `index`, the `prev_index` of the request. They may be equal at
-    `hint_index`, where the sender has `hint_term`, but not after it.
+    Rejected: the logs differ at `index`, the `prev_index` of the request. `hint_index` is the
+    highest index at which they may still be equal, and `hint_term` is the term of the sender's
+    entry there.
     """
 
     accepted: bool
@@ -152,7 +164,10 @@ class HeartbeatReply(_Message, frozen=True, tag=8, kw_only=True):
 
 
 class InstallSnapshot(_Message, frozen=True, tag=9, kw_only=True):
-    """A chunk of the snapshot `meta`; an empty chunk asks how much the recipient has."""
+    """Carries the bytes of the snapshot `meta` from `offset_bytes` on, from leader to follower.
+
+    With empty `data`, it asks how many bytes of that snapshot the follower has received.
+    """
 
     meta: SnapshotMeta
     offset_bytes: Number
@@ -164,7 +179,8 @@ class InstallSnapshot(_Message, frozen=True, tag=9, kw_only=True):
 class InstallSnapshotReply(_Message, frozen=True, tag=10, kw_only=True):
     """The sender has `received_bytes` of the snapshot and wants what follows.
 
-    A complete snapshot is acknowledged by an `AppendReply` once it is installed and durable.
+    `index` and `snapshot_id` name the snapshot, as in `InstallSnapshot.meta`. A complete snapshot
+    is acknowledged by an `AppendReply` once it is installed and durable.
     """
 
     index: Number
@@ -188,7 +204,11 @@ class ReadIndex(_Message, frozen=True, tag=12, kw_only=True):
 
 
 class ReadIndexReply(_Message, frozen=True, tag=13, kw_only=True):
-    """If `granted`, the read of request `question` may be served once `index` is applied."""
+    """The reply to the `ReadIndex` with the same `question`.
+
+    If `granted`, the follower may answer its read once it has applied the log up to `index`.
+    Otherwise it drops the read. For `time_ms`, see `ReadState`.
+    """
 
     question: Number
     granted: bool

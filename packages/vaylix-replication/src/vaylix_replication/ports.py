@@ -1,7 +1,8 @@
 """The interfaces through which the core reads the log and the snapshots.
 
-The core never writes to them: a `Ready` contains everything that must be written. Calls come from
-the thread that drives the node, and only for what is durable.
+The *core* is the Raft algorithm, `RaftNode`. It never writes through these interfaces: a `Ready`
+contains everything that must be written. Calls come from the thread that drives the node, and only
+for what is durable.
 """
 
 from collections.abc import Sequence
@@ -32,7 +33,9 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """Describes a snapshot: the applied state at `index`, with the membership at that index.
 
     `checksum` and `time_ms` are those of the batch that ends at `index`. `snapshot_id`, such as a
-    digest, distinguishes two files for the same index, because a transfer resumes only within one.
+    digest, distinguishes two files for the same index, because an interrupted transfer can resume
+    only with the same file. `size_bytes` is the length of that file. `semantics_version` is the
+    version, at `index`, of the application's rules for applying entries.
     """
 
     index: Number = 0
@@ -55,8 +58,9 @@ class LogReader(Protocol):
     def read(self, index: int, bytes_max: int) -> Sequence[Batch]:
         """Return batches in order, from the one that holds `index` on.
 
-        At least that one, and further ones as long as all payloads together stay within
-        `bytes_max`. The caller asks only for what was neither compacted nor truncated.
+        Always return that first batch, whatever its size. Add further ones as long as all payloads
+        together stay within `bytes_max`. The caller asks only for what was neither compacted nor
+        truncated.
         """
 
 
@@ -66,8 +70,12 @@ class SnapshotReader(Protocol):
     def latest(self) -> SnapshotMeta | None:
         """Return the newest complete snapshot, None while there is none at all.
 
-        Once the log is compacted, there is one at or after the compaction point.
+        After a call of `RaftNode.compact(index)`, this must return a snapshot as of `index` or of a
+        later entry.
         """
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> Buffer | None:
-        """Return a chunk of the snapshot's file, or None when that snapshot is gone."""
+        """Return up to `bytes_max` bytes of the file of the snapshot `meta`, from `offset_bytes`.
+
+        Return None if that snapshot no longer exists.
+        """

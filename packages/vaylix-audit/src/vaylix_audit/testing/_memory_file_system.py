@@ -77,8 +77,9 @@ class MemoryFileSystem:
     """A simulated disk, on which a test can fail a call, crash the process or cut the power.
 
     A *changing call* creates, writes, truncates, syncs, renames or removes something. `call_count`
-    counts these calls from the creation of this object. Directories are on the disk as soon as they
-    are made.
+    counts these calls from the creation of this object, so the first one has the number 1. `kill`
+    and `power_cut` do not reset the count, but they cancel the faults that `crash_at`, `fail_at`
+    and `cut_short_at` have planned. Directories are on the disk as soon as they are made.
     """
 
     def __init__(self) -> None:
@@ -103,11 +104,15 @@ class MemoryFileSystem:
         self._fail_call = call
 
     def cut_short_at(self, call: int) -> None:
-        """Let the `call`-th changing call, if it is a write, take half of its bytes, once."""
+        """Make the changing call that brings `call_count` to `call` a short write.
+
+        It writes the first half of its bytes and returns that count. A call that is not a write is
+        unaffected.
+        """
         self._short_call = call
 
     def kill(self) -> None:
-        """End the process and start another: nothing written is lost, locks are released."""
+        """Simulate a restart of the process: unsynced writes are kept, and locks are released."""
         for inode in self._names.values():
             inode.is_locked = False
         self._restart()
@@ -129,7 +134,7 @@ class MemoryFileSystem:
         self._restart()
 
     def content(self, path: Path) -> bytes:
-        """Return what a program would read from a file."""
+        """Return the bytes of a file, including writes that are not synced yet."""
         return bytes(self._inode(path).cached)
 
     def overwrite(self, path: Path, content: bytes) -> None:
@@ -193,7 +198,10 @@ class MemoryFileSystem:
         self._change({path: None})
 
     def sync_directory(self, path: Path) -> None:
-        """Put the names in a directory on the disk; when it fails, they never get there."""
+        """Make the creations, renames and removals of files in the directory `path` durable.
+
+        If `fail_at` makes this call fail, not even a later sync makes those changes durable.
+        """
         due = [change for change in self._pending_names if path in {one.parent for one in change}]
         others = [change for change in self._pending_names if change not in due]
         try:
@@ -209,7 +217,7 @@ class MemoryFileSystem:
 
     @property
     def generation(self) -> int:
-        """How often the machine or the process was restarted."""
+        """The number of simulated restarts so far: the calls of `kill` and `power_cut`."""
         return self._generation
 
     def count_call(self) -> None:
@@ -226,11 +234,14 @@ class MemoryFileSystem:
             raise OSError(errno.EIO, f"call {self.call_count} failed")
 
     def is_cut_short(self) -> bool:
-        """Return whether the call that was just counted takes only half of its bytes."""
+        """Return whether the latest changing call is the one that `cut_short_at` has chosen."""
         return self.call_count == self._short_call
 
     def check_generation(self, generation: int) -> None:
-        """Raise SimulatedCrash if a file's `generation` is from before the last restart."""
+        """Raise SimulatedCrash if the process has crashed or restarted since a file was opened.
+
+        The file passes the value that the property `generation` had when it was opened.
+        """
         self._check_up()
         if generation != self._generation:
             raise SimulatedCrash("this file belongs to a process that has ended")

@@ -28,6 +28,11 @@ def check_ack_mode(mode: AckMode, *, may_precede_commit: bool) -> None:
     - No write is acknowledged that this node does not have, unless it is committed.
     - An absent member counts as a member with nothing.
     - Unless `may_precede_commit`, no write is acknowledged before it is committed.
+
+    An ack mode decides up to which log index writes are reported to clients as successful. "The
+    result" is that index, from `mode.acknowledged`. The group "makes progress" when `commit` or a
+    value of `match` in its `AckProgress` rises. "This node" is `own_id`, and a member is "absent"
+    if `match` lacks it.
     """
     assert mode.name, "an ack mode has a name"
     for progress in _small_groups():

@@ -31,7 +31,7 @@ __all__ = ["LockstepGroup", "LockstepNode"]
 
 
 class LockstepNode:
-    """One node with its disk, and what it has applied."""
+    """A `RaftNode` with a log and snapshots in memory. `applied` lists its applied batches."""
 
     def __init__(self, settings: Settings, configuration: Configuration, seed: int) -> None:
         self.node_id = settings.node_id
@@ -89,9 +89,11 @@ class LockstepNode:
 
 
 class LockstepGroup:
-    """Nodes that are connected by queues.
+    """A Raft group of the voters `node_ids`, whose messages pass through a queue in memory.
 
-    `cut` holds isolated nodes, `cut_links` single links as pairs of sender and recipient.
+    To drop all messages from and to a node, add its id to `cut`. To drop those of one direction
+    between two nodes, add `(sender, recipient)` to `cut_links`. `settings` are fields of
+    `Settings`.
     """
 
     def __init__(self, node_ids: Iterable[str], *, seed: int = 0, **settings: int) -> None:
@@ -106,7 +108,11 @@ class LockstepGroup:
             self.add(member.node_id, configuration)
 
     def add(self, node_id: str, configuration: Configuration | None = None) -> LockstepNode:
-        """Start a node; without a configuration it waits until a leader adds it."""
+        """Start a node with `configuration` as its initial members, and return it.
+
+        Without a configuration, the node is idle until `RaftNode.propose_membership` on the leader
+        adds it to the group.
+        """
         settings = Settings(cluster_id="group", node_id=node_id, **self._settings)
         seed = zlib.crc32(f"{self._seed}/{node_id}".encode())
         node = LockstepNode(settings, configuration or Configuration(), seed)
@@ -152,7 +158,7 @@ class LockstepGroup:
         return batch
 
     def settle(self) -> None:
-        """Run until nothing is left to do."""
+        """Handle each node's `Ready` and deliver messages until none is left. No tick passes."""
         busy = True
         while busy:
             busy = False

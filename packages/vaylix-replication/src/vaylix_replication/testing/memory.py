@@ -16,7 +16,10 @@ __all__ = ["MemoryLog", "MemorySnapshots"]
 
 
 class MemoryLog:
-    """Batches and hard state, as a `Write` changes them."""
+    """A `LogReader` in memory, which also holds the node's `HardState`.
+
+    `base_index` is the index just before the first entry of the log: that of its snapshot, or 0.
+    """
 
     def __init__(self, base_index: int = 0, hard_state: HardState | None = None) -> None:
         self.base_index = base_index
@@ -43,7 +46,7 @@ class MemoryLog:
         return self.batches[start:end]
 
     def write(self, write: Write) -> None:
-        """Carry out a `Write`, in this order: install, truncate, append, hard state."""
+        """Make the changes that `write` asks for, in the order that `Write` prescribes."""
         if write.install is not None:
             self.batches.clear()
             self._lasts.clear()
@@ -92,7 +95,7 @@ class MemorySnapshots:
         self.meta, self.data = meta, data
 
     def receive(self, offset_bytes: int, data: bytes) -> None:
-        """Store a chunk; offset 0 begins a new snapshot."""
+        """Store a chunk of the snapshot that is being received; offset 0 begins a new snapshot."""
         if offset_bytes == 0:
             self._received.clear()
         assert offset_bytes == len(self._received), "a chunk out of order"

@@ -2,8 +2,9 @@
 
     python -m vaylix_replication.testing.planted_bugs     search for each of them, print a table
 
-A bug is planted by replacing a function of the core, or a method of the simulated driver,
-while a block runs. `BUGS` lists them, each with a seed that finds it.
+The *core* is the Raft algorithm, and the *driver* the code that does its I/O. A bug is planted by
+replacing a function of the core, or a method of the simulated driver, while a block runs. `BUGS`
+lists them, each with a seed that finds it.
 
 Import this module before you create a node: it switches a compiled core to its sources.
 """

@@ -1,7 +1,11 @@
 """One node, whose peers are played by the test: for tests of single rules.
 
 The node's group, its log and its position in both are set up by the test, which delivers messages
-one by one and inspects the replies. Its disk is instant unless `disk_held` is set.
+one by one and inspects the replies. The node's writes are durable immediately, unless the test sets
+`SoloNode.disk_held`. Then they wait for `flush`.
+
+The methods that return a message only build it, as a peer would send it. Pass it to `receive` to
+deliver it. Where `term` is optional, the default is the node's current term.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ Kind = TypeVar("Kind")
 def make_batches(
     terms: Iterable[int], *, first_index: int = 1, payload: bytes = b"x"
 ) -> tuple[Batch, ...]:
-    """Return one batch of one entry for each term."""
+    """Return consecutive batches from `first_index` on: one entry for each Raft term in `terms`."""
     return tuple(
         Batch.create(first_index=index, term=term, kind=COMMAND, payload=payload)
         for index, term in enumerate(terms, first_index)
@@ -115,13 +119,16 @@ class SoloNode:
         return self.sent[already:]
 
     def tick(self, times: int = 1) -> None:
-        """Let time pass."""
+        """Tick the node `times` times, and call `run` after each tick."""
         for _ in range(times):
             self.raft.tick()
             self.run()
 
     def run(self) -> None:
-        """Handle each `Ready`. While `disk_held` is set, writes and their messages wait."""
+        """Do all work that `RaftNode.ready` returns, and collect outgoing messages in `sent`.
+
+        While `disk_held` is set, writes and `Ready.messages_after_write` wait for `flush`.
+        """
         while self.raft.has_ready:
             ready = self.raft.ready()
             self.sent.extend(ready.messages)
@@ -159,7 +166,7 @@ class SoloNode:
         raise AssertionError("no election")
 
     def grant_pre_votes(self, *voters: str) -> None:
-        """Deliver a granted pre-vote from each of `voters`, until the node has enough."""
+        """Deliver a granted pre-vote from each of `voters`, until the node has a majority."""
         for voter in voters:
             term = self.raft.term + 1
             self.receive(PreVoteReply(cluster_id=GROUP, sender=voter, term=term, granted=True))
@@ -167,7 +174,7 @@ class SoloNode:
                 return
 
     def grant_votes(self, *voters: str, time_ms: int = 0) -> None:
-        """Deliver a granted vote from each of `voters`, with `time_ms` as their latest time."""
+        """Deliver a granting `VoteReply` from each of `voters`, with the given `time_ms`."""
         for voter in voters:
             reply = VoteReply(
                 cluster_id=GROUP,
@@ -201,7 +208,10 @@ class SoloNode:
         return batch
 
     def acknowledge(self, sender: str, index: int, *, speaks: int = 1) -> None:
-        """Let a peer acknowledge up to `index`; `speaks` is its newest state machine version."""
+        """Deliver a reply in which `sender` confirms that it has stored the log up to `index`.
+
+        `speaks` is the sender's `Settings.semantics_version_max`.
+        """
         self.receive(self.append_reply(sender, index, speaks=speaks))
 
     def role(self) -> Role:
@@ -209,7 +219,7 @@ class SoloNode:
         return self.raft.role
 
     def of_kind(self, kind: type[Kind]) -> list[Kind]:
-        """Return the messages of a kind that were sent so far."""
+        """Return the messages of the class `kind` that the node has sent so far."""
         return [message for _, message in self.sent if isinstance(message, kind)]
 
     def terms(self) -> list[int]:
@@ -227,7 +237,10 @@ class SoloNode:
         commit: int = 0,
         number: int = 0,
     ) -> Append:
-        """Return an append after `prev` = (index, term), by default after the whole log."""
+        """Return an `Append` of `batches` that follow the entry `prev` = (index, term).
+
+        By default they follow the node's last entry. `number` becomes `Append.round`.
+        """
         status = self.raft.status()
         own_end = (status.last_index, self.terms()[-1] if self.log.batches else 0)
         index, prev_term = own_end if prev is None else prev
@@ -254,7 +267,11 @@ class SoloNode:
         hint: tuple[int, int] | None = None,
         speaks: int = 1,
     ) -> AppendReply:
-        """Return an acceptance up to `index`, or with `hint` = (index, term) a rejection."""
+        """Return an `AppendReply` in which `sender` accepts the log up to `index`.
+
+        With `hint` = (`hint_index`, `hint_term`), the reply instead rejects an append after
+        `index`. `speaks` is the sender's `Settings.semantics_version_max`.
+        """
         hint_index, hint_term = hint or (0, 0)
         return AppendReply(
             cluster_id=GROUP,
@@ -271,7 +288,7 @@ class SoloNode:
     def heartbeat(
         self, *, sender: str = "b", term: int | None = None, commit: tuple[int, int] = (0, 0)
     ) -> Heartbeat:
-        """Return a heartbeat that calls `commit` = (index, term) committed."""
+        """Return a `Heartbeat` stating that the entry `commit` = (index, term) is committed."""
         return Heartbeat(
             cluster_id=GROUP,
             sender=sender,
@@ -296,11 +313,11 @@ class SoloNode:
         )
 
     def pre_vote(self, *, sender: str, term: int, last: tuple[int, int] = (0, 0)) -> PreVote:
-        """Return the pre-vote that precedes `vote`."""
+        """Return the `PreVote` of a node whose log ends with `last` = (index, term)."""
         return PreVote(
             cluster_id=GROUP, sender=sender, term=term, last_index=last[0], last_term=last[1]
         )
 
     def timeout_now(self, *, sender: str = "b") -> TimeoutNow:
-        """Return the message that completes a leader transfer."""
+        """Return the `TimeoutNow` by which the leader `sender` asks the node to take over."""
         return TimeoutNow(cluster_id=GROUP, sender=sender, term=self.raft.term)

@@ -1,4 +1,9 @@
-"""The whole simulation: a period of faults, the healing, and the checks at the end."""
+"""The whole simulation: a period of faults, the healing, and the checks at the end.
+
+*Healing* ends the faults: it repairs the network, and restarts crashed nodes. A *violation* is a
+broken invariant, raised as `ViolationError`. The *maximum election timeout* is 20 ticks of
+`SimulationOptions.tick_ms`, in simulated time.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +55,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Simulation:
-    """All nodes, all clients, and a seed that decides everything."""
+    """One run of a simulated Raft group and its clients. Equal arguments give an identical run."""
 
     def __init__(self, options: SimulationOptions, slow_links: SlowLinks | None = None) -> None:
         self.options = options
@@ -70,11 +75,14 @@ class Simulation:
 
     @property
     def semantics_version(self) -> int:
-        """The newest state machine version that any log may hold."""
+        """The newest version of the rules for applying entries that any node's log may hold."""
         return self._nemesis.semantics_version
 
     def run(self) -> Report:
-        """Run to the end; raises `ViolationError` if an invariant is broken."""
+        """Inject faults for `options.duration_ms`, heal them, and check the final state.
+
+        Raises `ViolationError` if an invariant is broken.
+        """
         self.schedule.run_until(self.options.duration_ms * MILLISECOND)
         self._heal()
         elected_after = self._await_leader()
@@ -162,7 +170,7 @@ class Simulation:
 
 
 def simulate(options: SimulationOptions) -> Report:
-    """Run one simulation. An exception has the options as a note."""
+    """Run one simulation. If it raises an exception, add `options` to that with `add_note`."""
     try:
         return Simulation(options).run()
     except Exception as error:

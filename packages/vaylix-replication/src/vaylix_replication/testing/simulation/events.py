@@ -6,7 +6,7 @@ __all__ = ["EventKind"]
 
 
 class EventKind(StrEnum):
-    """A fault or an operation of an administrator that has taken effect."""
+    """A kind of event that a simulation counts, such as an injected fault or a leader transfer."""
 
     LOSS = "message lost"
     DUPLICATION = "message doubled"

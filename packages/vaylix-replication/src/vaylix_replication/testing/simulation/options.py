@@ -12,9 +12,9 @@ class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
     """The links from and to `node_ids` have a limited rate, and a buffer that never overflows.
 
     `delay_ms` is for one direction. Appends and snapshot chunks stay in order. Other messages
-    overtake them, as on a second connection, unless the buffer `is_shared`. Each batch is padded by
-    `batch_bytes`, and each snapshot by `snapshot_bytes`. A leader sends as much unacknowledged data
-    as that of a real Vaylix server.
+    overtake them, as on a second connection, unless `is_shared` puts all messages into one queue.
+    Each batch is padded by `batch_bytes`, and each snapshot by `snapshot_bytes`. With slow links, a
+    simulated leader has the same limits on unacknowledged data as a real Vaylix server.
     """
 
     node_ids: tuple[str, ...]
@@ -26,7 +26,7 @@ class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes, and the rates of faults.
+    """The size of a simulated Raft group and of its workload, and the rates of its faults.
 
     Times are simulated, and an interval of 0 means never. A share is a probability from 0 to 1.
 
@@ -97,7 +97,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def draw(cls, seed: int) -> Self:
-        """Return the options of a seed: each kind of fault is there in about half of all runs."""
+        """Derive random options from `seed`. About half of all seeds enable each kind of fault."""
         draw = _Draw(seed)
         lease = draw.whether("lease", 0.5)
         reports = not lease and draw.whether("report_down_interval_ms", 0.3)
