@@ -1,8 +1,9 @@
 """Commands and results as bytes, for callers that want no Python object for each of them.
 
 Commands are those of `vaylix_storage.commands`, each in MessagePack as the log holds it, one behind
-the other. `Admission` checks them and returns a `Span`, which the native executor carries out. All
-of this needs the native module; see `IS_NATIVE`.
+the other. `Admission` checks them and returns a `Span`, which the native executor carries out. The
+*native executor* is the C implementation of the commands. Everything here needs the package's
+optional extension module; `IS_NATIVE` says whether that is in use.
 
 Results stand one behind the other, too. Each is a byte for its kind, then big-endian fields:
 
@@ -20,7 +21,11 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
 
     item        u32 length, key, u64 revision, u64 expires_at_ms, NOT_FOUND or VALUE
 
-Where a command fails, or an item is no string, a span returns its results as objects instead.
+`u32` is an unsigned integer of 32 bits, `i64` a signed one of 64, and so on. If a command fails, or
+an item holds a hash, `Span.execute` returns all its results as Python objects instead.
+
+A *state machine version* numbers the rules for applying the log. A cluster may use a command only
+after it has activated the version that introduced the command.
 
 `executor_capsule()` lets another native module apply a command to an entry that it holds itself.
 It returns a PyCapsule named `vaylix_storage.execute.1`, with a C function that needs the GIL:
@@ -66,20 +71,21 @@ __all__ = [
 # returns whether a key with none of these prefixes is allowed.
 Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
 
-# The bit for writes. Combine it with the bits below to tell `Admission.take` which kinds of
-# commands are `refused`.
+# The bit for commands that can change data. The argument `refused` of `Admission.take` is a bitwise
+# OR of this bit and those below, and names the commands that the call must not accept.
 WRITES: Final = 1
-# The bit for `Exec` and `ExecEach`.
+# In `refused` of `Admission.take`: the transactions `Exec` and `ExecEach`.
 TRANSACTIONS: Final = 2
-# The bit for READ, and for an ATOMIC that only reads.
+# In `refused` of `Admission.take`: `Read`, and an `Atomic` that only reads. These must see every
+# write that was acknowledged before they began.
 LINEARIZABLE_READS: Final = 4
-# The bit for commands that need state machine version 5, also inside a transaction. That version of
-# the rules for applying the log has introduced revisions.
+# In `refused` of `Admission.take`: commands that need state machine version 5, also inside a
+# transaction. That version introduced revisions, the numbers that keys get with each new value.
 NEEDS_REVISIONS: Final = 8
-# The bit for commands that need state machine version 8.
+# In `refused` of `Admission.take`: commands that need state machine version 8, such as `Append`.
 NEEDS_VERSION_8: Final = 16
-# The bit for commands on the fields of a hash, also inside a transaction. They need state machine
-# version 10.
+# In `refused` of `Admission.take`: commands on the fields of a hash, also inside a transaction.
+# They need state machine version 10.
 MAPS: Final = 32
 
 if TYPE_CHECKING or IS_NATIVE:

@@ -1,4 +1,4 @@
-"""What there is to know about each log command: its keys, whether it writes, what it returns."""
+"""The properties of each command of `vaylix_storage.commands`: keys, writes and results."""
 
 from vaylix_storage.keyspace._operations import (
     OPERATIONS,

@@ -9,6 +9,16 @@ Errors are subclasses of StorageError; their text is shown to the operator.
 A *batch* is a group of log entries that is written as one unit, and a *segment* is one file of the
 log. *History* is the part of the log that the current snapshot already covers. A snapshot is
 *regular* unless it is interim; see `InterimSnapshotPort`.
+
+The *index* of an entry is its number in the log, from 1. A *term* is the number of a Raft election
+period, and the *hard state* is a node's term, vote and commit index. A snapshot *covers* the
+entries whose effects it holds. It consists of named *sections*, one for each part of the state,
+such as the keys; a section is a series of *chunks* of bytes. A snapshot is *committed* once a start
+would load it, and the newest committed one is the *current* one.
+
+The *retention policy* limits how much history and how many old snapshots are kept. The *archive* is
+an optional directory that gets copies of them before they are removed. "Called while nothing is
+appended" is a duty of the caller: no append may run during that call. Times are Unix time in ms.
 """
 
 from __future__ import annotations
@@ -51,7 +61,7 @@ class LogPort(Protocol):
 
     @property
     def segment_count(self) -> int:
-        """The number of parts in which the log is kept, at least 1."""
+        """The number of segments of the log; at least 1, also in a backend without files."""
 
     @property
     def appends_at_once(self) -> bool:
@@ -66,7 +76,10 @@ class LogPort(Protocol):
         """
 
     def sync(self) -> None:
-        """Make everything appended as durable as this storage promises."""
+        """Make all appended batches durable.
+
+        A backend that is not meant to survive a power cut, such as `memory_storage`, may do less.
+        """
 
     def read(self, first_index: int) -> Iterator[Batch]:
         """Stream the batches from the one that holds `first_index` to the current last one.
@@ -79,14 +92,16 @@ class LogPort(Protocol):
 class GroupLogPort(Protocol):
     """Further methods that the log of a cluster member needs; see `LogPort`.
 
-    A leader may replace what this node has appended, and the node must not forget its vote.
+    In Raft, a leader may replace this node's uncommitted entries, so the log can be truncated. The
+    node's vote must survive a restart, so the log also stores the hard state.
 
     A log may set `allows_concurrent_reads = True` if one thread can `read` while another appends,
     syncs, commits a snapshot or removes older entries. Otherwise the event loop waits for those
     operations to end before it reads old entries for another member.
 
-    A log that retains much history should have `index_before`, as `Log` does. Otherwise a member
-    reads all of the log at its start.
+    A log that retains much history should also have the method `index_before(index, size_bytes)`,
+    which returns the index of an entry about `size_bytes` of log before entry `index`. Otherwise a
+    member reads all of the log at its start.
     """
 
     @property
@@ -121,16 +136,20 @@ class GroupLogPort(Protocol):
         """
 
     def truncate_after(self, index: int) -> None:
-        """Remove all entries after `index`, the end of a batch, durably."""
+        """Durably remove all entries after `index`, which must be the last entry of a batch."""
 
     def reset(self, index: int, term: int) -> None:
-        """Forget all entries, durably; the log continues after `index`, which has this term."""
+        """Durably remove all entries, so that the next one gets the index `index + 1`.
+
+        `index` and `term` are those of the last entry that the installed snapshot covers.
+        """
 
 
 class SnapshotTransfer(Protocol):
     """A snapshot that is sent to other nodes. One thread at a time.
 
-    The backend chooses the format. It stays readable when a newer snapshot replaces it.
+    The backend chooses the format. An open transfer must stay readable even if a newer snapshot is
+    committed.
     """
 
     @property
@@ -146,7 +165,10 @@ class SnapshotTransfer(Protocol):
         """The number of bytes to send."""
 
     def read(self, offset_bytes: int, bytes_max: int) -> bytes:
-        """Return a chunk; raises CorruptionError and FileSystemError."""
+        """Return at most `bytes_max` of the bytes to send, from `offset_bytes` on.
+
+        Raises CorruptionError and FileSystemError.
+        """
 
     def close(self) -> None:
         """Close the transfer; idempotent."""
@@ -160,7 +182,10 @@ class IncomingSnapshot(Protocol):
         """None until the whole snapshot is on the disk and has been checked; then any object."""
 
     def add(self, piece: bytes) -> None:
-        """Write the next chunk; after any StorageError only `abandon` may be called."""
+        """Write the next bytes that the sender's `SnapshotTransfer.read` has returned.
+
+        After any StorageError, only `abandon` may be called.
+        """
 
     def abandon(self) -> None:
         """Forget an unfinished snapshot; allowed at any time, any number of times."""
@@ -168,7 +193,10 @@ class IncomingSnapshot(Protocol):
 
 @runtime_checkable
 class MeasuredSnapshot(Protocol):
-    """An `IncomingSnapshot` that tells how large its state is, for a memory limit."""
+    """An `IncomingSnapshot` that reports how much data it has received.
+
+    From that, the receiving node estimates whether the loaded data would fit its memory limit.
+    """
 
     @property
     def plain_bytes(self) -> int:
@@ -184,7 +212,7 @@ class GroupSnapshotPort(Protocol):
 
     @property
     def removes_before(self) -> int:
-        """The first entry that the next `prune` will leave in the log.
+        """The index of the first entry that the next `SnapshotPort.prune` will leave in the log.
 
         It is 0 while no removal is planned.
         """
@@ -214,10 +242,14 @@ class SnapshotSink(Protocol):
         """
 
     def add(self, plain: bytes, item_count: int) -> None:
-        """Write a non-empty chunk of the section, which holds `item_count` of its items."""
+        """Append the non-empty chunk `plain` to the section that was begun last.
+
+        `plain` is neither compressed nor encrypted. `item_count` is the number of records in it,
+        such as keys.
+        """
 
     def finish(self) -> object:
-        """Make the snapshot durable. It takes effect once it is committed."""
+        """Make the snapshot durable. A start uses it only after `SnapshotPort.commit`."""
 
     def abandon(self) -> None:
         """Forget an unfinished snapshot; allowed at any time, any number of times."""
@@ -228,7 +260,7 @@ class SnapshotSource(Protocol):
 
     @property
     def meta(self) -> SnapshotMeta:
-        """Index, term and times of the snapshot."""
+        """The index, term and time of the last entry covered, and when the snapshot was made."""
 
     def chunks(self) -> Iterator[tuple[str, bytes]]:
         """Return the chunks with the names of their sections, as they were added.
@@ -243,9 +275,9 @@ class SnapshotSource(Protocol):
 class SnapshotPort(Protocol):
     """The snapshots of the state, which let the log before them be removed.
 
-    One is taken at a time, in the order create, finish, commit, archive, prune. `commit` and
-    `prune` are called while nothing is appended to the log; all other methods may run concurrently
-    with appends.
+    One is taken at a time, by calls in this order: `create`, `SnapshotSink.finish`, `commit`,
+    `archive`, `prune`. `commit` and `prune` are called while nothing is appended to the log; all
+    other methods may run concurrently with appends.
     """
 
     @property
@@ -258,15 +290,16 @@ class SnapshotPort(Protocol):
     def create(self, meta: SnapshotMeta) -> SnapshotSink:
         """Begin a snapshot of the state after entry `meta.index`, which ends a batch.
 
-        Raises LogOrderError when it is older than the current one, StorageBusyError when there is
-        one of this index, also an unfinished one.
+        Raises LogOrderError if `meta.index` is below the index of the current snapshot, and
+        StorageBusyError if a snapshot with this index exists or is being written.
         """
 
     def commit(self, now_ms: int) -> None:
-        """Commit the snapshot that was finished last, and decide what is not needed any more.
+        """Commit the snapshot that was finished last, and plan what the next `prune` removes.
 
         The snapshot, and the log up to its index, are on the disk when this returns. Raises
-        LogOrderError when the log has not reached that index or has another term there.
+        LogOrderError when the log has not reached that index or if the term of that entry differs
+        from the snapshot's. The age limits of the retention policy are measured at `now_ms`.
         """
 
     def archive(self) -> None:
@@ -317,7 +350,10 @@ class DiskPort(Protocol):
 
     @property
     def freed_bytes(self) -> int:
-        """The bytes of history that were removed so far, so that appends fit on a full disk."""
+        """How many bytes of history appends have removed to make room on a full disk.
+
+        The count begins when the storage is opened.
+        """
 
     @property
     def snapshot_bytes(self) -> int:
@@ -348,9 +384,10 @@ class HistoryPort(Protocol):
     """
 
     def find_obstacle(self, size_bytes: int) -> int:
-        """Return the index to `release` so that an append of `size_bytes` can find room.
+        """Check whether history must be released before an append of `size_bytes`.
 
-        Return 0 if the append fits, or if nothing more can be released.
+        If the disk is too full for the append, return the index that the caller should pass to
+        `release`. Return 0 if the append fits, or if all history is released already.
         """
 
     def release(self, index: int) -> None:
@@ -359,11 +396,13 @@ class HistoryPort(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Storage:
-    """An opened backend: the log, its snapshots, and the keyspace, empty at first, that both build.
+    """An opened backend: its log, its snapshots, and a keyspace.
 
-    `node_id` is the same whenever the same storage is opened. `close` marks the end of the log as
-    clean and releases the storage; it is idempotent. `abandon` releases it as it is, after a
-    failure, at any time.
+    The keyspace is empty at first. The caller fills it from the current snapshot and the log.
+
+    `node_id` is the same whenever the same storage is opened. `close` records a clean shutdown in
+    the log and releases the storage; it is idempotent. `abandon` releases the storage without that
+    record, as is needed after a failure; it may be called at any time.
     """
 
     log: LogPort
@@ -374,19 +413,20 @@ class Storage:
     encryption_key_id: str | None
     close: Callable[[], None]
     abandon: Callable[[], None]
-    # Lines for the log of the program, such as how recovery found the directory.
+    # Messages that the caller should show the operator at startup, such as what crash recovery has
+    # found in the data directory.
     notes: tuple[str, ...] = ()
     # `log` with the methods for a cluster member; None if the backend does not support clusters.
     group_log: GroupLogPort | None = None
     # `snapshots` with the methods for a cluster member; None if `group_log` is.
     group_snapshots: GroupSnapshotPort | None = None
-    # Gets an index. Makes `prune` keep the log from that entry on, for other nodes that lack it. On
-    # a full disk, those entries may be removed all the same.
+    # A function that takes a log index. `prune` then keeps the log from that entry on, for other
+    # nodes that lack it. On a full disk, those entries may be removed all the same.
     keep_log_from: Callable[[int], None] | None = None
-    # None where nothing is kept on a disk.
+    # Reports and frees disk space; None if the backend keeps nothing on a disk.
     disk: DiskPort | None = None
-    # None if the backend never makes room for an append by removing entries that other nodes may
-    # need.
+    # Lets a cluster member permit the removal of history on a full disk. None if the backend never
+    # makes room for an append by removing entries that other nodes may need.
     history: HistoryPort | None = None
     # Returns the bytes of history that could be removed if the disk were full; called while nothing
     # is appended.
@@ -394,9 +434,11 @@ class Storage:
     # Returns the number of segments after the newest regular snapshot, and the time of the first
     # entry after it in ms, which is 0 if there is no such entry; called while nothing is appended.
     log_since_regular: Callable[[], tuple[int, int]] | None = None
-    # Gets the time in ms. Makes the next `archive` and `prune` apply only the age limits of
-    # retention; called while nothing is appended.
+    # A function that takes the present time. The next `archive` and `prune` then apply the age
+    # limits of the retention policy, but not its count and size limits. It is called while nothing
+    # is appended.
     plan_by_age: Callable[[int], None] | None = None
-    # Gets the time in ms. Returns whether the newest regular snapshot exceeds the age limit for
-    # snapshots; called while nothing is appended.
+    # A function that takes the present time, and returns whether the newest regular snapshot is
+    # older than the retention policy's `snapshot_age_ms_max`. It is called while nothing is
+    # appended.
     is_base_expired: Callable[[int], bool] | None = None

@@ -21,8 +21,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     with a revision and a kind.
 
     It is a struct that the garbage collector does not track, since tuples would cause long pauses.
-    A collection starts only when allocations outnumber releases, which overwrites never bring
-    about. So a million new tuples could pile up, and then be traversed in one go.
+    A collection starts only when allocations outnumber releases, and an overwrite releases one
+    entry for each that it allocates. So a million new tuples could pile up, and then be traversed
+    in one go.
     """
 
     value: bytes
@@ -39,7 +40,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     @property
     def kind(self) -> int:
-        """The type of the value; 0 for a string."""
+        """The type of the value: 0 for a string, 1 for a hash."""
         return 0
 
 

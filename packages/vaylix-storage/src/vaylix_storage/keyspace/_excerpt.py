@@ -40,8 +40,9 @@ _TAKE_UNPACKED: Final = c.MapCommand | c.Expire | c.ExpireAt | c.ExpireIf | c.Pe
 class Excerpt:
     """Runs commands on entries that an external database stores.
 
-    The caller fetches the entries, passes them in, and writes the changes back. So that database
-    gets the semantics of `Keyspace`. Nothing is kept between calls. Not thread-safe.
+    An `Entry` is the value of a key with its version and expiry. The caller fetches the entries,
+    passes them in, and writes the changes back. So that database gets the semantics of `Keyspace`.
+    Nothing is kept between calls. Not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -59,8 +60,10 @@ class Excerpt:
         """Carry out commands on `entries`, which has each existing key that they name.
 
         Return a result for each command, and the changed entries; None marks a key to remove.
-        `revisions` maps positions in `commands`, ascending from 0, to the revision that the writes
-        from there on get. Without it, all writes get revision 1.
+
+        Each written entry is stamped with a number, its revision. `revisions` maps indexes of
+        `commands`, ascending from 0, to these numbers: with `{0: 7, 2: 8}`, the first two commands
+        write revision 7, and the others 8. Without `revisions`, all writes get revision 1.
         """
         table = self._keyspace.table
         revisions = revisions or {0: 1}
@@ -96,8 +99,10 @@ class Excerpt:
     ) -> ScanPage | None:
         """Return the result of a SCAN, from entries that the caller has fetched.
 
-        `entries` are the result of asking for `fetched` keys from `scan_position(command)` on. If
-        they are too few for a page, return None: the caller then fetches more, see `fetch_count`.
+        The caller asks its database for the first `fetched` keys, ordered by `position_of`, from
+        `scan_position(command)` on, and passes those that it got as `entries`. The result is None
+        if they all have one position and more may follow, since a page ends only between positions.
+        The caller then tries again with `fetch_count(command, fetched)` keys.
         """
         position, more = 0, len(entries) >= fetched
         if more:
@@ -133,7 +138,8 @@ def _packed_keys(commands: Sequence[c.Command]) -> Iterator[bytes]:
 def fetch_count(command: c.Scan, before: int) -> int:
     """Return how many keys to fetch for `Excerpt.scan`.
 
-    `before` is 0 at first, and the previous count if that has proved too small.
+    Pass 0 as `before` for the first attempt at a page. If `Excerpt.scan` then returns None, pass
+    the count of that attempt to get a larger one.
     """
     if before:
         return _FETCHED_KEYS_MAX

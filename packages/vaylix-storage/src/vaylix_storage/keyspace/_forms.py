@@ -1,4 +1,7 @@
-"""Selects the form of a table: native where that module was built, unless `VAYLIX_PURE=1`."""
+"""Selects the form of a table: native where that module was built, unless `VAYLIX_PURE=1`.
+
+The *table* maps each key to its entry in memory. Its *native* form is written in C.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,9 @@ IS_NATIVE: Final = _NATIVE_FORM is not None
 # About how many bytes of memory an entry takes besides its key and value. An expiry adds 25 bytes
 # in the native table, and 110 in the pure Python one.
 ENTRY_OVERHEAD_BYTES: Final = 80 if IS_NATIVE else 180
-# About how much memory each key takes in the sorted index for prefix reads. That is a reference in
-# a block that is at least half full, and with a native table also a copy of a short key.
+# About how many bytes of memory each key takes in the sorted index for prefix reads. The index
+# stores one pointer for each key, in blocks that may be half empty. With a native table it also
+# stores a copy of the key, which this estimate assumes to be short.
 INDEX_BYTES_PER_KEY: Final = 80 if IS_NATIVE else 16
 
 

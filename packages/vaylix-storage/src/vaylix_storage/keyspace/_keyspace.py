@@ -7,6 +7,11 @@ Invariants:
   their memory is taken back later, a bounded number at a time. That changes no answer, so it is
   not logged.
 - Nothing costs a pass over all keys, except LIST, which is asked for one and refused when large.
+
+A key is *live* until it expires. Its *version* counts its writes since it was created. A value is a
+*string* of bytes or a hash. A *batch* is a list of commands that are logged together, with one
+timestamp. A *restore* builds a second set of keys from a backup, which replaces the present keys at
+its commit; see `commands.RestoreBegin`.
 """
 
 from __future__ import annotations
@@ -71,13 +76,14 @@ class Keyspace(KeyspaceState):
     `native` forces either, for tests that compare the two.
 
     Commands also free the memory of expired keys. If `reclaim_ms_max` is set, they free only keys
-    that had expired by that time. A replica sets it to the time of each batch, since a key that has
-    expired for its reads may still be live for a batch that is yet to come.
+    that had expired by that time. A replica sets it to the timestamp of each batch that it applies.
+    Its reads may use a later time than the next batch has, and must not free a key that is still
+    live for that batch.
 
     The native table copies values into results, so a small transaction could ask for gigabytes.
-    There a result of more than `reply_bytes_max` is replaced by a failure before it is built. The
-    command's writes still take effect then, unless it is inside a `Bounded`. `ExecEach` and
-    `MapGet` may return 16 MiB even if `reply_bytes_max` is lower.
+    With that table, a result of more than `reply_bytes_max` is replaced by a failure before it is
+    built. The command's writes still take effect then, unless it is inside a `Bounded`. `ExecEach`
+    and `MapGet` may return 16 MiB even if `reply_bytes_max` is lower.
     """
 
     __slots__ = ("list_bytes_max", "reclaim_ms_max", "reply_bytes_max")
@@ -98,8 +104,8 @@ class Keyspace(KeyspaceState):
         """Carry out commands in order, all at the time `now_ms`, and return one result for each.
 
         Without `want_results` the list is empty, and no value is copied. A command that fails has
-        changed nothing, and its result is a CommandFailure. Only MemoryError is raised; the
-        keyspace then holds a part of the writes, and no part of a transaction.
+        changed nothing, and its result is a CommandFailure. Only MemoryError is raised; some of the
+        writes may then have been applied, but each transaction either wholly or not at all.
         """
         self.reclaim_for(len(commands), now_ms)
         results: list[Result] = []
@@ -120,7 +126,8 @@ class Keyspace(KeyspaceState):
     def apply_encoded(self, commands: bytes, offset: int, count: int, now_ms: int) -> None:
         """Carry out the `count` encoded commands from `offset` to the end, without results.
 
-        Raises CommandEncodingError, and changes nothing, if the bytes are anything else.
+        From the byte `offset` on, `commands` must hold exactly `count` commands in MessagePack, one
+        after the other. Otherwise the call raises CommandEncodingError, and changes nothing.
         """
         if self._table.is_native and are_native(commands, offset, count):
             self.reclaim_for(count, now_ms)
@@ -134,9 +141,10 @@ class Keyspace(KeyspaceState):
         """Carry out encoded commands as `apply_encoded` does, and return their results.
 
         The results come as bytes if the native table carries out all commands; decode them with
-        `encoded.decode_results`.
+        `encoded.decode_results`. Otherwise they are a list, as from `apply`.
 
-        As in `apply_encoded`, reads do not change the table's `hit_count` and `miss_count`.
+        As in `apply_encoded`, reads do not change the table's `hit_count` and `miss_count`, its
+        statistics of found and absent keys.
         """
         table = self._table
         lookups = table.hit_count, table.miss_count
@@ -194,9 +202,9 @@ class Keyspace(KeyspaceState):
     def enable_revisions(self) -> None:
         """Give each write from now on a revision: a number above those of all earlier writes.
 
-        All replicas must call this at the same log entry. An unfinished restore is dropped: its
-        entries would have revision 1, like those that it replaces, so an equal `Tag` would not mean
-        equal content.
+        All replicas must call this at the same log entry. Until then, all values have revision 1.
+        An unfinished restore is dropped: its values would have revision 1, like those that they
+        replace, so a reader that compares revisions would miss the change.
         """
         if not self._table.has_revisions:
             self._table.has_revisions = True
@@ -205,7 +213,8 @@ class Keyspace(KeyspaceState):
     def reclaim_for(self, command_count: int, now_ms: int) -> None:
         """Free some expired keys and discarded data, in proportion to `command_count`.
 
-        The keyspace does this before it carries out that many commands.
+        Data are discarded by a CLEAR or a restore. `apply` calls this method itself. A caller of
+        `Span.execute`, which frees nothing, calls it first with the number of the span's commands.
         """
         if self.reclaim_ms_max is not None:
             now_ms = min(now_ms, self.reclaim_ms_max)
@@ -317,18 +326,21 @@ class Keyspace(KeyspaceState):
 
     @property
     def expired_count(self) -> int:
-        """How many keys have left memory because their time was up; cleared ones do not count."""
+        """How many expired keys have been freed so far. Keys removed by CLEAR do not count."""
         return self._table.expired_count
 
     @property
     def is_being_restored(self) -> bool:
-        """Whether a restore has begun that may still commit. Snapshots wait until there is none."""
+        """Whether a restore has begun, and is neither committed nor dropped yet.
+
+        The caller must not begin a snapshot meanwhile, since that would lack the restore's keys.
+        """
         return self.restore is not None
 
     # Reading
 
     def get(self, key: bytes, now_ms: int) -> bytes | None:
-        """Return the value of a key, or None if it holds no string."""
+        """Return the value of a key; None if the key is absent, has expired or holds a hash."""
         return self._table.value(key, now_ms)
 
     def exists(self, key: bytes, now_ms: int) -> bool:
@@ -336,7 +348,7 @@ class Keyspace(KeyspaceState):
         return self._table.stamp(key, now_ms) is not None
 
     def values(self, keys: list[bytes], now_ms: int) -> list[bytes | None]:
-        """Return the values of many keys in the order asked, None where there is no string."""
+        """Return the result of `get` for each key, in the order of `keys`."""
         return self._table.values(keys, now_ms)
 
     def mget(self, keys: Sequence[bytes], now_ms: int) -> tuple[bytes | None, ...]:
@@ -355,13 +367,17 @@ class Keyspace(KeyspaceState):
     def tag(self, name: bytes, now_ms: int, *, is_prefix: bool) -> tuple[Tag | None, int]:
         """Return the `Tag` of a key or a prefix, and the earliest expiry of its keys; 0 for none.
 
-        The tag changes whenever the keys or their values do. It is None for a prefix with more than
+        `name` is a prefix if `is_prefix` is true, and otherwise a key. The tag, a pair of numbers,
+        changes whenever the keys or their values do. It is None for a prefix with more than
         `PREFIX_KEYS_MAX` keys.
         """
         return (prefix_tag if is_prefix else key_tag)(self._table, name, now_ms)
 
     def indexed_count(self, prefix: bytes, count_max: int) -> int:
-        """Return how many keys a read of the prefix visits, but at most `count_max`."""
+        """Return how many keys in memory begin with `prefix`, but at most `count_max`.
+
+        Expired keys that are not freed yet count, too, since a read of the prefix visits them.
+        """
         return indexed_count(self._table, prefix, count_max)
 
     def scan(self, cursor: int, pattern: bytes | None, count: int | None, now_ms: int) -> ScanPage:
@@ -407,7 +423,11 @@ class Keyspace(KeyspaceState):
         return iterator
 
     def abandon_iteration(self) -> None:
-        """End the open iteration, if any, such as one whose iterator a KeyboardInterrupt lost."""
+        """End the iteration of `begin_iteration`, if one is open.
+
+        Use it if the iterator cannot be closed, as when a KeyboardInterrupt came before the caller
+        had stored it.
+        """
         self._table.abandon_iteration()
 
     def begin_walk(self) -> ShardIterator:

@@ -58,8 +58,8 @@ class KeyspaceDump:
 
     A call takes a fraction of a millisecond, unless a single entry is large. The chunks show the
     keyspace as it was when the iteration began. Use this object in the thread that changes the
-    keyspace, between any two changes. Close it when it is given up; coming to the end closes it,
-    too.
+    keyspace, between any two changes. Call `close` to stop early. Once `next_chunk` has returned
+    None, that is not needed.
     """
 
     __slots__ = ("_chunk_bytes", "_counter", "_iterator", "_overhead_bytes")
@@ -105,11 +105,18 @@ class KeyspaceLoader:
         self.key_count = 0
 
     def add(self, plain: bytes) -> None:
-        """Add the entries of one chunk; errors as `load_keyspace_chunk`."""
+        """Add the entries of one chunk from `KeyspaceDump`.
+
+        Raises CorruptionError if the chunk is malformed or repeats a key.
+        """
         self.key_count += load_keyspace_chunk(self._keyspace, plain)
 
     def finish(self) -> None:
-        """End the load: sort the large shards of the table now, so that no SCAN has to."""
+        """End the load, after the last chunk.
+
+        SCAN needs the keys of each shard (a hash partition of the keys) in order. This call sorts
+        the large shards in advance, so that no SCAN is delayed by that.
+        """
         table = self._keyspace.table
         # This frees nothing, but sets the size from which a shard is crowded.
         table.reclaim(0, 0)

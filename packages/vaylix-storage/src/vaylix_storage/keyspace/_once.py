@@ -73,7 +73,11 @@ _DECODER: Final = msgspec.msgpack.Decoder(Record)
 def request_digest(
     user: str | None, guards: Sequence[c.Guard], commands: Sequence[c.AtomicPart]
 ) -> bytes:
-    """Return the digest for `Once`, by which a repeat of a request is recognized."""
+    """Return the SHA-256 of the user, guards and commands of an `Atomic`, for `Once.digest`.
+
+    A later `Atomic` with the same idempotency key (`Once.key`) and digest counts as a repeat. It
+    does not run, and gets the recorded outcome of the first.
+    """
     return sha256(_ENCODER.encode((user, guards, commands))).digest()
 
 

@@ -13,6 +13,11 @@
 | SUM, ITEMS, ITEM_PAGE, ATOMIC_RESULT | `Sum`, `Items`, `ItemPage`, `AtomicResult` |
 | CHANGES | `Changes` |
 | ERROR | `CommandFailure` |
+
+The left column names the replies of VTP2, the server's wire protocol. A *revision* is a number that
+a key gets with each new value, above all its earlier ones. A *guard* is a condition on a key that
+must hold for an ATOMIC transaction to run. `now_ms` is the Unix time in ms at which the command was
+carried out.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ _DECIMAL: Final = re.compile(rb"[+-]?0{0,20}[0-9]{1,18}")
 
 
 class Answer(Enum):
-    """The two answers without content."""
+    """The results without data: OK for a success, and NOT_FOUND for a read of an absent key."""
 
     OK = "ok"
     NOT_FOUND = "not found"
@@ -39,8 +44,12 @@ class Answer(Enum):
 class FailureCode(Enum):
     """Why a command was refused.
 
-    NO_SUCH_RESTORE: the restore that the command continues was given up, or has lost a chunk.
-    ONCE_KEY_IN_USE: the key of a `Once` holds something other than the record of this request.
+    NO_SUCH_RESTORE: a `RestoreChunk` or `RestoreCommit` names a restore that is not in progress, as
+    after a timeout, or the commit finds another number of chunks than it expects.
+
+    ONCE_KEY_IN_USE: the idempotency key of an `Atomic` (see `commands.Once`) holds an ordinary
+    value, or the recorded outcome of another request.
+
     WRONG_KIND: the key holds another type of value than the command needs, such as a hash.
     """
 
@@ -64,12 +73,12 @@ class FailureCode(Enum):
 class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     """A command that was refused and changed nothing.
 
-    `key` is the key that it failed on and `value` what was found there, if that matters. For a
-    reply or a value that is too large, `reply_bytes` is a lower bound of its size, and
-    `reply_bytes_max` the limit.
+    `key` is the key that it failed on, or b"". If a string is not an integer, `value` has its first
+    256 bytes. For a reply or a value that is too large, `reply_bytes` is a lower bound of its size,
+    and `reply_bytes_max` the limit.
 
-    The exception is a result above `Keyspace.reply_bytes_max`: unless the command is inside a
-    `Bounded`, its writes have taken effect.
+    In one case the command's writes have taken effect: its result exceeded
+    `Keyspace.reply_bytes_max`, and it was not wrapped in a `commands.Bounded`.
     """
 
     code: FailureCode
@@ -125,14 +134,18 @@ class ScanPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Sum(msgspec.Struct, frozen=True, gc=False):
-    """The number after ADD, and the time to live of its key; None if it does not expire."""
+    """The result of ADD: the new number, and the ms that its key has left (None: no expiry)."""
 
     value: int
     ttl_ms: int | None
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """A key as of one moment. An absent one has no value and revision 0; expiry 0 means never."""
+    """A key with the value, revision and expiry that it had when it was read.
+
+    An absent key has the value None and revision 0. `expires_at_ms` is Unix time, or 0 if the key
+    does not expire.
+    """
 
     key: bytes
     value: bytes | None
@@ -141,7 +154,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def kind(self) -> int:
-        """The type of the value; 0 for a string."""
+        """The type of the value: 0 for a string, 1 for a hash."""
         return 0
 
 
@@ -165,8 +178,8 @@ class Tag(msgspec.Struct, frozen=True, gc=False):
 
     `count` is the number of these keys, and `revision` the highest of their revisions, a number
     that rises with each write of a value. Equal tags mean equal keys and values: a write raises the
-    highest revision, and without one the set can only shrink. So deletes and expiry need no
-    tombstones.
+    highest revision, and without a write keys can only disappear, which lowers `count`. So a delete
+    or an expiry changes the tag, although no record of the removed key is kept.
     """
 
     revision: int
@@ -183,7 +196,8 @@ class Items(msgspec.Struct, frozen=True, gc=False):
 class ItemPage(msgspec.Struct, frozen=True, gc=False):
     """One sorted page of the items whose keys begin with a prefix.
 
-    `tag` stands for the whole prefix. It is None if that has more than `PREFIX_KEYS_MAX` keys.
+    `has_more` says whether more items follow this page. `tag` is the `Tag` of all keys with the
+    prefix, or None if there are more than `PREFIX_KEYS_MAX` of them.
     """
 
     now_ms: int
@@ -193,12 +207,13 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
 
 
 class Changes(msgspec.Struct, frozen=True, gc=False):
-    """How the keys below a prefix differ from those that a reader already has.
+    """How the keys with a prefix differ from those that a reader already has.
 
     The keys are divided into groups, each with a digest of its content, and the reader has named
-    the digests that it knows. `gone` lists those that no group has any more. `groups` has the
-    digest and the items of each group that is new to the reader; with `has_more`, some of them did
-    not fit. For a prefix with more than `PREFIX_KEYS_MAX` keys, both are empty and `tag` is None.
+    the digests that it knows, in `ReadPrefix.known`. `gone` lists those that no group has any more.
+    `groups` has the digest and the items of each group that is new to the reader; with `has_more`,
+    some of them did not fit into the reply, and the reader must ask again. For a prefix with more
+    than `PREFIX_KEYS_MAX` keys, `gone` and `groups` are empty, and `tag` is None.
     """
 
     now_ms: int
@@ -233,9 +248,12 @@ class ExecResult(msgspec.Struct, frozen=True):
 class AtomicResult(msgspec.Struct, frozen=True):
     """The outcome of an ATOMIC.
 
-    If all guards held, it has the results of the commands and the revision of their writes.
-    Otherwise it has the present item for each guard. With `is_repeat` nothing ran: this is the
-    outcome that an earlier request with the same `Once` key had recorded, which holds no items.
+    If all guards held, `succeeded` is true, `results` has one result for each command, and
+    `revision` is that of the written values, or 0 if the ATOMIC only reads. Otherwise `items` has
+    the present state of each guard's key.
+
+    If `is_repeat` is true, nothing ran: this is the recorded outcome of an earlier request with the
+    same idempotency key (`commands.Once`). `items` is then empty.
     """
 
     now_ms: int

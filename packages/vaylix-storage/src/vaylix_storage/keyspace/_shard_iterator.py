@@ -25,11 +25,12 @@ if TYPE_CHECKING:
 
 
 class ShardIterator:
-    """The entries of a table at one moment, expired ones included; see `Table.begin_iteration`.
+    """Iterates over the entries that a keyspace had at `Keyspace.begin_iteration`.
 
-    A *shard* is one of the parts into which the table divides its keys. Use the iterator in the
-    thread that changes the table. Close it when it is no longer wanted: until then each write does
-    a little more work. Coming to the end closes it, too.
+    Expired entries that were still in memory are included. The *table* is the keyspace's map from
+    keys to entries, and a *shard* is one of its hash partitions. Use the iterator in the thread
+    that changes the table. Close it when it is no longer wanted: until then, writes save the old
+    entries for it. It closes itself after the last shard.
     """
 
     __slots__ = ("_before", "_end", "_rest", "_view", "revision", "revision_lead_ms", "shard_index")
@@ -76,11 +77,11 @@ class ShardIterator:
         return None
 
     def next_part(self, bytes_max: int, overhead_bytes: int) -> tuple[object, int, int] | None:
-        """Return entries of one shard for an encoder, their number and size; None at the end.
+        """Return the next entries of one shard, their number and their size; None at the end.
 
-        A shard is one of the parts into which the table divides its keys. Each entry counts its
-        key, its value and `overhead_bytes`. The result ends with the entry at which the sum reaches
-        `bytes_max`.
+        The entries come as an object that msgspec encodes as a MessagePack map. The size of an
+        entry is the bytes of its key and value plus `overhead_bytes`. The result ends with the
+        shard, or with the entry at which the total size reaches `bytes_max`.
         """
         if not self._rest:
             self._rest = list((self.next_shard() or {}).items())[::-1]
@@ -100,7 +101,7 @@ class ShardIterator:
         return sorted_run(self.next_shard, count, now_ms)
 
     def close(self) -> None:
-        """Free everything. Allowed at any time, any number of times."""
+        """End the iteration, and free the entries saved for it. Closing twice is allowed."""
         # In this order, so that an interrupt between the two cannot make it end twice.
         end, self._end = self._end, None
         self._rest = []

@@ -9,14 +9,17 @@ returns. So under the sync policy `SYNC` a write that has returned survives a ki
 A batch is one entry of the log: all of it or nothing.
 
 Threads: any thread may call any method. One call runs at a time, the others wait. Snapshots and
-backups let others in between their steps and show the state of the moment they began. What runs in
-the middle of a call in the same thread, such as a signal handler, gets StorageBusyError.
+backups let the calls of other threads run between their steps, and show the state of the moment
+they began. A call that interrupts another call in the same thread, as from a signal handler, raises
+StorageBusyError.
 
-Processes: one. In a child made by a fork (also of `multiprocessing`) every method raises
-ForeignProcessError, but for `close`, which closes the files and changes nothing.
+Processes: only one can have a store open. In a child made by a fork (also of `multiprocessing`)
+every method raises ForeignProcessError, but for `close`, which closes the files and changes
+nothing.
 
-Directories of a Vaylix server hold more than keys, and their log means something else: they are
-refused. Data change sides by logical backups.
+`Store.open` refuses the data directory of a Vaylix server, which holds more than keys and has other
+log entries. To move data between a store and a server, use `Store.backup` and
+`Store.restore_backup`.
 """
 
 from vaylix_storage.store._batch import StoreBatch

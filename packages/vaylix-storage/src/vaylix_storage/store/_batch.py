@@ -54,8 +54,7 @@ class StoreBatch:
     """Writes that are carried out together or not at all; `Store.batch` makes one.
 
     The methods take the arguments of those of `Store`. After the `with` block, `results` has one
-    answer for each write: True for one that always succeeds, and otherwise what the method of
-    `Store` would have returned.
+    answer for each write: what the method of `Store` would have returned, or True for `clear`.
 
     A batch serves one `with` block, in the thread that enters it. A write outside the block or from
     another thread raises BatchError. So does nesting two batches of one store, since it would be

@@ -29,10 +29,10 @@ _ENCODER: Final = jsonlib.JSONEncoder(ensure_ascii=False, allow_nan=False, separ
 class StoreDict(MutableMapping[str | bytes, Any]):
     """A dictionary on disk; `StoreDict.open` makes one. Use it as a context manager, or close it.
 
-    A key is text or bytes; a text and its UTF-8 are the same key. Keys have no order. A value is a
-    copy: assign it again after a change. Errors and thread rules are those of the underlying
-    `Store`, the attribute `store`. `pop` and `setdefault` are atomic. An iteration leaves out the
-    keys that are added during it.
+    A key is text or bytes; a text and its UTF-8 are the same key. Keys have no order. A read
+    returns a copy of the value: after you change that object, assign it to its key again to store
+    the change. Errors and thread rules are those of the underlying `Store`, the attribute `store`.
+    `pop` and `setdefault` are atomic. An iteration leaves out the keys that are added during it.
     """
 
     def __init__(
@@ -135,8 +135,8 @@ class StoreDict(MutableMapping[str | bytes, Any]):
 
         If any key or value has a wrong type, nothing is written.
 
-        A larger item gets a batch of its own. After a crash, only the first batches may have been
-        written.
+        An item above 4 MiB gets a batch of its own. The call as a whole is not atomic: a crash can
+        leave the earlier batches written, and the later ones not.
         """
         groups: list[dict[bytes, bytes]] = []
         room = 0
@@ -162,7 +162,7 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         return _Items(self)
 
     def values(self) -> ValuesView[Any]:
-        """Return a view of the values of `items`."""
+        """Return a view of the values, which skips expired and removed keys as `items` does."""
         return _Values(self)
 
     def close(self) -> None:

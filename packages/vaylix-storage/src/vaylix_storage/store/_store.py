@@ -77,9 +77,12 @@ class Store:
 
     Keys and values are bytes; one key and its value together take at most 16 MiB. Times to live are
     in ms. After a write has failed with LogPoisonedError nothing more is written: open the store
-    again. Reads and writes raise LogClosedError after `close`, TypeError for what is not exactly
-    bytes, int or bool where it should be, and ValueError for numbers that make no sense; nothing is
-    changed then.
+    again. Reads and writes raise LogClosedError after `close`, TypeError for an argument that is
+    not exactly of the declared type (bytes, int or bool), and ValueError for a number out of range,
+    such as a negative `ttl_ms`; nothing is changed then.
+
+    All data are held in memory. On disk, each write is a numbered entry of the *log*. A *snapshot*
+    is a file with all keys as of one entry, so that `open` replays only the later entries.
     """
 
     _is_released_when_dropped = False
@@ -114,7 +117,8 @@ class Store:
 
         With `auto_compact`, writes and `close` take snapshots and remove the log before them, also
         that of earlier runs. The directory then stays below three times the live data plus 32 MiB.
-        Without it the log grows until `snapshot`, which keeps what `retention` says for
+        Without `auto_compact`, the log grows until you call `snapshot`. That call removes the old
+        log files and snapshots that exceed the limits of `retention`; the rest stay for
         `restore_to_point`.
 
         Without a key provider the key that unlocks the encrypted data is kept in the directory's
@@ -176,7 +180,7 @@ class Store:
         return self.read_many(key)[0]
 
     def read_many(self, *keys: bytes) -> list[StoreItem]:
-        """Return the items of several keys at one moment."""
+        """Return the result of `read` for each key, with no write between the reads."""
         check_bytes(*keys)
         return self._lock.run(lambda: read_keys(self._core.keyspace, keys, self._core.read_time()))
 
@@ -250,8 +254,9 @@ class Store:
         """Write a value; False if a condition did not hold and nothing was written.
 
         Without `ttl_ms` or `keep_ttl` the key does not expire; a `ttl_ms` of 0 removes it.
-        `condition` asks for the key to be absent (NX) or present (XX), `if_version` to be there
-        with exactly this version.
+        `keep_ttl` keeps the key's present expiry. `condition` requires the key to be absent (NX) or
+        present (XX). `if_version` requires that it exists, and that `version` returns this number
+        for it.
         """
         command = set_command(
             key,
@@ -278,7 +283,9 @@ class Store:
         return result if isinstance(result, bytes) else None
 
     def incr(self, key: bytes) -> int:
-        """Add one to a decimal number (0 if there is none) and return it; the ttl is dropped.
+        """Add one to the decimal integer in a key, and return the sum.
+
+        An absent key counts as 0. Afterwards the key has no expiry.
 
         Raises NotAnIntegerError and IntegerOverflowError; nothing is changed then.
         """
@@ -291,10 +298,11 @@ class Store:
         return cast("int", self._write(Decr(key)))
 
     def add(self, key: bytes, delta: int, *, ttl_ms: int | None = None) -> StoreSum:
-        """Add to a decimal number (0 if there is none), and keep its time to live.
+        """Add `delta` to the decimal integer in a key, and keep the key's time to live.
 
-        `ttl_ms` applies only if the key has none. Raises NotAnIntegerError, also for a number with
-        leading zeros or a plus sign, and IntegerOverflowError; nothing is changed then.
+        An absent key counts as 0. If the key has no time to live, it gets `ttl_ms`. Raises
+        NotAnIntegerError, also for a number with leading zeros or a plus sign, and
+        IntegerOverflowError; nothing is changed then.
         """
         result = cast("Sum", self._write(add_command(key, delta, ttl_ms)))
         return StoreSum(result.value, result.ttl_ms)
@@ -326,9 +334,9 @@ class Store:
         """Collect writes, and carry out all of them at the end of the `with` block, or none.
 
         Nothing is written if the block raises, if a `check` of the batch fails, or if a counter is
-        no number or would overflow. Afterwards `results` of the batch holds an answer for each. A
-        write to the store itself within the block is carried out at once, so before those of the
-        batch.
+        no number or would overflow. Afterwards `results` of the batch holds an answer for each
+        write. A write to the store itself within the block is carried out at once, so before those
+        of the batch.
         """
         self._check_open()
         return StoreBatch(self._lock, self._apply_batch)
@@ -338,8 +346,9 @@ class Store:
     def snapshot(self) -> SnapshotMeta:
         """Write a snapshot, so that the next `open` is quick and the log can be shortened.
 
-        Others may read and write meanwhile. Then the retention policy is applied. Without anything
-        new since the last snapshot, that one is returned.
+        Other threads may read and write meanwhile. Afterwards, old log files and snapshots are
+        removed as the `retention` of `open` says. The result describes the new snapshot, or the
+        previous one if nothing was written since.
         """
         return self._copies.snapshot()
 
@@ -347,8 +356,8 @@ class Store:
         """Write all unexpired keys to a JSON file.
 
         Its checksum goes into a *sidecar*, the file `NAME.manifest.json` beside it. The backup is
-        not encrypted, and a Vaylix server can restore it, too. Keys must be UTF-8, or
-        BackupEncodingError. Others may read and write meanwhile.
+        not encrypted, and a Vaylix server can restore it, too. A key that is not UTF-8 raises
+        BackupEncodingError. Other threads may read and write meanwhile.
 
         Raises subclasses of BackupError, among them:
 
@@ -356,15 +365,17 @@ class Store:
         - BackupNameError for a name that ends in `.manifest.json`, as that of a sidecar does;
         - ForeignBackupError if the file exists, and is not an earlier backup of this store.
 
-        A backup that has lost its sidecar has no known owner, and is replaced.
+        Only the sidecar says which store has written a backup. So if `path` holds a backup without
+        a sidecar, that backup is replaced, even if it came from another store.
         """
         self._copies.backup(Path(path))
 
     def restore_backup(self, path: Path | str) -> int:
         """Replace all keys by the unexpired ones of a file from `backup`; return how many.
 
-        The restore is atomic, also in a crash. If `NAME.manifest.json` lies beside the file, it
-        must match. Raises subclasses of BackupError, and EntryTooLargeError.
+        The restore is atomic, also in a crash. If `NAME.manifest.json` lies beside the file, the
+        file must match the checksum recorded there. Raises subclasses of BackupError, and
+        EntryTooLargeError.
         """
         self._check_open()
         count = self._copies.restore(Path(path))
@@ -385,11 +396,11 @@ class Store:
     ) -> int:
         """Create the store `target` with the data that the closed store `source` once held.
 
-        Give either `sequence`, an earlier value of `Store.sequence`, or a Unix time in ms. The
-        result is the sequence that was restored. The source is not changed; the target begins a new
-        history. Without key providers each directory's own `storage.key` is used. Raises
-        RestorePointError for a point that the kept snapshots and log do not cover, and other
-        subclasses of StorageError.
+        Give either `sequence`, an earlier value of `Store.sequence`, or `timestamp_ms`, a Unix
+        time. The result is the sequence that was restored. The source is not changed; the target is
+        an independent store with its own log. Without key providers each directory's own
+        `storage.key` is used. Raises RestorePointError for a point that the kept snapshots and log
+        do not cover, and other subclasses of StorageError.
         """
         from vaylix_storage.offline import pitr  # noqa: PLC0415 - slow to import
 
