@@ -38,7 +38,9 @@ async def run(
     *,
     stop: asyncio.Event | None = None,
 ) -> Report:
-    """Run a plan. `progress` is called with the elapsed seconds, once a second.
+    """Send the load that `plan` describes to the server `target`, and return the measurements.
+
+    `progress` is called with the elapsed seconds, once a second.
 
     Setting `stop` ends the run at once, with a report of what was answered until then. Raises
     OSError or `ClientError` when the server cannot be reached or refuses the login.

@@ -45,6 +45,10 @@ class Target:
 
     `address` is its label in the report. `other_hosts` are further nodes of its cluster. `tls_name`
     is the name that its certificate must have; `None` stands for `host`.
+
+    With `socket_path`, the run connects to that Unix socket instead of `host` and `port`.
+    `is_default_password` says that the user gave no password, which selects the hint after a
+    refused login.
     """
 
     address: str
@@ -66,7 +70,8 @@ class Plan:
 
     - `profile`: the name of the run in the JSON report.
     - `keyspace`, `value_size`: the number of distinct keys, and the bytes of each value.
-    - `seed_keys`: how many keys are written before the measurement. GET reads other keys.
+    - `seed_keys`: how many keys are written before the measurement. They are named `seed-N`, while
+      the measured GETs and SETs use `bench-N`, so a GET never reads one of them.
     - `rate`: how many operations start each second, without waiting for earlier replies, unless
       about 16 384 operations are unanswered. A latency then counts from when its operation should
       have started. Without `rate`, each connection sends as soon as it has its replies.

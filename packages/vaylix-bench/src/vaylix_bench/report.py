@@ -18,8 +18,9 @@ ERROR_SAMPLES_MAX: Final = 8
 class Report:
     """What a run has measured.
 
-    Operations that got an error reply count in the latencies, too. A single request that got no
-    reply counts only in `failed`.
+    `completed` counts the operations that succeeded, and `failed` the others. `latencies` are in
+    microseconds, and include the operations that got an error reply. In a workload whose operations
+    are single requests, a request without any reply counts in `failed`, but has no latency.
     """
 
     plan: Plan
@@ -34,7 +35,7 @@ class Report:
 
     @property
     def seconds(self) -> float:
-        """How long the load ran."""
+        """The planned duration of the run, or the time until it was interrupted."""
         after = self.interrupted_after_seconds
         return self.plan.duration_seconds if after is None else after
 
@@ -44,9 +45,10 @@ class Report:
         return self.completed / self.seconds if self.seconds else 0.0
 
     def as_json(self, rival: Report | None = None) -> str:
-        """Return the report as JSON, whose fields keep their released names and order.
+        """Return the report as JSON. The names and order of its fields are stable across releases.
 
-        With `rival`, a last field `compared` holds the `ratios` to that run, and its report.
+        `rival` is the report of another run to compare with. It adds a last field, `compared`,
+        which holds the result of `ratios` and the fields of `rival`.
         """
         fields = self._fields()
         if rival is not None:

@@ -23,11 +23,11 @@ class ServerError(Exception):
 
 
 class SettingsError(ServerError):
-    """A setting has a value that cannot work; the command line answers it with exit code 2."""
+    """A setting has a value that cannot work. The `vaylix` command then exits with code 2."""
 
 
 class StartupError(ServerError):
-    """The server cannot start; nothing that it should not have touched was changed.
+    """The server cannot start. The failed attempt has not damaged the stored data.
 
     `code` and `name` identify the error in docs/reference/errors.md. `what` says what is wrong, and
     `remedy` what an operator can do.

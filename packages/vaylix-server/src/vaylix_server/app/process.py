@@ -47,7 +47,8 @@ _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.
 def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
     """Run a server until SIGTERM or SIGINT, and return the exit code of the process.
 
-    `notes` on the configuration are logged first. Raises `ServerError` when it cannot start.
+    `notes` are the caller's remarks on the configuration. Each is logged as a warning before the
+    server starts. Raises `ServerError` if the server cannot start.
     """
     log = BackgroundLog(
         sys.stdout, as_json=settings.log_format == "json", timestamps=settings.log_timestamps

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
 
 _MARK: Final = "␛evicted".encode()
-# A failed guard returns the value, which nobody reads. This bound spares the copy of a large one.
+# A failed guard returns the key's value, which an eviction does not need. This bound avoids copying
+# a large value.
 _REPLY_BYTES_MAX: Final = 16_384
 _NO_LIFETIME: Final = SetOptions(ttl_ms=0)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode

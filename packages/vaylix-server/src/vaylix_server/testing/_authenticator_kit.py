@@ -24,7 +24,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class AuthenticatorUnderTest:
-    """A verifier. `issue` returns a token for a user, which expires at a Unix time in seconds."""
+    """What the checks need to test a plugin's verifier of login tokens.
+
+    `issue(user, expires_at)` returns a token of that user for `verifier`. The token expires at
+    `expires_at`, a Unix time in seconds.
+    """
 
     verifier: Verifier
     issue: Callable[[str, int], str]

@@ -26,16 +26,18 @@ _FOLLOWING = ("streaming", "catching_up")
 
 
 class ClusterProcesses:
-    """Nodes `n1`, `n2` ... with a directory each; flags are those of `vaylix`.
+    """A cluster of `count` server processes, named `n1`, `n2` and so on.
 
         with ClusterProcesses(directory, count=3) as cluster:
             name = cluster.wait_for_leader()
             with cluster.admin(name) as client:
                 ...
 
-    `addresses` are where nodes reach each other, if that is not where they listen. If the flags
-    turn TLS on, pass the context for clients as `tls`. `wrapper` is put before the command line of
-    each node.
+    Each node has the data directory `directory / name`, and gets `flags` on its `vaylix` command
+    line. `ports` maps the names to the ports on which the nodes listen; the default is free ports.
+    `addresses` maps the names to the HOST:PORT at which the other nodes connect, if that differs,
+    as with a proxy. If the flags turn TLS on, pass the context for clients as `tls`. `wrapper` is a
+    command, such as `strace`, that is put before the command line of each node.
     """
 
     def __init__(
@@ -110,8 +112,8 @@ class ClusterProcesses:
     def add(self, name: str, *, upstream: str | None = None) -> str:
         """Start a further node, and return its address.
 
-        With `upstream`, it joins as a read replica through the node of that name. Otherwise it
-        waits until the caller adds it with CLUSTER JOIN.
+        With `upstream`, it joins through the node of that name as a read replica, a member that
+        does not vote. Otherwise it waits until the caller adds it with CLUSTER JOIN.
         """
         if name not in self._ports:
             (self._ports[name],) = free_ports(1)
@@ -135,7 +137,7 @@ class ClusterProcesses:
     def admin(
         self, name: str, *, timeout_seconds: float = 30.0, reads_at_leader: bool = False
     ) -> SocketClient:
-        """Return a client of a node that is authenticated as the administrator."""
+        """Connect to the node `name`, log in as the administrator, and return the client."""
         client = SocketClient(
             ("127.0.0.1", self._ports[name]),
             timeout_seconds=timeout_seconds,
@@ -150,7 +152,7 @@ class ClusterProcesses:
         return client
 
     def health(self, name: str) -> dict[str, str]:
-        """Return HEALTH of a node; raises OSError when it does not answer."""
+        """Return the fields of a node's reply to HEALTH; raises OSError if it does not answer."""
         return self._report(name, Health())
 
     def _report(self, name: str, request: Health | ShowReplication) -> dict[str, str]:
@@ -186,7 +188,8 @@ class ClusterProcesses:
     def wait_until_current(self, name: str) -> None:
         """Wait until a node follows a leader and has caught up.
 
-        The goal is the end of the log when the lag is first measured. Later writes do not count.
+        The node has caught up once it has applied all writes that it lacked when this call first
+        measured its lag. Later writes do not count. Raises TimeoutError after 60 s.
         """
         end, goal = time.monotonic() + _TIMEOUT_SECONDS, inf
         while time.monotonic() < end:

@@ -62,10 +62,11 @@ _KEYS: Final = (b"a", b"b", b"c")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineUnderTest:
-    """An engine, and the URL of its database.
+    """The data engine to check, and the URL of an empty database in which it can keep keys.
 
-    For a database of several nodes, `second_url` names another node. The second server of a check
-    uses it, so that stale reads between nodes are found.
+    Some checks act as two servers on one database. If the database has several nodes, set
+    `second_url` to another node than `url`. The second server connects there, so that the checks
+    can detect a node that returns outdated data.
     """
 
     engine: DataEngine
@@ -74,7 +75,10 @@ class EngineUnderTest:
 
     @hookimpl
     def vaylix_data_engines(self) -> list[DataEngine]:
-        """Register the engine under another name, since it may be installed as well."""
+        """Register the engine under a name that only the checks use.
+
+        The engine's plugin may be installed too, and a server refuses two engines of one name.
+        """
         return [replace(self.engine, name=_NAME)]
 
 

@@ -40,9 +40,10 @@ if TYPE_CHECKING:
 
 
 class WireClient(asyncio.Protocol):
-    """A VTP2 test client on one connection. It numbers its requests from 1.
+    """A test client on one connection, which speaks the server's own protocol, VTP2.
 
-    It keeps the server's hello in `hello`, and queues the replies for `receive`.
+    It numbers its requests from 1, and queues the replies for `receive`. A connection begins with a
+    handshake, in which each side sends a *hello* message. The server's is kept in `hello`.
     """
 
     def __init__(self, settings: ConnectionSettings | None = None) -> None:
@@ -87,14 +88,14 @@ class WireClient(asyncio.Protocol):
         self.transport.write(data)
 
     async def say_hello(self) -> ServerHello:
-        """Perform the handshake."""
+        """Send the client's hello, then wait for the server's hello and return it."""
         self.send_bytes(self.connection.hello())
         while self.hello is None:
             await self._wait()
         return self.hello
 
     def send(self, command: Command, metadata: Metadata = NO_METADATA) -> None:
-        """Send one request and do not wait."""
+        """Send one request without waiting for its reply, which `receive` returns."""
         self._sent += 1
         request_id = self._sent.to_bytes(16, "big")
         self.send_bytes(self.connection.send_request(request_id, command, metadata))
@@ -145,7 +146,11 @@ class MemoryServer:
         return client
 
     def open_stream(self, protocol: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect to a protocol in `Settings.listen`, whose host and port are ignored."""
+        """Connect to the listener of a plugin's protocol, such as `resp`; return the streams.
+
+        `Settings.listen` must name the protocol. The host and port given there are ignored, since
+        the connection is in memory.
+        """
         listener = self.server.listener_of(protocol)
         assert isinstance(listener, MemoryListener)
         reader = asyncio.StreamReader()

@@ -1,4 +1,9 @@
-"""A data engine in memory, for testing the layers above an engine."""
+"""A data engine in memory, for testing the layers above an engine.
+
+A *data engine* keeps a server's keys in an external database; here a dict stands in for that
+database. An *entry* is the value of a key with its metadata, including the *revision*, a number
+that rises with each new value.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ _SWEPT_MAX: Final = 100
 
 
 class MemoryEngine:
-    """A plugin with the data engine `in-memory`; servers that are given one object share its keys.
+    """A plugin with the data engine `in-memory`. Servers with the same instance share its keys.
 
     To inject faults, override `meet`, which is awaited at each step of a call. The server ignores
     inherited feature flags, so a subclass that is to store the revisions of keys must set
@@ -58,7 +63,8 @@ class MemoryEngine:
     async def meet(self, step: str) -> None:
         """Yield to the event loop at a step of a call; override this to delay or fail that step.
 
-        The steps are `read`, `begin`, `commit`, `scan` and `tend`.
+        `step` is `read`, `scan` or `tend` at the start of the method of that name. It is `begin`
+        before each attempt of `transact`, and `commit` before `transact` or `swap_shared` writes.
         """
         del step
         await asyncio.sleep(0)
@@ -69,7 +75,10 @@ class MemoryEngine:
         return self._view(keys)
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
-        """Change entries, and retry if another transaction has changed one of them."""
+        """Pass the entries of `keys` to `change`, and store the entries that it returns.
+
+        Start again if another transaction has written one of `keys` in the meantime.
+        """
         count = keys.revision_count if isinstance(keys, EngineKeys) else 0
         transaction = object()
         try:
@@ -114,7 +123,7 @@ class MemoryEngine:
         return is_expected
 
     async def tend(self) -> int:
-        """Remove expired entries."""
+        """Remove up to 100 expired entries, and return their number."""
         await self.meet("tend")
         now_ms = self._view(()).now_ms
         expired = [key for key, entry in self.entries.items() if 0 < entry.expires_at_ms <= now_ms]

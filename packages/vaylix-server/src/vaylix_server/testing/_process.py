@@ -39,7 +39,9 @@ _START_SECONDS_MAX = 120.0
 
 
 class SocketClient:
-    """One blocking connection. Raises ConnectionError once the server has closed it.
+    """A blocking test client on one connection, which speaks the server's own protocol, VTP2.
+
+    Its methods raise ConnectionError once the server has closed the connection.
 
     `reads_at_leader` asks a node of a cluster to refuse reads while it does not lead.
     """
@@ -89,7 +91,7 @@ class SocketClient:
         assert reply == Ok(), reply
 
     def send(self, commands: Sequence[Command]) -> None:
-        """Send requests in one write and do not wait."""
+        """Send requests in one write to the socket; `receive` returns their replies."""
         frames = []
         for command in commands:
             self._sent += 1
@@ -138,7 +140,7 @@ class SocketClient:
 
 
 class ServerProcess:
-    """A running `vaylix` process; its lines of output are kept.
+    """A running `vaylix` process; `lines` collects its standard output.
 
     with ServerProcess(directory / "data") as server:
         with server.client() as client:
@@ -202,7 +204,10 @@ class ServerProcess:
         return self._process.pid
 
     def wait_until_listening(self) -> None:
-        """Return when clients can connect; raises RuntimeError with stderr when it cannot start."""
+        """Wait until clients can connect.
+
+        If the server exits, or does not listen within 120 s, raise RuntimeError with its output.
+        """
         if not self._listening.wait(_START_SECONDS_MAX):
             self._process.kill()
         if self._address is None:
@@ -216,7 +221,10 @@ class ServerProcess:
         return self._address
 
     def address_of(self, protocol: str) -> tuple[str, int]:
-        """Return host and port of a protocol in `--listen`, which may have asked for port 0."""
+        """Return the host and port at which the server serves a protocol named in `--listen`.
+
+        If the flag gave port 0, this is the port that the operating system has chosen.
+        """
         return self._further[protocol]
 
     def client(self) -> SocketClient:
@@ -244,7 +252,7 @@ class ServerProcess:
         self._process.send_signal(number)
 
     def wait(self) -> tuple[int, str]:
-        """Wait for the end; return the exit code and what was written to standard error."""
+        """Wait until the process ends; return its exit code and its standard error output."""
         assert self._process.stderr is not None
         errors = self._process.stderr.read()
         code = self._process.wait(60)

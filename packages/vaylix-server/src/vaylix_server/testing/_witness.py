@@ -21,8 +21,12 @@ class Witness(threading.Thread):
 
     A key must have its last acknowledged value, or that of a write that was still unanswered.
 
-    It works on keys of its own. Set `client` and `start` it; after the crash `join` it, `check`
-    what the next server holds, and continue with its `successor`.
+    The names of its keys contain `number`, so witnesses with different numbers share no key. `seed`
+    determines its random writes.
+
+    A test sets `client` to a client that has logged in, calls `start`, kills the server, and calls
+    `join`. After restarting the server, the test calls `check`, and takes `successor()` for the
+    next crash.
     """
 
     def __init__(self, number: int, seed: int) -> None:
@@ -36,7 +40,7 @@ class Witness(threading.Thread):
         self.failure: AssertionError | None = None
 
     def run(self) -> None:
-        """Write until the server is gone."""
+        """Write until the connection breaks or times out, or the server cannot store writes."""
         assert self.client is not None
         step = 0
         try:
