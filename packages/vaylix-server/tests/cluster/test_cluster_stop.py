@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+from dataclasses import replace
 
 import pytest
 
 from support.local_cluster import LocalCluster, stop_all, until
+from vaylix_node.internal.raft.backlog import BATCHES_MAX
 from vaylix_protocol import ErrorCode, Get, Incr, Integer, Ok, Set
 
 
@@ -56,3 +58,34 @@ async def test_a_write_without_a_majority_does_not_hold_up_the_stop(tmp_path) ->
         await leader.stop()
         assert reply.code == ErrorCode.ACK_TIMEOUT.code
         assert not leader.server.has_failed
+
+
+@pytest.mark.medium
+async def test_a_write_behind_a_full_backlog_does_not_hold_up_the_stop(tmp_path) -> None:
+    settings = {
+        "stop_timeout_seconds": 1,
+        # Neither the ack timeout nor a step-down answers the writes.
+        "replication_ack_timeout_ms": 3_600_000,
+        "replication_election_timeout_min_ms": 30_000,
+        "replication_election_timeout_max_ms": 60_000,
+    }
+    cluster = LocalCluster(tmp_path, **settings)
+    # The first election then needs no timeout.
+    cluster.nodes[0].settings = replace(cluster.nodes[0].settings, replication_role="leader")
+    async with cluster:
+        leader, *others = await cluster.roles()
+        path = leader.server.services.write_path
+        clients = [await leader.connect() for _ in range(BATCHES_MAX + 1)]
+        await stop_all(others)
+        for count, client in enumerate(clients, 1):
+            client.send(Set(b"key", b"value"))
+
+            async def has_arrived(count=count) -> bool:
+                in_flight = min(count, BATCHES_MAX)
+                return (path.in_flight_count, path.gathered_count) == (in_flight, count - in_flight)
+
+            await until(has_arrived)
+        await leader.server.stop()
+        codes = {(await client.receive()).code for client in clients}
+        await leader.stop()
+        assert codes == {ErrorCode.ACK_TIMEOUT.code}

@@ -373,6 +373,12 @@ class WritePath(DirectPath):
             self._finish(len(runs))
         self._after_batch()
 
+    def time_out_all(self) -> None:
+        """Time out what is in flight, and also what waits for this leader to accept a batch."""
+        self.time_out(inf)
+        if self.refusal() is None:
+            self._reject(self._gatherer.pop_all(), self._timeout())
+
     def has_unacknowledged(self, started_before: float) -> bool:
         """Return whether the ack mode holds back a run that began before that time."""
         return any(run.started < started_before for run in self._applier.unanswered_runs())
@@ -624,7 +630,8 @@ class WritePath(DirectPath):
         return (
             bool(self._gatherer.runs)
             or self._has_waiting_runs
-            or persister.is_busy
+            # A busy log is being written. A busy leader waits for peers, which may have stopped.
+            or (self._is_standalone and persister.is_busy)
             or persister.has_tasks
         )
 
