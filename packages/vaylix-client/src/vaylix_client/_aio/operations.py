@@ -53,18 +53,18 @@ class AsyncOperations(AsyncExecutor):
         once_ttl: Lifetime = ONCE_SECONDS,
         once_timeout: Lifetime | None = None,
     ) -> Item:
-        """Write `change(old value or None)`, and return the new item.
+        """Read `key`, store what `change` returns for its value, and return the new item.
 
-        If `change` returns `MISSING`, the key is deleted. Otherwise the key keeps its expiry,
-        unless `ex` gives it a new lifetime in seconds.
+        `change` gets `None` if the key is absent. If it returns `MISSING`, the key is deleted.
+        Otherwise the key keeps its expiry, unless `ex` gives it a new lifetime in seconds.
 
-        If the key is changed between the read and the write, `change` is called again with the new
-        value. If that goes on for `call_timeout_seconds`, raise `ConflictError`.
+        If another write changes the key after the read, `change` is called again with the new
+        value. If that goes on for the client's `call_timeout_seconds`, raise `ConflictError`.
 
-        The write is applied at most once, although it is sent again after a lost answer. If the key
-        has changed by then, or was absent, the client cannot tell whether its first write was
-        applied, and raises `OutcomeUnknownError`. Pass `once`, as for `add`, to get a certain
-        outcome.
+        The write is applied at most once, although the client sends it again after a lost answer.
+        If the key has changed by then, or was absent at the read, the client cannot tell whether
+        its first write was applied, and raises `OutcomeUnknownError`. Pass `once` to get a certain
+        outcome; `add` explains `once`, `once_ttl` and `once_timeout`.
         """
         steps = writes.update(
             self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
@@ -80,14 +80,18 @@ class AsyncOperations(AsyncExecutor):
         value: Value = b"",
         identify: bool = False,
     ) -> Lock:
-        """Return the lock with the key `name`: `async with client.lock(name) as lock:`.
+        """Return a lock on the key `name`. `async with client.lock(name) as lock:` acquires it.
 
-        It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
-        extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
-        ever. Others see `value` as `lock_value` of the key's item. The lock is not reentrant.
-        Waiters that share this client or pool get it in the order of their arrival. With
-        `identify`, a lock without a `value` stores the host name and process id of its holder, for
-        operators.
+        The lock expires `ttl` seconds after its last renewal. The client renews it after each third
+        of `ttl`, on a separate connection.
+
+        If the lock is taken, an acquire waits for up to `wait` seconds, and then raises
+        `LockTimeoutError`: 0 tries once, and `None` waits without a limit. Waiters that share this
+        client or pool get the lock in the order of their arrival. The lock is not reentrant.
+
+        `value` is stored with the lock, and any client sees it as `lock_value` of the item from
+        `read(name)`. With `identify`, a lock without a `value` stores the host name and process id
+        of its holder, which `vaylix-client holder` shows.
         """
         runtime, keeper = self._runtime(), self._lock_keeper
         return Lock(
@@ -110,16 +114,21 @@ class AsyncOperations(AsyncExecutor):
         return items
 
     def watch(self, key: Key) -> Watch[Item]:
-        """Iterate over the states of a key: the present one, then one after each change.
+        """Iterate over the states of `key`: its present `Item`, then a new one after each change.
 
-        Changes that follow each other quickly may come as one. A failover or a restart only delays
-        the next state. The iteration raises an error if the server refuses the watch, or if this
-        client or pool is closed. Up to 256 watches share an extra connection.
+        If changes follow each other quickly, the watch may skip the states in between. A failover
+        or a restart of the server only delays the next state. The iteration raises an error if the
+        server refuses the watch, or if this client or pool is closed. Watches use separate
+        connections, each shared by up to 256 watches.
         """
         return Watch(watches.follow_key(self._runtime(), key), self._watch_connections)
 
     def watch_prefix(self, prefix: Key) -> Watch[list[Item]]:
-        """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
+        """Like `watch`, for all keys that begin with `prefix`.
+
+        Each state is the complete list of items, as from `read_prefix`. After a change, the client
+        fetches only the changed parts from the server.
+        """
         return Watch(watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
     def _runtime(self) -> Runtime:

@@ -75,25 +75,28 @@ class AdminCommands:
     @command
     @staticmethod
     def metrics() -> Call[dict[str, str]]:
-        """Return the server's counters."""
+        """Return the metrics of the connected server, by name."""
         return call_of(Metrics(), reply.text_entries)
 
     @command
     @staticmethod
     def metrics_prom() -> Call[str]:
-        """Return the counters in the text format of Prometheus."""
+        """Return the metrics of the connected server in the text format of Prometheus."""
         return call_of(MetricsProm(), reply.text)
 
     @command
     @staticmethod
     def health() -> Call[dict[str, str]]:
-        """Return whether the node is `ready`, and why not."""
+        """Return the health of the connected node.
+
+        The entry `ready` is `"true"` or `"false"`, and `reason` says why a node is not ready.
+        """
         return call_of(Health(), reply.text_entries)
 
     @command
     @staticmethod
     def whoami() -> Call[dict[str, str]]:
-        """Return the name and permissions of this session."""
+        """Return the `username` and the `permissions` of the logged-in user."""
         return call_of(WhoAmI(), reply.text_entries)
 
     @command
@@ -111,37 +114,47 @@ class AdminCommands:
     @command
     @staticmethod
     def backup() -> Call[str]:
-        """Return a logical dump of all keys, as JSON text."""
+        """Return a *dump*: a JSON document with all keys and values, which `restore` accepts."""
         return call_of(Backup(), reply.text)
 
     @command
     @staticmethod
     def backup_to(path: str) -> Call[None]:
-        """Write a dump to `path` below the server's backup directory."""
+        """Have the server write a dump, a JSON document with all keys, to the file `path`.
+
+        `path` is relative to the server's `--backup-dir`.
+        """
         return call_of(BackupTo(path), reply.nothing)
 
     @command
     @staticmethod
     def backup_verify(dump: str) -> Call[dict[str, str]]:
-        """Check `dump` and return what it holds. Raise `BackupError`."""
+        """Check `dump`, the JSON text from `backup`, without restoring it.
+
+        Return facts about the dump, such as its number of keys in `entries`. Raise `BackupError` if
+        the dump is invalid.
+        """
         return call_of(BackupVerify(dump), reply.text_entries)
 
     @command
     @staticmethod
     def backup_verify_from(path: str) -> Call[dict[str, str]]:
-        """Check the dump in the server's file `path`. Raise `BackupError`."""
+        """Like `backup_verify`, for the file `path` in the server's `--backup-dir`."""
         return call_of(BackupVerifyFrom(path), reply.text_entries)
 
     @command
     @staticmethod
     def restore(dump: str) -> Call[int]:
-        """Replace all keys by those of `dump`. Return their number."""
+        """Replace all keys of the server by those in `dump`, the JSON text from `backup`.
+
+        Return the number of restored keys.
+        """
         return call_of(Restore(dump), reply.count)
 
     @command
     @staticmethod
     def restore_from(path: str) -> Call[int]:
-        """Replace all keys by those of the server's file `path`."""
+        """Like `restore`, for the file `path` in the server's `--backup-dir`."""
         return call_of(RestoreFrom(path), reply.count)
 
     @command
@@ -159,37 +172,48 @@ class AdminCommands:
     @command
     @staticmethod
     def create_user(username: str, password: str) -> Call[None]:
-        """Create a user without roles. Raise `AlreadyExistsError`, `PasswordPolicyError`.
+        """Create a user without roles.
 
-        With the word `"certificate"` or `"token"` as `password`, the user logs in that way instead.
+        With the word `"certificate"` or `"token"` as `password`, the user has no password, and logs
+        in with a TLS client certificate or a token such as a JWT. Raise `AlreadyExistsError` if the
+        name is taken, and `PasswordPolicyError` if the password is too weak.
         """
         return call_of(CreateUser(username, password), reply.nothing)
 
     @command
     @staticmethod
     def alter_user(username: str, password: str) -> Call[None]:
-        """Change a password, or the login method as in `create_user`.
+        """Change the password of a user, or the login method as in `create_user`.
 
-        Raise `NotFoundError`, `PasswordPolicyError`.
+        Raise `NotFoundError` if the user does not exist, and `PasswordPolicyError` if the password
+        is too weak.
         """
         return call_of(AlterUserPassword(username, password), reply.nothing)
 
     @command
     @staticmethod
     def drop_user(username: str) -> Call[None]:
-        """Delete a user. Raise `NotFoundError`, `LastAdminError`."""
+        """Delete a user.
+
+        Raise `NotFoundError` if the user does not exist, and `LastAdminError` if no administrator
+        would remain.
+        """
         return call_of(DropUser(username), reply.nothing)
 
     @command
     @staticmethod
     def create_role(role: str) -> Call[None]:
-        """Create a role without permissions. Raise `AlreadyExistsError`."""
+        """Create a role without permissions. Raise `AlreadyExistsError` if the name is taken."""
         return call_of(CreateRole(role), reply.nothing)
 
     @command
     @staticmethod
     def drop_role(role: str) -> Call[None]:
-        """Delete a role. Raise `NotFoundError`, `ProtectedRoleError`."""
+        """Delete a role.
+
+        Raise `NotFoundError` if the role does not exist, and `ProtectedRoleError` for the role
+        `admin`.
+        """
         return call_of(DropRole(role), reply.nothing)
 
     @command
@@ -201,19 +225,26 @@ class AdminCommands:
     @command
     @staticmethod
     def revoke_role(role: str, username: str) -> Call[None]:
-        """Take `role` from a user. Raise `LastAdminError`."""
+        """Take `role` from a user. Raise `LastAdminError` if no administrator would remain."""
         return call_of(RevokeRole(role, username), reply.nothing)
 
     @command
     @staticmethod
     def grant_permission(permission: str, role: str, *, pattern: str = "*") -> Call[None]:
-        """Allow `role` to do `permission` on the keys that match `pattern`."""
+        """Give `role` a permission, such as `"read"`, on the keys that match `pattern`.
+
+        The first `*` in the pattern stands for any characters. Permissions other than `read` and
+        `write` have an effect only with the pattern `*`.
+        """
         return call_of(GrantPermission(permission, pattern, role), reply.nothing)
 
     @command
     @staticmethod
     def revoke_permission(permission: str, role: str, *, pattern: str = "*") -> Call[None]:
-        """Take back one `grant_permission` with the same `pattern`."""
+        """Undo the `grant_permission` that had exactly these arguments.
+
+        If the role has no such grant, the call succeeds and changes nothing.
+        """
         return call_of(RevokePermission(permission, pattern, role), reply.nothing)
 
     @command
@@ -225,68 +256,90 @@ class AdminCommands:
     @command
     @staticmethod
     def show_roles() -> Call[dict[str, str]]:
-        """Return all roles."""
+        """Return the permissions of each role, by the role's name."""
         return call_of(ShowRoles(), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants() -> Call[dict[str, str]]:
-        """Return the grants of this session's user."""
+        """Like `show_grants_for_user`, for the logged-in user."""
         return call_of(ShowGrants(), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants_for_user(username: str) -> Call[dict[str, str]]:
-        """Return the grants of a user."""
+        """Return the roles of a user, and their permissions with the key pattern of each."""
         return call_of(ShowGrantsForUser(username), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants_for_role(role: str) -> Call[dict[str, str]]:
-        """Return the grants of a role."""
+        """Return the permissions of a role, with the key pattern of each."""
         return call_of(ShowGrantsForRole(role), reply.text_entries)
 
     @command
     @staticmethod
     def maintenance_on(reason: str | None = None) -> Call[None]:
-        """Make this one node read-only. The error for each refused write includes `reason`."""
+        """Make the connected node refuse writes until `maintenance_off`.
+
+        While that node is the leader, no write to its cluster succeeds. The error for each refused
+        write includes `reason`.
+        """
         asked = MaintenanceOn() if reason is None else MaintenanceOnFor(reason)
         return call_of(asked, reply.nothing)
 
     @command
     @staticmethod
     def maintenance_off() -> Call[None]:
-        """Let the server accept writes again."""
+        """Undo `maintenance_on` at the connected node. `cluster_maintenance_on` stays in effect."""
         return call_of(MaintenanceOff(), reply.nothing)
 
     @command
     @staticmethod
     def maintenance_status() -> Call[dict[str, str]]:
-        """Return whether the node is in maintenance, and if so its `scope`: node or cluster."""
+        """Return whether the connected node refuses writes for maintenance, in `enabled`.
+
+        If it does, the entry `scope` is `node` after `maintenance_on`, `cluster` after
+        `cluster_maintenance_on`, and `node,cluster` after both.
+        """
         return call_of(MaintenanceStatus(), reply.text_entries)
 
     @command
     @staticmethod
     def show_locks() -> Call[dict[str, str]]:
-        """Return who is locked out after failed logins, and for how long."""
+        """Return the users that the connected node has locked out after failed logins.
+
+        Each entry has the remaining seconds of the lockout. The locks of `lock` are not listed.
+        """
         return call_of(ShowLocks(), reply.text_entries)
 
     @command
     @staticmethod
     def unlock_user(username: str) -> Call[int]:
-        """End the lockouts of a user after failed logins. Return how many there were."""
+        """Let a user who was locked out after failed logins log in at the connected node again.
+
+        Return the number of lockouts ended: a user can have one for each client address, and one
+        for all addresses.
+        """
         return call_of(UnlockUser(username), reply.count)
 
     @command
     @staticmethod
     def show_clients() -> Call[dict[str, str]]:
-        """Return the connections of the server by their numbers."""
+        """Describe each client connection of the connected node.
+
+        The key of an entry is the number that `close_client` takes.
+        """
         return call_of(ShowClients(), reply.text_entries)
 
     @command
     @staticmethod
     def show_slow() -> Call[dict[str, str]]:
-        """Return the recent slow commands of this server by their numbers, the newest first."""
+        """Describe the last 128 slow commands of the connected node, the newest first.
+
+        The server's `--slow-command-threshold-ms` decides what is slow. The key of an entry is a
+        serial number.
+        """
         return call_of(ShowSlow(), reply.text_entries)
 
     @command
@@ -298,17 +351,20 @@ class AdminCommands:
     @command
     @staticmethod
     def show_audit(*, after: int | None = None, count: int | None = None) -> Call[dict[str, str]]:
-        """Return records of the audit log as JSON texts, keyed by their record numbers.
+        """Return records of the connected node's audit log as JSON texts, by serial number.
 
-        They follow the record number `after`; without it, they are the newest. `count` says how
-        many: by default 20, and at most 1000.
+        Return the records that follow the number `after`, or without `after` the newest ones.
+        `count` says how many: by default 20, and at most 1000.
         """
         return call_of(ShowAudit(after, count), reply.text_entries)
 
     @command
     @staticmethod
     def show_backups() -> Call[dict[str, str]]:
-        """Return the dumps on the server by name, with size, time and number of entries."""
+        """List the dumps (see `backup_to`) in the server's `--backup-dir`, by file name.
+
+        Each entry has the size in bytes, the time of creation and the number of keys.
+        """
         return call_of(ShowBackups(), reply.text_entries)
 
     @command
@@ -332,35 +388,45 @@ class AdminCommands:
     @command
     @staticmethod
     def cluster_maintenance_on(reason: str | None = None) -> Call[None]:
-        """Make all nodes read-only, also across failovers. Errors for writes include `reason`."""
+        """Make all nodes refuse writes until `cluster_maintenance_off`, also after a failover.
+
+        The error for each refused write includes `reason`.
+        """
         return call_of(ClusterMaintenanceOn("" if reason is None else reason), reply.nothing)
 
     @command
     @staticmethod
     def cluster_maintenance_off() -> Call[None]:
-        """Let the cluster accept writes again."""
+        """Undo `cluster_maintenance_on`. The `maintenance_on` of a node stays in effect."""
         return call_of(ClusterMaintenanceOff(), reply.nothing)
 
     @command
     @staticmethod
     def show_replication() -> Call[dict[str, str]]:
-        """Return the state of replication."""
+        """Return the replication state of the connected node, such as its role and health."""
         return call_of(ShowReplication(), reply.text_entries)
 
     @command
     @staticmethod
     def promote_follower() -> Call[None]:
-        """Make this follower the leader. Raise `PromotionDeniedError`."""
+        """Make the connected node the leader of its cluster.
+
+        Raise `PromotionDeniedError` if that fails. The node must be a follower that votes in
+        elections and has caught up with the leader.
+        """
         return call_of(PromoteFollower(), reply.nothing)
 
     @command
     @staticmethod
     def pause_replication() -> Call[None]:
-        """Make this follower stop replicating from the leader; see `resume_replication`."""
+        """Make the connected follower stop replicating, so that its data stay as they are.
+
+        The pause ends with `resume_replication`, an election or a restart.
+        """
         return call_of(PauseReplication(), reply.nothing)
 
     @command
     @staticmethod
     def resume_replication() -> Call[None]:
-        """Follow the leader again."""
+        """Undo `pause_replication`: the connected follower replicates from the leader again."""
         return call_of(ResumeReplication(), reply.nothing)

@@ -157,10 +157,14 @@ class TransactionCommands(Batch, DataCommands):
         return super().execute(call)
 
     def check(self, what: Guarded, *, expiry: bool = False) -> None:
-        """Run only if an item is unchanged, or a lock still held; else raise `ConflictError`.
+        """Let the transaction run only if a key is unchanged, or a lock is still held.
 
-        The check compares revisions, so it does not notice a change of only the expiry. With
-        `expiry=True`, the expiry of an item must be unchanged, too.
+        `what` is an `Item` from `read`, or a lock. If the check fails, nothing is applied, and the
+        end of the `with` block raises `ConflictError`.
+
+        For an item, the server compares `Item.revision` with the key's present revision, which a
+        change of only the expiry leaves as it is. With `expiry=True`, the key's expiry must be
+        unchanged, too.
         """
         guard = getattr(what, "guard", None)
         if not isinstance(guard, RevisionGuard | ValueGuard):
@@ -172,7 +176,10 @@ class TransactionCommands(Batch, DataCommands):
         self._add_guard(guard)
 
     def check_value(self, key: Key, value: Value | None) -> None:
-        """Run only if `key` has this value (`None`: is absent); else raise `ConflictError`."""
+        """Let the transaction run only if `key` has this `value`, or with `None` is absent.
+
+        Otherwise nothing is applied, and the end of the `with` block raises `ConflictError`.
+        """
         name = to_bytes(key)
         self._add_guard(
             RevisionGuard(name, 0) if value is None else ValueGuard(name, to_bytes(value))
@@ -189,7 +196,10 @@ class TransactionCommands(Batch, DataCommands):
 
     @property
     def is_repeat(self) -> bool:
-        """Whether the results are those that the once key had recorded, and nothing ran again."""
+        """Whether the server had already run this transaction with the same `once` key.
+
+        If so, nothing ran again, and the results are those that the server recorded the first time.
+        """
         return self._result is not None and self._result.is_repeat
 
     @property

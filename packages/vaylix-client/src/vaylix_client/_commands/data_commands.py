@@ -95,7 +95,7 @@ class DataCommands:
     @command
     @staticmethod
     def ping(message: str | None = None) -> Call[str]:
-        """Return `message`, or `PONG`."""
+        """Check that the server answers. Return `message`, or `"PONG"` if none is given."""
         return call_of(Ping(None if message is None else to_bytes(message)), reply.text)
 
     @command
@@ -107,7 +107,7 @@ class DataCommands:
     @command
     @staticmethod
     def getdel(key: Key) -> Call[bytes | None]:
-        """Delete `key` and return the value that it had, or `None`."""
+        """Delete `key` and return the value that it had, or `None` if it was absent."""
         return call_of(GetDel(to_bytes(key)), reply.optional_value)
 
     @command
@@ -115,9 +115,10 @@ class DataCommands:
     def getex(
         key: Key, *, ex: Lifetime | None = None, px: Lifetime | None = None, persist: bool = False
     ) -> Call[bytes | None]:
-        """Return the value of `key`, and let it expire in `ex` seconds or `px` milliseconds.
+        """Return the value of `key`, or `None` if it is absent, and change the key's expiry.
 
-        `persist` takes its expiry away instead. Without options this is `get`.
+        The key expires in `ex` seconds or `px` milliseconds. With `persist`, it no longer expires.
+        Without any of the three, the expiry stays as it is.
         """
         expiration = expiration_of("getex", ex, px)
         if persist and expiration is not None:
@@ -134,9 +135,11 @@ class DataCommands:
         px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[None]:
-        """Write `value`. An expiry that `key` has is dropped unless `keep_ttl` is true.
+        """Store `value` under `key`, replacing any earlier value.
 
-        It expires in `ex` seconds or `px` milliseconds; 0 leaves no key behind.
+        The key expires in `ex` seconds or `px` milliseconds; with 0, it is gone at once. With
+        `keep_ttl`, the key keeps its present expiry. Give at most one of the three. Without any,
+        the key does not expire, even if it had an expiry before.
         """
         return call_of(_set(key, value, ex=ex, px=px, keep_ttl=keep_ttl), reply.nothing)
 
@@ -145,7 +148,10 @@ class DataCommands:
     def set_if_absent(
         key: Key, value: Value, *, ex: Lifetime | None = None, px: Lifetime | None = None
     ) -> Call[bool]:
-        """SET NX: write only if there is no `key`. Return whether it was written."""
+        """Store `value` only if `key` is absent (SET NX). Return whether it was stored.
+
+        The new key expires in `ex` seconds or `px` milliseconds, or without either never.
+        """
         return call_of(
             _set(key, value, SetCondition.NX, ex=ex, px=px, keep_ttl=False),
             reply.flag,
@@ -161,7 +167,10 @@ class DataCommands:
         px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bool]:
-        """SET XX: write only if `key` exists. Return whether it was written."""
+        """Store `value` only if `key` exists (SET XX). Return whether it was stored.
+
+        `ex`, `px` and `keep_ttl` decide the expiry, as in `set`.
+        """
         return call_of(
             _set(key, value, SetCondition.XX, ex=ex, px=px, keep_ttl=keep_ttl), reply.flag
         )
@@ -177,10 +186,13 @@ class DataCommands:
         px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bool]:
-        """SET IF VERSION: write only if `key` exists in `version`. Return whether it was written.
+        """Store `value` only if `key` has this `version`. Return whether it was stored.
 
-        A new key has version 1 and every write adds 1, so a version can recur after a delete.
-        `update` and `check` of a transaction compare revisions, which never recur.
+        The command is SET IF VERSION. `ex`, `px` and `keep_ttl` decide the expiry, as in `set`.
+
+        A new key has version 1, and each further value adds 1. A deleted key begins at 1 again, so
+        an equal version does not prove that the key is unchanged. For that, use the client's
+        `update` or a transaction's `check`: they compare `Item.revision`, which never recurs.
         """
         return call_of(
             _set(key, value, ex=ex, px=px, keep_ttl=keep_ttl, if_version=version), reply.flag
@@ -198,9 +210,12 @@ class DataCommands:
         px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bytes | None]:
-        """SET GET: write if the condition holds, and return the value before, or `None`.
+        """Store `value`, and return the previous value, or `None` if `key` was absent (SET GET).
 
-        The result does not tell whether the condition held.
+        With the `condition` `NX`, the server writes only if the key is absent, and with `XX` only
+        if it exists. With `if_version` instead, it writes only if the key has that version; see
+        `set_if_version`. The previous value is returned whether or not the server has written.
+        `ex`, `px` and `keep_ttl` decide the expiry, as in `set`.
         """
         request = _set(
             key,
@@ -217,21 +232,23 @@ class DataCommands:
     @command
     @staticmethod
     def setnx(key: Key, value: Value) -> Call[bool]:
-        """Write only if there is no `key`. Return whether it was written."""
+        """Store `value` only if `key` is absent. Return whether it was stored."""
         return call_of(SetNx(to_bytes(key), to_bytes(value)), reply.flag)
 
     @command
     @staticmethod
     def mget(*keys: Key) -> Call[list[bytes | None]]:
-        """Return one value, or `None`, for each key in order."""
+        """Return the value of each key in the given order, with `None` for an absent key."""
         return call_of(MGet(tuple(map(to_bytes, keys))), reply.values)
 
     @command
     @staticmethod
     def set_typed(key: Key, value: bytes, kind: int, *, keep_ttl: bool = False) -> Call[None]:
-        """Store a hash, given as `value` and `kind` of an `Item`.
+        """Store an encoded Redis hash (a map of fields to values) under `key`.
 
-        It does not expire, unless `keep_ttl` keeps the expiry of the key.
+        `value` is the encoded hash, and `kind` is the number of its data type. Take both from an
+        `Item` that a client with `kinds=True` has read; `vaylix_protocol.hashes` decodes and
+        encodes the value. The key loses its expiry, unless `keep_ttl` is true.
         """
         kind = in_range("kind", kind, 0xFFFF)
         request = SetTyped(to_bytes(key), to_bytes(value), kind, None if keep_ttl else 0)
@@ -240,7 +257,7 @@ class DataCommands:
     @command
     @staticmethod
     def mset(pairs: Mapping[str, Value]) -> Call[None]:
-        """Write all pairs, atomically. Expiries of the keys are dropped."""
+        """Store each value of `pairs` under its key, atomically. The keys lose their expiries."""
         return call_of(
             MSet(tuple((to_bytes(key), to_bytes(value)) for key, value in pairs.items())),
             reply.nothing,
@@ -249,7 +266,7 @@ class DataCommands:
     @command
     @staticmethod
     def delete(*keys: Key) -> Call[int]:
-        """DEL: delete keys. Return how many there were."""
+        """Delete the keys (DEL). Return how many of them existed."""
         return call_of(Del(tuple(map(to_bytes, keys))), reply.count)
 
     @command
@@ -261,16 +278,17 @@ class DataCommands:
     @command
     @staticmethod
     def incr(key: Key) -> Call[int]:
-        """Add 1 to the decimal number at `key` (0 if absent), drop its expiry, return the sum.
+        """Add 1 to the decimal integer at `key`, and return the sum. The key loses its expiry.
 
-        Raise `InvalidIntegerError` or `NumericOverflowError`.
+        An absent key counts as 0. Raise `InvalidIntegerError` if the value is not an integer, and
+        `NumericOverflowError` if the sum does not fit into a signed 64-bit integer.
         """
         return call_of(Incr(to_bytes(key)), reply.integer)
 
     @command
     @staticmethod
     def decr(key: Key) -> Call[int]:
-        """Subtract 1; otherwise like `incr`."""
+        """Subtract 1 from the integer at `key`, and return the result. See `incr` for the rules."""
         return call_of(Decr(to_bytes(key)), reply.integer)
 
     @command
@@ -285,15 +303,21 @@ class DataCommands:
         once_ttl: Lifetime = ONCE_SECONDS,
         once_timeout: Lifetime | None = None,
     ) -> Call[Sum]:
-        """Add `delta` to the decimal number at `key` (0 if absent), and keep its expiry.
+        """Add `delta` to the decimal integer at `key`. Return the sum and the key's time to live.
 
-        `ex` or `px` applies only if the key has no expiry yet. Raise `InvalidIntegerError` or
-        `NumericOverflowError`.
+        An absent key counts as 0. A key that has an expiry keeps it. Any other key expires in `ex`
+        seconds or `px` milliseconds, if one is given. Raise `InvalidIntegerError` if the value is
+        not an integer, and `NumericOverflowError` if the sum does not fit into a signed 64-bit
+        integer.
 
-        With `once` the outcome is recorded under that key for `once_ttl`, and the same call again
-        only returns it. A client or pool then repeats the call after an unknown outcome, for half
-        of `once_ttl`: 30 minutes by default. `once_timeout` ends the whole call earlier. Raise
-        `OnceKeyInUseError` if the key `once` belongs to another request.
+        `once` makes the call safe to repeat. It names a second key, the *once key*, under which the
+        server records the result for `once_ttl` seconds. During that time, an identical call
+        returns the recorded result and adds nothing. Raise `OnceKeyInUseError` if the once key
+        holds the record of a different request, or another value.
+
+        If the answer to a call with `once` is lost, the client or pool repeats the call for up to
+        half of `once_ttl` (30 minutes by default), and then raises `OutcomeUnknownError`.
+        `once_timeout` sets a shorter limit, in seconds, for the call with all its repeats.
         """
         expiration = expiration_of("add", ex, px)
         ttl_ms = None if expiration is None else expiration.amount
@@ -309,9 +333,10 @@ class DataCommands:
     @command
     @staticmethod
     def expire(key: Key, seconds: Lifetime) -> Call[bool]:
-        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key exists.
+        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key existed.
 
-        EXPIRE takes whole seconds, so any other lifetime is sent as GETEX.
+        The command EXPIRE takes only whole seconds, so the client sends a fractional lifetime as
+        the command GETEX, which takes milliseconds.
         """
         name = to_bytes(key)
         if isinstance(seconds, int):
@@ -325,28 +350,31 @@ class DataCommands:
     @command
     @staticmethod
     def ttl(key: Key) -> Call[int | Missing | None]:
-        """Return the seconds that `key` has left, rounded up.
+        """Return the seconds until `key` expires, rounded up.
 
-        `None` means that it does not expire, `MISSING` that there is no such key.
+        Return `None` if the key does not expire, and `vaylix_client.MISSING` if it is absent.
         """
         return call_of(Ttl(to_bytes(key)), reply.remaining_seconds)
 
     @command
     @staticmethod
     def persist(key: Key) -> Call[bool]:
-        """Take the expiry of `key` away. Return whether there was one."""
+        """Remove the expiry of `key`. Return whether the key had one."""
         return call_of(Persist(to_bytes(key)), reply.flag)
 
     @command
     @staticmethod
     def rename(source: Key, destination: Key) -> Call[bool]:
-        """Move value and expiry, replacing `destination`. Return whether `source` existed."""
+        """Rename the key `source` to `destination`. Return whether `source` existed.
+
+        The key keeps its value and expiry. An existing `destination` is replaced.
+        """
         return call_of(Rename(to_bytes(source), to_bytes(destination)), reply.flag)
 
     @command
     @staticmethod
     def renamenx(source: Key, destination: Key) -> Call[bool]:
-        """Like `rename`, but only if there is no `destination`. Return whether it was moved."""
+        """Like `rename`, but only if `destination` is absent. Return whether it has renamed."""
         return call_of(RenameNx(to_bytes(source), to_bytes(destination)), reply.flag)
 
     @command
@@ -354,9 +382,12 @@ class DataCommands:
     def scan_page(
         cursor: int = 0, *, pattern: str | None = None, count: int | None = None
     ) -> Call[Page]:
-        """Return one page of keys; `scan()` of a client iterates over all of them.
+        """Return one page of key names. The client's `scan()` iterates over all pages.
 
-        `pattern`: `*` any run of characters, `?` one. `count` (0 to 65535) is a hint.
+        Begin with `cursor` 0, and continue with the `cursor` of each page until that is 0. Only
+        keys that match `pattern` are returned; in it, `*` stands for any characters and `?` for
+        one. `count` (0 to 65535, by default 10) asks for that many keys, but a page may be shorter
+        or empty before the end.
         """
         in_range("cursor", cursor)
         if count is not None:
@@ -378,7 +409,10 @@ class DataCommands:
     @command
     @staticmethod
     def list_all() -> Call[dict[str, bytes]]:
-        """LIST: return all keys and values. Everything travels in one message; see `scan`."""
+        """Return all keys with their values (LIST).
+
+        They must fit into one reply of the server. For more keys, use `scan`.
+        """
         return call_of(List(), reply.entries)
 
     @command

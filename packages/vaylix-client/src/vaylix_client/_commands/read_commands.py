@@ -22,13 +22,18 @@ class ReadCommands:
     @command
     @staticmethod
     def read(key: Key) -> Call[Item]:
-        """Return value, revision and time to live of `key`; the value is `None` if it is absent."""
+        """Return an `Item` with the value, revision and time to live of `key`.
+
+        The revision is a number that grows with each new value of the key. An absent key has the
+        value `None` and the revision 0. On any node of a cluster, the read sees every write that
+        was acknowledged before the read began.
+        """
         return call_of(Read((to_bytes(key),)), reply.item)
 
     @command
     @staticmethod
     def read_many(*keys: Key) -> Call[list[Item]]:
-        """Return one item for each key in order, all as of one moment."""
+        """Like `read`, for several keys as of one moment. The items are in the order of `keys`."""
         return call_of(Read(tuple(map(to_bytes, keys))), reply.items)
 
     @command
@@ -36,10 +41,11 @@ class ReadCommands:
     def read_prefix_page(
         prefix: Key, *, after: Key | None = None, count: int | None = None
     ) -> Call[ItemPage]:
-        """Return up to `count` (1 to 10 000) sorted items whose keys begin with `prefix`.
+        """Return one page of the items whose keys begin with `prefix`, sorted by key.
 
-        The prefix has no wildcards, and may cover any number of keys. The page begins with the
-        first key that sorts after `after`.
+        The prefix has no wildcards, and may cover any number of keys. The page has up to `count`
+        items (1 to 10 000), and no more than fit into one reply. Leave `after` out for the first
+        page. For each further page, pass the last key of the page before.
         """
         if count is not None:
             count = in_range("count", whole_number("count", count), PREFIX_KEYS_MAX, minimum=1)
