@@ -88,12 +88,10 @@ cdef bint is_text_without_escape(const uint8_t* at, const uint8_t* end) noexcept
 cdef inline bint is_word(Argument argument, const char* word) noexcept:
     """Compare with a word of capital letters, whatever the case."""
     cdef size_t position
-    if argument.size != strlen(word):
-        return False
     for position in range(argument.size):
-        if argument.data[position] & 0xDF != <uint8_t>word[position]:
+        if not word[position] or argument.data[position] & 0xDF != <uint8_t>word[position]:
             return False
-    return True
+    return not word[argument.size]
 
 
 cdef int64_t positive(const uint8_t* data, size_t size, size_t digits_max) noexcept:

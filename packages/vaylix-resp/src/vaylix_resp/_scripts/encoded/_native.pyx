@@ -9,7 +9,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc.stdint cimport *
-from libc.string cimport memcpy, memset, strlen
+from libc.string cimport memcpy, memset
 
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_resp._commands.databases import PREFIXES
