@@ -3,7 +3,14 @@
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._direct import Direct, Shape, plain
 from vaylix_resp._commands._direct_hashes import HashShape
-from vaylix_resp._commands._entries import LAST_BYTES_MAX, TYPE_NAMES, Entries, Entry, content_of
+from vaylix_resp._commands._entries import (
+    LAST_BYTES_MAX,
+    TYPE_NAMES,
+    Entries,
+    Entry,
+    LastEntries,
+    content_of,
+)
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._numbers import parse_cursor, parse_integer
@@ -19,6 +26,7 @@ __all__ = [
     "Direct",
     "Entries",
     "Entry",
+    "LastEntries",
     "Excerpt",
     "HashShape",
     "Shape",

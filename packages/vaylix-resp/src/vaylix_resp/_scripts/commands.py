@@ -57,10 +57,13 @@ class ScriptCommands:
     def evaluate(self, command: DataCommand, arguments: list[bytes], keys: list[bytes]) -> Value:
         """Carry out a command that has passed the checks; raises `Error`."""
         entries = self.entries
-        # Entries compare by identity, and each change makes a new one.
-        before = [entries.current[key] for key in keys]
-        reply = command.evaluate(entries, arguments)
-        self.has_written = self.has_written or before != [entries.current[key] for key in keys]
+        if self.has_written or not command.is_write:
+            reply = command.evaluate(entries, arguments)
+        else:
+            # Entries compare by identity, and each change makes a new one.
+            before = [entries.current[key] for key in keys]
+            reply = command.evaluate(entries, arguments)
+            self.has_written = before != [entries.current[key] for key in keys]
         if len(entries.moves) > MOVES_MAX:
             entries.moves.pop()
         return reply

@@ -10,7 +10,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._scripts.calls import ENCODE, PythonRunner, error_reply
+from vaylix_resp._scripts.calls import ENCODE, PythonRunner, TableCalls, error_reply
 from vaylix_resp._scripts.confinement import confine
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
 from vaylix_resp._scripts.messages import (
@@ -27,6 +27,7 @@ from vaylix_resp._scripts.native_calls.runner import (
     NativeRunner,
     new_native_runner,
 )
+from vaylix_resp._scripts.short_forms.calls import new_short_form_runner
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,26 +39,28 @@ _POSITION_FILE: Final = 1
 
 
 class Worker:
-    """Answers batches, in native code if it can.
+    """Answers batches, the usual ones in native code or else with the short forms.
 
     `position` is the shared number that names the running call. `set_timer` takes the seconds after
     which the process must end, or 0 for never.
     """
 
     def __init__(self, position: memoryview, set_timer: Callable[[float], object]) -> None:
-        # How many commands the Python table has got. Tests tell the two forms apart by it.
+        # How many commands the Python table has got. Tests tell the forms apart by it.
         self.table_call_count = 0
         self._position = position
         self._set_timer = set_timer
         interpreter = Interpreter(self._command)
-        self._python = PythonRunner(interpreter, position, set_timer)
-        self._native = new_native_runner(interpreter, position, set_timer)
+        load = partial(TableCalls, interpreter)
+        self._python = PythonRunner(interpreter, position, set_timer, load)
+        native = new_native_runner(interpreter, position, set_timer)
+        self._usual = native or new_short_form_runner(interpreter, position, set_timer)
         self._runner: PythonRunner | NativeRunner = self._python
 
     def answer(self, batch: bytes) -> bytes:
         """Return the framed `Outcome` of an encoded `Batch`; raises MemoryError."""
-        native = self._native if batch.endswith(USUAL_BATCH_END) else None
-        self._runner = native or self._python
+        is_usual = batch.endswith(USUAL_BATCH_END)
+        self._runner = self._usual if is_usual else self._python
         count, began_at = CALLS_MAX, monotonic()
         while True:
             try:
@@ -72,7 +75,7 @@ class Worker:
             # and it is the first of the next batch.
             count = self._position[0]
             if not count:
-                reported = () if native else tuple(self._python.reported)
+                reported = () if is_usual else tuple(self._python.reported)
                 outcome = Outcome([error_reply(text)], reported, (), monotonic() - began_at)
                 return frame(ENCODE(outcome))
 
