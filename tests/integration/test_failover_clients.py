@@ -192,7 +192,7 @@ UNRECOVERED = {"OutcomeUnknownError", "NotSentError", "NotLeaderError"}
 def find_excuse(
     user: User, now: Round, failure: Failure, *, is_between_writes: bool, is_near_restart: bool
 ) -> str | None:
-    """Return the words of cluster-behaviour.md or the client's README that allow an error."""
+    """Return the rule of cluster-behaviour.md or the client's README that allows an error."""
     if user.client.protocol != "vtp2":
         if user.node != now.node:
             return None

@@ -148,7 +148,7 @@ async def fill_store_during_next_steps(site, _node):
 
 @action(weight=1, needs_cluster=True, needs_running_node=True, needs_writes=True)
 async def leave_log_failed(site, node):
-    """The node stays down for a while. Its clients and watchers must move to the others."""
+    """The node is not restarted yet. Its clients and watchers must move to the others."""
 
     def fail(_path):
         raise os_error(errno.EIO)

@@ -374,7 +374,7 @@ class WritePath(DirectPath):
         self._after_batch()
 
     def time_out_all(self) -> None:
-        """Time out what is in flight, and also what waits for this leader to accept a batch."""
+        """Time out the runs in flight, and those that wait for this leader to accept a batch."""
         self.time_out(inf)
         if self.refusal() is None:
             self._reject(self._gatherer.pop_all(), self._timeout())
