@@ -96,7 +96,7 @@ class AdminCommands:
     @command
     @staticmethod
     def whoami() -> Call[dict[str, str]]:
-        """Return the `username` and the `permissions` of the logged-in user."""
+        """Return the `username` of the logged-in user, and its `permissions` on all keys."""
         return call_of(WhoAmI(), reply.text_entries)
 
     @command
@@ -195,8 +195,8 @@ class AdminCommands:
     def drop_user(username: str) -> Call[None]:
         """Delete a user.
 
-        Raise `NotFoundError` if the user does not exist, and `LastAdminError` if no administrator
-        would remain.
+        Raise `NotFoundError` if the user does not exist, and `LastAdminError` if it is the last
+        user with the role `admin`.
         """
         return call_of(DropUser(username), reply.nothing)
 
@@ -225,7 +225,7 @@ class AdminCommands:
     @command
     @staticmethod
     def revoke_role(role: str, username: str) -> Call[None]:
-        """Take `role` from a user. Raise `LastAdminError` if no administrator would remain."""
+        """Take `role` from a user. Raise `LastAdminError` if no user would keep `admin`."""
         return call_of(RevokeRole(role, username), reply.nothing)
 
     @command
@@ -328,7 +328,8 @@ class AdminCommands:
     def show_clients() -> Call[dict[str, str]]:
         """Describe each client connection of the connected node.
 
-        The key of an entry is the number that `close_client` takes.
+        The key of an entry is the number that `close_client` takes. If the list is too long for
+        one reply, a last entry `more` counts the connections that are left out.
         """
         return call_of(ShowClients(), reply.text_entries)
 
@@ -363,7 +364,8 @@ class AdminCommands:
     def show_backups() -> Call[dict[str, str]]:
         """List the dumps (see `backup_to`) in the server's `--backup-dir`, by file name.
 
-        Each entry has the size in bytes, the time of creation and the number of keys.
+        Each entry has the size in bytes. If the dump's manifest file exists, the entry also has
+        the time of creation and the number of keys.
         """
         return call_of(ShowBackups(), reply.text_entries)
 
@@ -412,21 +414,21 @@ class AdminCommands:
         """Make the connected node the leader of its cluster.
 
         Raise `PromotionDeniedError` if that fails. The node must be a follower that votes in
-        elections and has caught up with the leader.
+        elections. The promotion fails if the node does not catch up and win an election in time.
         """
         return call_of(PromoteFollower(), reply.nothing)
 
     @command
     @staticmethod
     def pause_replication() -> Call[None]:
-        """Make the connected follower stop replicating, so that its data stay as they are.
+        """Make the connected follower stop applying writes, so that its data stay as they are.
 
-        The pause ends with `resume_replication`, an election or a restart.
+        The pause ends with `resume_replication`, a restart, or the node's election as leader.
         """
         return call_of(PauseReplication(), reply.nothing)
 
     @command
     @staticmethod
     def resume_replication() -> Call[None]:
-        """Undo `pause_replication`: the connected follower replicates from the leader again."""
+        """Undo `pause_replication`: the connected follower applies writes again."""
         return call_of(ResumeReplication(), reply.nothing)

@@ -311,9 +311,9 @@ class DataCommands:
         integer.
 
         `once` makes the call safe to repeat. It names a second key, the *once key*, under which the
-        server records the result for `once_ttl` seconds. During that time, an identical call
-        returns the recorded result and adds nothing. Raise `OnceKeyInUseError` if the once key
-        holds the record of a different request, or another value.
+        server records the result for `once_ttl` seconds. During that time, an identical call by
+        the same user returns the recorded result and adds nothing. Raise `OnceKeyInUseError` if
+        the once key holds the record of a different request, or another value.
 
         If the answer to a call with `once` is lost, the client or pool repeats the call for up to
         half of `once_ttl` (30 minutes by default), and then raises `OutcomeUnknownError`.
@@ -386,8 +386,8 @@ class DataCommands:
 
         Begin with `cursor` 0, and continue with the `cursor` of each page until that is 0. Only
         keys that match `pattern` are returned; in it, `*` stands for any characters and `?` for
-        one. `count` (0 to 65535, by default 10) asks for that many keys, but a page may be shorter
-        or empty before the end.
+        one. `count` (0 to 65535, by default 10) is a hint for the number of keys: a page may have
+        more or fewer, and may be empty before the end.
         """
         in_range("cursor", cursor)
         if count is not None:

@@ -127,7 +127,7 @@ class BlockingOperations(BlockingExecutor):
         """Like `watch`, for all keys that begin with `prefix`.
 
         Each state is the complete list of items, as from `read_prefix`. After a change, the client
-        fetches only the changed parts from the server.
+        fetches only the changed parts, if the release and the limits of the server allow that.
         """
         return Watch(watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
