@@ -166,7 +166,8 @@ def test_odd_lua_values_as_arguments_have_the_same_outcome(forms, value_bytes_ma
             is_read_only = not choose(range(8))
             calls.append(call(f"{start} return {{{results}}}", keys, is_read_only=is_read_only))
         forms.compare(calls, {b"k": (b"1", 2**62, 0)}, value_bytes_max=value_bytes_max)
-    assert forms.native_share > 0
+    # Below 32 bytes, Python must check the length of each number.
+    assert (forms.native_share > 0) == (value_bytes_max >= 32)
 
 
 def test_each_kind_of_reply_is_the_same(forms):
@@ -249,7 +250,12 @@ def test_scripts_are_compiled_again_after_much_garbage(forms):
 def test_a_script_can_use_the_memory_that_small_objects_have_had(forms):
     small = call("local t = {} for n = 1, 200000 do t[n] = {n} end return #t")
     large = call("return #ARGV[1]", arguments=[bytes(60 * 2**20)])
-    assert outcome_of(forms.native, message_of([small, large])).replies == [200_000, 60 * 2**20]
+    message = message_of([small, large])
+    for form in (forms.native, forms.python):
+        assert outcome_of(form, message).replies == [200_000, 60 * 2**20]
+    # The short forms keep the arguments of the whole batch in Lua.
+    with pytest.raises(MemoryError):
+        forms.short.answer(message)
 
 
 @pytest.mark.parametrize("source", [INCR, "return os"])
@@ -301,7 +307,8 @@ def test_the_commands_of_locks_and_rate_limiters_never_need_python(forms):
     texts = ["SET k 1 NX PX 900", "SET k 2 EX 9", "SET k 3", "INCR k", "INCRBY k -7", "GET k"]
     texts += ["EXPIRE k 9", "PEXPIRE k 900", "PTTL k", "TIME", "DEL k"]
     forms.compare([*map(command, texts)])
-    assert forms.python.table_call_count == len(texts)
+    # TIME needs no grant, so it stays in Lua even where the server checks each command.
+    assert forms.python.table_call_count == len(texts) - 1
     assert forms.native.table_call_count == forms.short.table_call_count == 0
 
 
@@ -313,6 +320,8 @@ def test_a_batch_that_reports_its_commands_sees_nothing_of_the_batch_before(form
     for form in (forms.native, forms.short):
         outcome = outcome_of(form, msgspec.msgpack.encode(batch))
         assert (outcome.replies, outcome.commands) == ([1, [b"5", b"0"]], ((b"INCR", b"k"),))
+    forms.compare(calls)
+    assert forms.native.table_call_count == forms.short.table_call_count == 1
 
 
 @pytest.fixture(name="serve_by")

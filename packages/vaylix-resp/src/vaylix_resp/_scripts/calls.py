@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_resp._scripts.cache import digest_of
-from vaylix_resp._scripts.commands import ScriptCommands
+from vaylix_resp._scripts.commands import ScriptCommands, time_reply
 from vaylix_resp._scripts.entries import entries_of, name_of, writes_of
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
 from vaylix_resp._scripts.limits import RESULT_BYTES_MAX, TIMER_SECONDS, TIMER_SLACK_SECONDS
@@ -72,7 +72,7 @@ class TableCalls(BatchCalls):
         keys_end = at + 4 + batch.operands[at + 2]
         names = [name_of(batch.keys[each - 1]) for each in batch.operands[at + 4 : keys_end]]
         arguments = batch.operands[keys_end : keys_end + batch.operands[at + 3]]
-        return self._interpreter.run(function, names, arguments)
+        return self._interpreter.run(function, names, arguments, time_reply(batch.now_ms))
 
     def command(self, given: list[bytes]) -> Value:
         return self._commands.call(given)

@@ -82,8 +82,7 @@ class ScriptCommands:
     def _command_without_keys(self, arguments: list[bytes]) -> Value:
         match [arguments[0].upper(), *arguments[1:]]:
             case [b"TIME"]:
-                seconds, ms = divmod(self.entries.now_ms, 1000)
-                return [b"%d" % seconds, b"%d" % (ms * 1000)]
+                return [*time_reply(self.entries.now_ms)]
             case [b"PING"]:
                 return Status("PONG")
             case [b"PING" | b"ECHO", text]:
@@ -92,6 +91,12 @@ class ScriptCommands:
             f"ERR Unknown command called from script: '{_quoted(arguments[0])}'; "
             "scripts have the commands on named keys, TIME, PING and ECHO"
         )
+
+
+def time_reply(now_ms: int) -> list[bytes]:
+    """Return the seconds and the microseconds with which TIME answers."""
+    seconds, ms = divmod(now_ms, 1000)
+    return [b"%d" % seconds, b"%d" % (ms * 1000)]
 
 
 def _is_option(word: bytes) -> bool:

@@ -53,7 +53,7 @@ class _Commands(ScriptCommands):
 
 
 class _Calls(BatchCalls):
-    def __init__(self, interpreter: Interpreter, batch: Batch, module: Any) -> None:  # noqa: ANN401
+    def __init__(self, interpreter: Interpreter, batch: Batch, module: dict[bytes, Any]) -> None:
         super().__init__()
         self._interpreter = interpreter
         self._batch = batch

@@ -114,7 +114,7 @@ local function call_short(count, name, key, ...)
   local form, number = forms[name], numbers[key]
   if form and declared_by[number] == run and values[number] ~= true then
     return form(number, count, ...)
-  elseif count == 1 and now_ms and (name == "TIME" or name == "time") then
+  elseif count == 1 and (name == "TIME" or name == "time") then
     return { now_seconds, now_microseconds }
   end
 end
@@ -144,15 +144,14 @@ local run_script
 -- See `replace_calls` in `sandbox.lua`.
 function commands.open(call, protected_call, sandbox_run)
   run_script = sandbox_run
-  commands.load()
   return with_short_forms(call), with_short_forms(protected_call), leave_to_host
 end
 
--- Without arguments, it forgets the batch. The host then gets every command.
+-- Without arguments, it forgets the batch.
 function commands.load(...)
   operands, is_short, names, values, expiries, changes, last_entries = ...
   now_ms, now_seconds, now_microseconds = select(8, ...)
-  numbers, declared_by, run, forms = {}, {}, 0, NONE
+  numbers, declared_by, run = {}, {}, 0
 end
 
 -- Runs the call whose operands begin behind the first `at`, and returns the results of the sandbox.

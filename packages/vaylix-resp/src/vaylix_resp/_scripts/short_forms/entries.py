@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from vaylix_resp._commands import Entries, Entry, LastEntries, content_of
+from vaylix_resp._scripts.commands import time_reply
 from vaylix_resp._scripts.entries import name_of
 from vaylix_resp._scripts.messages import MOVES_MAX, Write
 
@@ -43,11 +44,10 @@ class LuaEntries:
             values.append(self._for_lua(len(values) + 1, content, expiry))
         self._values, self._expiries = table(values), table(batch.expiries)
         self._changes, self._last_in_lua = table([]), table([])
-        seconds, ms = divmod(batch.now_ms, 1000)
         names = table([name_of(key) for key in batch.keys])
         # For `commands.load`.
         tables = (names, self._values, self._expiries, self._changes, self._last_in_lua)
-        self.state = (*tables, batch.now_ms, b"%d" % seconds, b"%d" % (ms * 1000))
+        self.state = (*tables, batch.now_ms, *time_reply(batch.now_ms))
 
     def copy(self, keys: Iterable[bytes], numbers: dict[bytes, int]) -> Entries:
         """Return the entries of some keys, for a command of the table."""
