@@ -159,5 +159,9 @@ def sparse_prefix(command: c.Scan, entries: Mapping[bytes, Entry], fetched: int)
 
 
 def scan_position(command: c.Scan) -> int:
-    """Return the position at which a SCAN continues, in the key order of `position_of`."""
+    """Return the position at which a SCAN continues, as its cursor gives it.
+
+    The position of a key is its 52-bit hash, `position_of(key)`. A SCAN goes through the keys in
+    the order of their positions.
+    """
     return position_at(command.cursor)
