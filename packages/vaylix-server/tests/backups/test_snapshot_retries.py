@@ -21,6 +21,8 @@ from vaylix_storage import RealVfs
 )
 async def test_a_failed_save_is_completed_after_the_repair(tmp_path, monkeypatch, folder, reason):
     monkeypatch.setattr(snapshotter, "RETRY_SECONDS", 0.01)
+    # If each failed SAVE doubled the pause, the retry would then take hours.
+    monkeypatch.setattr(snapshotter, "_BACKOFF_MAX", 2**20)
     archive, broken = tmp_path / "archive", tmp_path / folder
     archive.mkdir()
     settings = Settings(disable_auth=True, wal_archive_dir=archive, wal_retain_segments=0)
@@ -28,7 +30,8 @@ async def test_a_failed_save_is_completed_after_the_repair(tmp_path, monkeypatch
         client = await server.handshake()
         aside = broken.rename(tmp_path / "aside")
         broken.write_text("a file is in the way")
-        await client.ask_all([vtp.Set(b"key", b"value"), vtp.Save()])
+        for _ in range(20):
+            await client.ask_all([vtp.Set(b"key", b"value"), vtp.Save()])
         assert (await health(client))["reason"].startswith(reason)
         broken.unlink()
         aside.rename(broken)
@@ -38,7 +41,9 @@ async def test_a_failed_save_is_completed_after_the_repair(tmp_path, monkeypatch
 
         await until(is_archived)
         await wait_for_reason(client, "none")
-        assert server.server.services.metrics.snapshots == 1
+        assert server.server.services.metrics.snapshots == (
+            1 if reason == "snapshot_failed" else 20
+        )
 
 
 @pytest.mark.medium

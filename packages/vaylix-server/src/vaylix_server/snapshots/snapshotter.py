@@ -376,8 +376,7 @@ class Snapshotter:
         self._begin()
 
     async def _plan_retry(self, *, is_interim: bool, error_number: int | None) -> None:
-        self._retry_pause = _next_pause(self._retry_pause)
-        self._retry_at = self._loop.time() + self._retry_pause
+        self._retry_at, self._retry_pause = self._back_off(self._retry_at, self._retry_pause)
         self._has_regular_failed |= not is_interim
         self._retry_headroom = -math.inf
         if error_number == errno.ENOSPC:
@@ -511,8 +510,9 @@ class Snapshotter:
             self._problems.report(
                 "retention_failed", f"old files could not be removed, the log grows: {error}"
             )
-            self._retain_pause = _next_pause(self._retain_pause)
-            self._retain_at = self._loop.time() + self._retain_pause
+            self._retain_at, self._retain_pause = self._back_off(
+                self._retain_at, self._retain_pause
+            )
         else:
             self._problems.resolve("retention_failed")
             self._retain_at = self._retain_pause = 0.0
@@ -530,6 +530,17 @@ class Snapshotter:
 
     def _in_thread(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         return self._loop.run_in_executor(self._thread, work)
+
+    def _back_off(self, retry_at: float, pause: float) -> tuple[float, float]:
+        """Return the time of the next retry after a failure, and the pause before it.
+
+        A failure before the planned retry, such as that of a SAVE, does not postpone the retry.
+        """
+        now = self._loop.time()
+        if now < retry_at:
+            return retry_at, pause
+        pause = _next_pause(pause)
+        return now + pause, pause
 
 
 def _next_pause(seconds: float) -> float:
