@@ -81,8 +81,9 @@ async def test_restarts_keep_the_recovery_window(site, setup) -> None:
     before, regular = earliest(data, *flags), snapshots(data)
     await restart(site.path, 5, **settings)
     assert earliest(data, *flags) == before > 1
-    # The next start has nothing to replay.
-    assert snapshots(data) == [*regular, regular[-1] + 5]
+    # The next start has nothing to replay. An archive has got the earlier snapshots.
+    earlier = [regular[-1] + 4] if setup == "archive" else regular
+    assert snapshots(data) == [*earlier, regular[-1] + 5]
 
 
 @pytest.mark.usefixtures("compared_nodes")
@@ -122,10 +123,11 @@ async def test_the_size_of_the_log_is_bounded_across_restarts(tmp_path, trigger)
     assert sum(file.stat().st_size for file in tmp_path.rglob("*.wal")) < 3 * 4096
 
 
-async def test_stops_move_a_log_without_retention_to_the_archive(tmp_path) -> None:
+@pytest.mark.parametrize("kept", [0, 1])
+async def test_stops_move_the_log_beyond_retention_to_the_archive(tmp_path, kept) -> None:
     archive = tmp_path / "archive"
-    await restart(tmp_path, 3, wal_archive_dir=archive, wal_retain_segments=0)
-    assert len([*archive.rglob("*.wal")]) == 3
+    await restart(tmp_path, 3, wal_archive_dir=archive, wal_retain_segments=kept)
+    assert len([*archive.rglob("*.wal")]) == 3 - kept
     assert earliest(tmp_path / "data", f"--wal-archive-dir={archive}") <= 1
 
 

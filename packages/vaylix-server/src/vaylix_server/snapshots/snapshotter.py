@@ -50,7 +50,6 @@ from vaylix_node.internal.system.background import start_task
 from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.snapshots.stop_retention import (
-    has_archive_window,
     must_bound_size,
     needs_newer_base,
     shortest_age_limit,
@@ -181,7 +180,8 @@ class Snapshotter:
         is_regular = must_bound_size(self._settings, self._written_bytes - self._log_bytes)
         age_limit, storage = shortest_age_limit(self._settings), self._storage
         has_changed = self._machine.last_applied > self._last_index
-        is_regular |= has_changed and has_archive_window(self._settings)
+        # An archive keeps the history, and gets files only after a regular snapshot.
+        is_regular |= has_changed and self._settings.wal_archive_dir is not None
         if age_limit is not None and has_changed and not is_log_needed:
             # One time for both, so that the plan removes no base that the check has relied on.
             now_ms = self._retention_ms()

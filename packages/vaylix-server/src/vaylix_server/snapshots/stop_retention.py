@@ -18,22 +18,11 @@ def must_bound_size(settings: Settings, new_log_bytes: int) -> bool:
     if settings.wal_retain_bytes is not None:
         kept_bytes = min(kept_bytes, settings.wal_retain_bytes)
     return new_log_bytes > kept_bytes and (
-        # The archive keeps the history.
-        settings.wal_archive_dir is not None
         # The operator wants no earlier base.
-        or settings.snapshot_retain == 1
+        settings.snapshot_retain == 1
         # Nothing else may bound the log.
         or settings.snapshot_wal_bytes == 0
     )
-
-
-def has_archive_window(settings: Settings) -> bool:
-    """Return whether an archive keeps the history for a set time.
-
-    A regular snapshot then ends no recovery within that time, and the archive needs recent
-    snapshots to remove its older files.
-    """
-    return settings.wal_archive_dir is not None and settings.wal_archive_retain_seconds is not None
 
 
 def shortest_age_limit(settings: Settings) -> int | None:
