@@ -113,6 +113,21 @@ async def test_an_interrupted_backfill_is_completed(site, restarts) -> None:
     assert_no_gap(site, time)
 
 
+async def test_a_store_that_denies_backfills_still_gets_new_writes(site, monkeypatch) -> None:
+    def deny_backfills(store, name, chunks):
+        if name.endswith(".backfill"):
+            raise PermissionError("the policy allows only .base and .log")
+        put(store, name, chunks)
+
+    await miss_entries(site)
+    put = DirectoryStore.put
+    monkeypatch.setattr(DirectoryStore, "put", deny_backfills)
+    async with site.server() as client:
+        await site.write(client, b"new")
+        await wait_for_reason(client, "none")
+    assert (site.exported(), periods(site)) == ({"k": "new"}, 2)
+
+
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "damaged"])
 async def test_a_bad_backfill_costs_only_its_times(site, is_lost) -> None:
     time = await miss_entries(site)
