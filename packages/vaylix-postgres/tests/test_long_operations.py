@@ -317,6 +317,8 @@ async def test_a_restore_outlasts_the_limit_of_silence_on_a_slow_database(
 ):
     url, limited = database_of_new_role(postgres, f"CONNECTION LIMIT {connections_max}")
     monkeypatch.setattr(_watchdog, "SILENCE_SECONDS", 3.0)
+    # The watchdog copies the settings of the connection, which need not be UTF-8.
+    monkeypatch.setenv("PGPASSWORD", b"gr\xfcn".decode(errors="surrogateescape"))
     async with (
         rewriting(postgres, limited, b"too many connections", b"trop de connexions  ") as in_french,
         store_on(in_french) as store,
