@@ -3,6 +3,7 @@
 import asyncio
 import faulthandler
 import gc
+import importlib
 import inspect
 import os
 import signal
@@ -65,6 +66,18 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def pure_script_workers_under_sanitizers() -> None:
+    """Keep sanitized code out of the confined Lua worker, which cannot run it.
+
+    test_native_calls.py runs that code unconfined.
+    """
+    if "ASAN_OPTIONS" in os.environ:
+        process = importlib.import_module("vaylix_resp._scripts.process")
+        pure = "import os; os.environ['VAYLIX_PURE'] = '1'; "
+        process._MAIN = pure + process._MAIN  # noqa: SLF001
 
 
 @pytest.fixture

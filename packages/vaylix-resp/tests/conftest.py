@@ -1,18 +1,6 @@
 """Fixtures of the Redis port's tests."""
 
-import os
-
 import pytest
-
-from vaylix_resp._scripts import process
-
-
-@pytest.fixture(autouse=True)
-def pure_workers_under_sanitizers(monkeypatch):
-    """A confined process cannot run sanitized code; test_native_calls.py runs it unconfined."""
-    if "ASAN_OPTIONS" in os.environ:
-        pure = "import os; os.environ['VAYLIX_PURE'] = '1'; "
-        monkeypatch.setattr(process, "_MAIN", pure + process._MAIN)
 
 
 @pytest.fixture
