@@ -45,13 +45,13 @@ class Sessions(Application):
             self._sessions[host.name] = kept
 
     async def run_in_background(self, host):
-        index, failures = 0, []
+        index, has_failed = 0, False
         while True:
             nodes = [*self.site.nodes.values()]
             # A paused node takes seconds to refuse, so chance alone may reach no other in time.
-            node = min((self.draw.choice(nodes), *nodes), key=failures[-len(nodes) :].count)
-            self._asked[host.name] = node
-            failures.append(node)
+            others = [each for each in nodes if not (has_failed and each.paused_in)]
+            node = self._asked[host.name] = self.draw.choice(others or nodes)
+            has_failed = True
             with suppress(ClientError):
                 path = f"kv/{self._folder}?recurse&index={index}&wait=10m"
                 entries, later = await call_http(node, "GET", path, seconds=700)
@@ -59,7 +59,7 @@ class Sessions(Application):
                 self._counter.observe(self._count_in(_values(entries)), self._count_in(before))
                 is_same = before == _values(entries)
                 require(is_same or later != index, "the index changes with the keys", node, index)
-                index, failures = later, []
+                index, has_failed = later, False
             await asyncio.sleep(0.5)
 
     async def verify(self, host):
