@@ -5,6 +5,7 @@ would hide a failed installation.
 """
 
 import os
+import sys
 
 import pytest
 
@@ -22,6 +23,9 @@ EXPECTED = [
 # The session `no_compiler` sets CC.
 if os.environ.get("VAYLIX_PURE") == "1" or os.environ.get("CC") == "false":
     EXPECTED.append("VAYLIX_PURE is set")
+# lupa has no wheel for it yet, and a build from the sources leaves out Lua's loader.
+if sys.version_info >= (3, 15):
+    EXPECTED.append("this build of lupa cannot load libraries")
 
 
 def fail_unexpected_skip(report):

@@ -31,6 +31,13 @@ INCR = "return redis.call('incr', KEYS[1])"
 CALL = "return redis.pcall(unpack(ARGV))"
 
 
+@pytest.fixture(autouse=True)
+def require_lua_loader():
+    lua = pytest.importorskip("lupa.lua51").LuaRuntime()
+    if lua.eval("package.loadlib")(os.devnull, "f")[-1] == "absent":
+        pytest.skip("this build of lupa cannot load libraries")
+
+
 def new_worker(set_timer=lambda _: None):
     return worker.Worker(memoryview(bytearray(8)).cast("q"), set_timer)
 
