@@ -26,6 +26,11 @@ class History(Generic[Value]):
         self._values = [value]
         self.latest_index, self.latest = base_index, value
 
+    @property
+    def previous(self) -> Value:
+        """The value that `latest` has replaced; `latest` itself if that is the base."""
+        return self._values[-2] if len(self._values) > 1 else self.latest
+
     def at(self, index: int) -> Value:
         """Return the value as of `index`, which is not before the base."""
         position = bisect_right(self._indexes, index) - 1

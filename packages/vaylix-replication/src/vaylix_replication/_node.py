@@ -329,6 +329,15 @@ class RaftNode:
         return self._state.configurations.latest
 
     @property
+    def previous_configuration(self) -> Configuration:
+        """The members before the last change; `configuration` if that change was compacted.
+
+        These members are committed, since a leader logs a change only after the one before it is.
+        By comparing both, a driver learns which node the last change removes, also after a restart.
+        """
+        return self._state.configurations.previous
+
+    @property
     def is_settled(self) -> bool:
         """Whether the current membership is committed."""
         return self._state.configurations.latest_index <= self._state.commit
