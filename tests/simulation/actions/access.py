@@ -4,7 +4,7 @@ import asyncio
 
 from simulation import invariants
 from simulation.actions.registry import action
-from simulation.node import OPERATOR, RefusedError
+from simulation.node import LOST, OPERATOR, RefusedError
 from simulation.rules import eventually, expect, require
 
 _ALREADY_EXISTS, _NOT_FOUND = ("SRV-019", "SRV-021"), ("SRV-020", "SRV-022")
@@ -75,19 +75,26 @@ async def guess_password(site, node):
     await site.tell_leader(f"alter user {name} password right-password-2")
     await site.tell_leader(f"grant role admin to {name}")
     await site.tell_leader(f"revoke role admin from {name}")
+    await eventually(_guess_until_locked_out, node, name)
+    await eventually(site.tell, node, f"unlock user {name}")
+    if not node.paused_in:
+        await eventually(node.ask, "whoami", (name, "right-password-2"))
+    await site.tell_leader(f"drop user {name}", done_if=_NOT_FOUND)
+
+
+async def _guess_until_locked_out(node, name):
+    """A disk fault may end the process. The next one counts the failed logins anew."""
     codes = []
     while _LOCKED_OUT not in codes:
         require(len(codes) < 20, "guessing is limited", node, codes)
         try:
             await node.ask("whoami", (name, f"guess-{len(codes)}"))
         except RefusedError as error:
+            if error.code == LOST:
+                raise
             codes.append(error.code)
         else:
             require(False, "a wrong password is refused", node)
-    await eventually(site.tell, node, f"unlock user {name}")
-    if not node.paused_in:
-        await eventually(node.ask, "whoami", (name, "right-password-2"))
-    await site.tell_leader(f"drop user {name}", done_if=_NOT_FOUND)
 
 
 @action(weight=1, needs_leader=False, needs_running_node=True)
