@@ -1,6 +1,5 @@
 import asyncio
 import base64
-from contextlib import suppress
 
 from simulation.applications.base import Application, Counter
 from simulation.ports import call_http, client_error
@@ -10,6 +9,7 @@ from simulation.world.loop import loop
 from vaylix_client.errors import ClientError, NotSentError
 
 _TTL_SECONDS = 10
+_SLOW_SECONDS = 5
 
 
 class Sessions(Application):
@@ -45,21 +45,27 @@ class Sessions(Application):
             self._sessions[host.name] = kept
 
     async def run_in_background(self, host):
-        index, has_failed = 0, False
+        index, slow_refusals = 0, []
         while True:
             nodes = [*self.site.nodes.values()]
-            # A paused node takes seconds to refuse, so chance alone may reach no other in time.
-            others = [each for each in nodes if not (has_failed and each.paused_in)]
-            node = self._asked[host.name] = self.draw.choice(others or nodes)
-            has_failed = True
-            with suppress(ClientError):
+            # A node that is paused, cut off or without a log takes seconds to refuse, so chance
+            # alone may reach no other in time. The first error may only have ended a long query.
+            others = [each for each in nodes if each not in slow_refusals[1:]]
+            # An avoided node may have recovered, and be the only one that runs.
+            others = others if any(each.process for each in others) else nodes
+            node = self._asked[host.name] = self.draw.choice(others)
+            began = loop.now
+            try:
                 path = f"kv/{self._folder}?recurse&index={index}&wait=10m"
                 entries, later = await call_http(node, "GET", path, seconds=700)
                 before, self._seen[host.name] = self._seen.get(host.name, {}), _values(entries)
                 self._counter.observe(self._count_in(_values(entries)), self._count_in(before))
                 is_same = before == _values(entries)
                 require(is_same or later != index, "the index changes with the keys", node, index)
-                index, has_failed = later, False
+                index, slow_refusals = later, []
+            except ClientError:
+                if loop.now - began > _SLOW_SECONDS:
+                    slow_refusals.append(node)
             await asyncio.sleep(0.5)
 
     async def verify(self, host):
