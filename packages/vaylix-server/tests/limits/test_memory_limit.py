@@ -23,9 +23,20 @@ MIB = 1024 * 1024
 
 
 @pytest.mark.medium
-async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path):
+async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path, monkeypatch):
     """The limit is a little above what the process holds already."""
-    settings = Settings(max_memory_bytes=held_bytes() + 64 * MIB)
+    measured = held_bytes()
+    settings = Settings(max_memory_bytes=measured + 64 * MIB)
+
+    def measure_until_the_limit():
+        # The process may free a buffer or the garbage of an earlier test at any time. It would
+        # then be below the limit again, and the server would rightly accept writes.
+        nonlocal measured
+        if measured < settings.max_memory_bytes:
+            measured = held_bytes()
+        return measured
+
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", measure_until_the_limit)
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.login()
         memory = server.server.services.memory
