@@ -21,7 +21,7 @@ jobs:
   check:
     name: .ci/run ${{ matrix.arguments }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
