@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import random
 import shutil
@@ -20,6 +19,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.exhaustive import exhaustive
 from support.faulty_volume import FaultyVolume
+from support.nodes import until
 from support.tool_runs import Run
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
@@ -39,8 +39,6 @@ STEPS = 30
 # Checking a password would take most of the time of each start.
 PLAIN = Settings(disable_auth=True)
 DUMPS_KEPT = 3
-# The time of the log may differ from the wall clock by its rounding.
-CLOCK_MARGIN_SECONDS = 0.005
 WEIGHTS = {
     "write": 6,
     "save": 5,
@@ -128,6 +126,7 @@ class Operator:
         settings = replace(self.settings, key_file=self.key_file)
         server = await self.running.enter_async_context(serve_in_memory(self.data.parent, settings))
         self.client = await server.handshake()
+        self.log_time_ms = server.server.services.write_path.read_time_ms
         found = await read_state(self.client)
         assert found in (self.state, self.in_doubt)
         self.state, self.in_doubt = found, None
@@ -163,6 +162,13 @@ class Operator:
         done = self.run(*arguments, f"--data-dir={self.data}", f"--key-file={self.key_file}")
         assert done.code == 0, done.err
 
+    def read_clocks(self) -> tuple[int, int]:
+        """Return log time, which stamps entries, and the wall clock, which dates the next start.
+
+        On a busy machine they differ by several milliseconds.
+        """
+        return self.log_time_ms(), time.time_ns() // 10**6
+
     def new_path(self, name: str) -> Path:
         return self.root / f"{name}{next(self.numbers)}"
 
@@ -176,9 +182,9 @@ class Operator:
             value = self.chance.randbytes(self.chance.choice([10, 1500]))
             if not await self.change(vtp.Set(key, value), self.state | {key: value}):
                 return False
-        await asyncio.sleep(CLOCK_MARGIN_SECONDS)
-        self.moments.append(Moment(time.time_ns() // 10**6, self.state, self.ancestor))
-        await asyncio.sleep(CLOCK_MARGIN_SECONDS)
+        time_ms = max(self.read_clocks())
+        self.moments.append(Moment(time_ms, self.state, self.ancestor))
+        await until(lambda: min(self.read_clocks()) > time_ms)
         return True
 
     async def save(self) -> bool:
