@@ -14,6 +14,7 @@ PARTS = (
     *("postgres", "cockroach", "export", "store", "nodes"),
     *("ports", "backups", "continuous", "restored", "diverged"),
     *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend", "postgres_encrypted"),
+    *("backfilled", "evicted", "audit_logs"),
 )
 # With only loopback, no node of CockroachDB can report to anybody.
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")

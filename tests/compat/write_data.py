@@ -9,6 +9,7 @@ import json
 import runpy
 import secrets
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -16,8 +17,10 @@ import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, closing, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -27,6 +30,10 @@ import vaylix_protocol as vtp
 from vaylix_client.blocking import connect
 from vaylix_node import Node, NodeStoppedError
 from vaylix_protocol.hashes import KIND, encode_hash
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 from vaylix_storage import Store, StoreDict, make_entry
 
@@ -181,6 +188,12 @@ REDIS_COMMANDS = (
 HTTP_QUERIES = ("kv/http/?recurse", "session/list")
 # A little less than the log after which a node takes a snapshot.
 NODE_PADDING_BYTES = (4096 - 4) * 1024
+# More than one file of the continuous backup takes.
+BACKFILL_PADDING = [*[vtp.Set(b"padding", bytes(128 * 1024))] * 72, vtp.Del((b"padding",))]
+# More than the records of slow commands in a second, and than those of one error in a period.
+FLOOD_COUNT = 150
+FAILING_RESTORE = vtp.Restore("no dump")
+AUDIT_SUMMARIES = ("slow_commands_suppressed", "audit_events_suppressed")
 
 
 class Journal:
@@ -352,7 +365,7 @@ def stopped(root: Path) -> None:
 
 
 def plugin_backend(root: Path) -> None:
-    """Leave a directory of the release's example backend, with the marker that names it."""
+    """Kill a server on the release's example backend, which leaves its marker and lock file."""
     sources = Path(sys.prefix).with_name("examples") / "plugins/vaylix-example/src"
     with tempfile.TemporaryDirectory() as site:
         (metadata := Path(site, "vaylix_example-1.dist-info")).mkdir()
@@ -362,6 +375,40 @@ def plugin_backend(root: Path) -> None:
         flags = (*FLAGS, "--storage-backend=sqlite")
         with ServerProcess(root / "data", *flags, environment=environment) as server:
             write(server, root, has_snapshot=True)
+            server.kill()
+    assert (root / "data/server.lock").exists()
+
+
+def flood(server: ServerProcess) -> None:
+    """Send more slow commands, and more failing ones, than the audit log records one by one."""
+    with ExitStack() as stack:
+        clients = [stack.enter_context(server.client()) for _ in range(FLOOD_COUNT)]
+        # The server then finds all requests at once, and each waits for the others.
+        server.signal(signal.SIGSTOP)
+        for client in clients:
+            client.send([vtp.Set(b"text", b"x")])
+        server.signal(signal.SIGCONT)
+        assert all(client.receive() == vtp.Ok() for client in clients)
+        for _ in range(FLOOD_COUNT):
+            assert isinstance(clients[0].ask(FAILING_RESTORE), vtp.ErrorReply)
+
+
+def audit_logs(root: Path) -> None:
+    """Kill two servers whose audit logs differ only in their suffix. The first has summaries."""
+    (logs := root / "logs").mkdir()
+    for name in ("n1", "n2"):
+        flags = (f"--audit-log-path={logs}/audit.log.{name}", "--disable-auth")
+        # A stop writes the summaries and a checkpoint.
+        with ServerProcess(root / name / "data", *flags, "--slow-command-threshold-ms=1") as server:
+            with server.client() as client:
+                assert isinstance(client.ask(FAILING_RESTORE), vtp.ErrorReply)
+            if name == "n1":
+                flood(server)
+        with ServerProcess(root / name / "data", *flags) as server:
+            server.kill()
+    assert all(summary in (logs / "audit.log.n1").read_text() for summary in AUDIT_SUMMARIES)
+    assert (logs / "audit.log.checkpoints.owner").exists()
+    assert (logs / "audit.log.n2-checkpoints").exists()
 
 
 def cluster(root: Path) -> None:
@@ -529,6 +576,114 @@ def continuous(root: Path) -> None:
         write(leader, root / "cluster", has_snapshot=True)
         # A clean stop uploads the last writes.
         assert leader.stop() == 0
+
+
+def time_between_writes() -> str:
+    """Return a value for `--to-time`. The pauses allow for log time that is off the wall clock."""
+    time.sleep(0.2)
+    now = datetime.now(UTC)
+    time.sleep(0.2)
+    return now.isoformat(timespec="milliseconds")
+
+
+def write_for_backfills(server: ServerProcess, root: Path) -> dict[str, str]:
+    """Write more than one backfill takes, and return a time in the first and one in the last.
+
+    At the time `early`, there is only the key `gone`. At `whole`, there is what `write` leaves.
+    """
+    with admin_of(server) as client:
+        ask(client, vtp.Set(b"gone", b"early"))
+        times = {"early": time_between_writes()}
+        for command in (vtp.Del((b"gone",)), *BACKFILL_PADDING):
+            ask(client, command)
+        write(server, root, has_snapshot=False)
+        times["whole"] = time_between_writes()
+        ask(client, vtp.Del((b"last",)))
+    return times
+
+
+def wait_for_first_upload_time(store: Path, key: Path) -> None:
+    """Wait for a head with `begun_ms`, which a node learns before it first prunes."""
+    files = BackupFiles(DirectoryStore(store), read_key(key))
+    while True:
+        (database,) = read_databases(files).values()
+        if any(head.origin.begun_ms for head in database.heads.values()):
+            return
+        time.sleep(0.2)
+
+
+def backfill_server(root: Path, key: Path) -> dict[str, str]:
+    """Leave three chains, and a data directory with writes that the backup still lacks."""
+    data, store = root / "data", root / "store"
+    backup = (f"--backup-url={store}", f"--backup-key-file={key}")
+    with ServerProcess(data, *FLAGS, *backup):
+        wait_for_chains(store, 1)
+    with ServerProcess(data, *FLAGS) as server:
+        times = write_for_backfills(server, root)
+    with ServerProcess(data, *FLAGS, *backup, "--backup-interval-seconds=1"):
+        wait_for_first_upload_time(store, key)
+    # An empty backfill covers this time.
+    times["down"] = time_between_writes()
+    short_log = ("--wal-retain-segments=0", "--snapshot-retain=1")
+    with ServerProcess(data, *FLAGS, *backup, *short_log) as server, admin_of(server) as client:
+        wait_for_chains(store, 3)
+        # The snapshot removes the padding from the log.
+        ask(client, vtp.Set(b"newest", b"upload"))
+        ask(client, vtp.Save())
+    with ServerProcess(data, *FLAGS) as server, admin_of(server) as client:
+        ask(client, vtp.Set(b"missed", b"write"))
+        times["missed"] = time_between_writes()
+        ask(client, vtp.Del((b"missed",)))
+    assert [len([*chain.glob("*.backfill")]) for chain in sorted(store.glob("*/*"))] == [0, 2, 1]
+    return times
+
+
+def backfill_cluster(root: Path, key: Path) -> dict[str, str]:
+    """Leave two chains of each node. The backfills of the later ones overlap."""
+    store, ports = root / "store", dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    backup = (f"--backup-url={store}", f"--backup-key-file={key}")
+    with tempfile.TemporaryDirectory() as home:
+        start = partial(ClusterProcesses, Path(home), "--write-ack-mode=all", LISTEN, ports=ports)
+        with start(*backup):
+            wait_for_chains(store, 3)
+        with start() as nodes:
+            times = write_for_backfills(nodes.nodes[nodes.wait_for_leader()], root)
+        with start(*backup):
+            wait_for_chains(store, 6)
+    assert len({path.parent for path in store.rglob("*.backfill")}) > 1
+    return times
+
+
+def backfilled(root: Path) -> None:
+    """Leave the backups of a server and of a cluster that ran without a backup in between."""
+    key = new_backup_key(root)
+    for name, backfill in (("server", backfill_server), ("cluster", backfill_cluster)):
+        (root / name).mkdir()
+        (root / name / "times.json").write_text(json.dumps(backfill(root / name, key)))
+
+
+def evicted(root: Path) -> None:
+    """Kill a server whose log and backup have evictions, and a client's delete beside them."""
+    store, keys = root / "store", {f"cache/{number}".encode() for number in range(10)}
+    flags = (f"--backup-url={store}", f"--backup-key-file={new_backup_key(root)}")
+    flags += ("--backup-interval-seconds=1", "--memory-quotas=cache/*=1000:evict")
+    with ServerProcess(root / "data", *FLAGS, *flags) as server, admin_of(server) as client:
+        wait_for_chains(store, 1)
+        noted = {"since": time_between_writes()}
+        ask(client, vtp.MSet(tuple((key, b"page" * 50) for key in sorted(keys))))
+        # So many fit into the quota.
+        while len(left := dict(ask(client, vtp.List()).pairs)) > 3:
+            time.sleep(0.05)
+        deleted, *kept = sorted(left)
+        ask(client, vtp.Del((deleted,)))
+        deleted_ms = time.time_ns() // 1_000_000
+        while all(int(path.name.split("-")[2]) <= deleted_ms for path in store.rglob("*.log")):
+            time.sleep(0.05)
+        assert sorted(dict(ask(client, vtp.List()).pairs)) == kept
+        server.kill()
+    for name, group in (("kept", kept), ("deleted", [deleted]), ("evicted", keys - set(left))):
+        noted[name] = dict.fromkeys(sorted(map(bytes.decode, group)), "page" * 50)
+    (root / "noted.json").write_text(json.dumps(noted))
 
 
 def restored(root: Path) -> None:
@@ -788,6 +943,7 @@ PARTS = {
         *(postgres, cockroach, export, store, nodes),
         *(ports, backups, continuous, restored, diverged),
         *(postgres_shared, cockroach_shared, store_dict, plugin_backend, postgres_encrypted),
+        *(backfilled, evicted, audit_logs),
     )
 }
 
