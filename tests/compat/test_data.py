@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -15,6 +16,7 @@ import vaylix_protocol as vtp
 from compat.released_data import WITH_KINDS, Contents, admin_of, archives, decode_fields, unpack
 from compat.write_data import (
     ADMIN_PASSWORD,
+    AUDIT_SUMMARIES,
     SET_BACK_TO_MS,
     SET_BACK_TTL_MS,
     Journal,
@@ -22,17 +24,26 @@ from compat.write_data import (
     run_client,
     run_tool,
 )
+from support.backup_site import Site
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.resp import serve_resp
+from vaylix_audit import HmacSigner, check_log, checkpoints_path, read_records
 from vaylix_example import sqlite
 from vaylix_node import Node, NodeStoppedError
 from vaylix_protocol.hashes import KIND, decode_hash
 from vaylix_server import Settings, StartupError, compose
+from vaylix_server.audit.key import signing_key
+from vaylix_server.backups.continuous.choice import lifetimes
+from vaylix_server.backups.continuous.files import BackupFiles
+from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.testing import ServerProcess, WireClient, free_ports, serve_in_memory
 from vaylix_storage import Store, StoreDict
 
 # The tests of these parts start clusters or processes, and are long for the older records.
 SLOW_PARTS = ("cluster", "ports", "nodes", "export", "backups")
-NEWEST_RECORDS = ("c286f3a", "c1dfe6d")
+NEWEST_RECORDS = ("c1dfe6d", "1053a8b")
 
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:
@@ -103,6 +114,8 @@ async def test_the_directory_of_a_plugin_is_served_only_by_its_backend(
         await contents.check_no_other_keys(client)
         await contents.check_access(client)
         await contents.check_revisions(client)
+    # From 1053a8b on, the recorded server was killed, and has left this file.
+    assert not (tmp_path / "data/server.lock").exists()
 
 
 @pytest.mark.medium
@@ -122,6 +135,33 @@ async def test_an_audit_log_is_continued_and_verifies(
     assert confirmed + capfdbinary.readouterr().out == log.read_bytes()
     verify = [sys.executable, "-m", "vaylix_server", "audit", "verify", f"--data-dir={log.parent}"]
     await asyncio.to_thread(subprocess.run, verify, check=True)
+
+
+@pytest.mark.medium
+@each_archive("audit_logs")
+async def test_audit_logs_in_one_directory_keep_their_checkpoints_and_summaries(
+    archive: Path, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    logs = tmp_path / "logs"
+    # Only the owner file tells a further log that the short name is taken.
+    for name, checkpoints in (
+        ("n3", "audit.log.n3-checkpoints"),
+        ("n2", "audit.log.n2-checkpoints"),
+        ("n1", "audit.log.checkpoints"),
+    ):
+        log = logs / f"audit.log.{name}"
+        released = read_records(log, count=1000) if log.exists() else []
+        async with serve_in_memory(tmp_path / name, Settings(audit_log_path=log)) as server:
+            await server.login()
+        assert checkpoints_path(log) == logs / checkpoints
+        checked = check_log(log, signer=HmacSigner(signing_key(tmp_path / name / "data/audit.key")))
+        assert checked.checkpoint.head.sequence > len(released)
+        assert read_records(log, count=1000)[: len(released)] == released
+    events = [record.event for record in read_records(logs / "audit.log.n1", count=1000)]
+    summaries = [event for event in events if event.event_type in AUDIT_SUMMARIES]
+    assert {event.event_type for event in summaries} == set(AUDIT_SUMMARIES)
+    assert all(int(event.details["count"]) > 0 for event in summaries)
 
 
 @each_archive("stopped")
@@ -366,6 +406,87 @@ async def test_a_continuous_backup_restores_keys_and_users(archive, source, tmp_
         await contents.check_access(client)
         await contents.check_revisions(client)
         await contents.check_once_records(client)
+
+
+def unpack_backfilled(archive: Path, site: Site, source: str) -> dict[str, str]:
+    """Point the site to the store of a source, and return the times that its backfills cover."""
+    unpack(archive, site.path)
+    site.store = site.path / source / "store"
+    return json.loads((site.path / source / "times.json").read_bytes())
+
+
+def exported_keys(site: Site, *flags: str) -> set[str]:
+    done = site.tool("export", *flags)
+    assert done.exit_code == 0, done.output
+    return {json.loads(line)["key"] for line in done.stdout.splitlines()}
+
+
+@pytest.mark.medium
+@each_archive("backfilled")
+@pytest.mark.parametrize("source", ["server", "cluster"])
+async def test_a_backup_restores_to_times_that_only_backfills_cover(archive, source, site):
+    times = unpack_backfilled(archive, site, source)
+    contents = Contents(archive, f"{source}/revisions.json")
+    # `verify` also fails for the age of the record, but only after all other checks.
+    done = site.tool("verify")
+    assert done.exit_code == 0 or "the backup is intact, but" in done.stderr, done.output
+    assert site.exported("--to-time", times["early"]) == {"gone": "early"}
+    assert site.exported("--deleted-since", times["whole"]) == {"last": "write"}
+    done = site.restore("--to-time", times["whole"])
+    assert done.exit_code == 0, done.output
+    async with serve_in_memory(site.path / "restored", Settings(password=ADMIN_PASSWORD)) as server:
+        client = await admin_of(server)
+        await contents.check_no_other_keys(client)
+        await contents.check_exact_expiry(client)
+        await contents.check_access(client)
+        await contents.check_revisions(client)
+        await contents.check_once_records(client)
+    for backfill in [*site.store.rglob("*.backfill")]:
+        backfill.unlink()
+    for time in (times["early"], times["whole"]):
+        assert "ENG-012" in site.tool("export", "--to-time", time).stderr
+
+
+@pytest.mark.medium
+@each_archive("backfilled")
+async def test_an_upgraded_server_continues_a_backup_with_backfills_without_a_gap(archive, site):
+    times = unpack_backfilled(archive, site, "server")
+    assert "ENG-012" in site.tool("export", "--to-time", times["missed"]).stderr
+    async with site.server("server") as client:
+        await site.write(client, b"upgraded")
+    assert site.tool("list").stdout.count("restorable from") == 1
+    contents = Contents(archive, "server/revisions.json")
+    keys = {key.decode() for key in (*contents.values, *contents.hashes)} - {"last"}
+    assert exported_keys(site, "--to-time", times["down"]) == keys
+    assert exported_keys(site, "--to-time", times["missed"]) == keys | {"newest", "missed"}
+    assert exported_keys(site) == keys | {"newest", "k"}
+
+
+@each_archive("backfilled")
+def test_a_backup_tells_its_first_upload_after_retention_has_removed_it(archive, site):
+    def first_upload_ms() -> int:
+        files = BackupFiles(DirectoryStore(site.store), read_key(site.key))
+        (life,) = lifetimes(read_databases(files)).values()
+        return life.first_upload_ms
+
+    unpack_backfilled(archive, site, "server")
+    (base,) = site.store.glob("*/000001-*/*.base")
+    shutil.rmtree(base.parent)
+    assert first_upload_ms() == int(base.name.split("-")[2])
+
+
+@pytest.mark.medium
+@each_archive("evicted")
+async def test_evictions_are_replayed_and_differ_from_deletes_in_a_backup(archive, site):
+    unpack(archive, site.path)
+    noted = json.loads((site.path / "noted.json").read_bytes())
+    # Without the quota, only the log can remove keys.
+    async with serve_in_memory(site.path, Settings(password=ADMIN_PASSWORD)) as server:
+        pairs = (await (await admin_of(server)).ask(vtp.List())).pairs
+    assert {key.decode(): value.decode() for key, value in pairs} == noted["kept"]
+    assert site.exported() == noted["kept"]
+    assert site.exported("--deleted-since", noted["since"]) == noted["deleted"]
+    assert " evicted" in site.tool("history", min(noted["evicted"])).stdout
 
 
 @pytest.mark.medium
