@@ -24,10 +24,16 @@ def git(*arguments: str) -> bytes:
     return subprocess.check_output(["git", *arguments], cwd=HERE.parents[1])
 
 
+def extract(archive: tarfile.TarFile, target: Path) -> None:
+    """Unpack an archive of this repository, through the data filter from Python 3.11.4 on."""
+    archive.extraction_filter = getattr(tarfile, "data_filter", None)
+    archive.extractall(target)
+
+
 def export(commit: str, target: Path, *paths: str) -> None:
     """Write the files of a commit of this repository to `target`."""
     with tarfile.open(fileobj=io.BytesIO(git("archive", commit, *paths))) as archive:
-        archive.extractall(target, filter="data")
+        extract(archive, target)
 
 
 def main() -> None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import vaylix_protocol as vtp
+from compat.record import extract
 from compat.write_data import MAINTENANCE_REASON, ONCE_REQUESTS
 from vaylix_protocol.hashes import KIND, decode_hash
 from vaylix_server import Settings
@@ -33,7 +34,7 @@ def archives(*parts: str) -> dict[str, Path]:
 
 def unpack(archive: Path, target: Path) -> None:
     with tarfile.open(archive) as packed:
-        packed.extractall(target, filter="data")
+        extract(packed, target)
 
 
 async def admin_of(server: MemoryServer, password: str | None = None) -> WireClient:
