@@ -29,6 +29,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
+from mirrors import variables_for_uv
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -43,6 +45,21 @@ def can_compile() -> bool:
     headers = Path(sysconfig.get_path("include")) / "Python.h"
     compilers = os.environ.get("CC", "").split()[:1] or ("cc", "gcc", "clang")
     return headers.exists() and any(map(shutil.which, compilers))
+
+
+def locked_installation(environment: Path, *selection: str) -> list[tuple[str, ...]]:
+    """Return the commands that install the third-party packages of uv.lock into an environment.
+
+    `selection` has options of `uv export`. `uv sync` does not work with a mirror: with `--locked`
+    it refuses a lock that was made without the user's settings, and with `--frozen` it downloads
+    from the addresses in the lock.
+    """
+    listing = environment / "locked.txt"
+    export = ("export", "--frozen", "--no-emit-workspace", *selection, f"--output-file={listing}")
+    install = ("pip", "install", f"--python={environment}", f"--requirements={listing}")
+    # As for `uv sync --frozen`, the age of a locked file does not matter.
+    exactly = ("--no-deps", "--require-hashes", "--exclude-newer=false")
+    return [("uv", "--quiet", *export), ("uv", "--quiet", *install, *exactly)]
 
 
 @contextmanager
@@ -83,7 +100,8 @@ def _digest() -> str:
 
 @contextmanager
 def _locked(path: Path, mode: int = fcntl.LOCK_EX) -> Iterator[None]:
-    with path.open("a") as file:
+    # On NFS, a shared lock needs a file that is open for reading, an exclusive one for writing.
+    with path.open("a+") as file:
         fcntl.flock(file, mode)
         yield
 
@@ -111,11 +129,21 @@ def _link(environment: Path) -> None:
             shutil.rmtree(LINK)
         new.replace(LINK)
         for in_use in list(homes.glob("*/in-use")):
-            with suppress(BlockingIOError), _locked(in_use, fcntl.LOCK_EX | fcntl.LOCK_NB):
+            # A reservation needs the lock that is held here, so an unused folder stays unused.
+            if not _is_locked(in_use):
                 # First, so that an interrupted removal leaves nothing that looks complete.
                 for ready in in_use.parent.glob("*/ready"):
                     ready.unlink()
                 shutil.rmtree(in_use.parent)
+
+
+def _is_locked(path: Path) -> bool:
+    """Probe a lock, and close the file: NFS cannot remove a folder that has an open file."""
+    try:
+        with _locked(path, fcntl.LOCK_EX | fcntl.LOCK_NB):
+            return False
+    except BlockingIOError:
+        return True
 
 
 @contextmanager
@@ -180,9 +208,9 @@ def _build_in_background(environment: Path) -> Iterator[None]:
 
 def _install(environment: Path, work: Path) -> None:
     """Make an environment with all packages, and their dependencies exactly as locked."""
-    variables = os.environ | {
+    variables = os.environ | variables_for_uv()
+    variables |= {
         "VAYLIX_BUILD": environment.name,
-        "UV_PROJECT_ENVIRONMENT": str(environment),
         "UV_PYTHON": sys.executable,
         # A compiler that is stopped leaves its temporary files.
         "TMPDIR": str(work),
@@ -195,16 +223,18 @@ def _install(environment: Path, work: Path) -> None:
         # A first start does not wait for the bytecode of modules that it may never import.
         variables["UV_COMPILE_BYTECODE"] = "1"
 
-    def uv(*arguments: str | Path) -> None:
-        command = ["uv", "--quiet", *arguments]
+    def run(*command: str | Path) -> None:
         if subprocess.call(command, cwd=ROOT, env=variables, stdin=subprocess.DEVNULL):
             raise SystemExit(1)
 
-    uv("sync", "--locked", "--all-packages", "--no-default-groups", "--no-install-workspace")
+    uv = ("uv", "--quiet")
+    run(*uv, "venv", environment)
+    for command in locked_installation(environment, "--all-packages", "--no-default-groups"):
+        run(*command)
     # Not with `uv sync`, which would cache a slower wheel for every later installation.
-    uv("build", "--all-packages", "--wheel", f"--out-dir={work / 'wheels'}")
+    run(*uv, "build", "--all-packages", "--wheel", f"--out-dir={work / 'wheels'}")
     wheels = sorted(work.glob("wheels/*.whl"))
-    uv("pip", "install", f"--python={environment}", "--no-deps", *wheels)
+    run(*uv, "pip", "install", f"--python={environment}", "--no-deps", *wheels)
     if _digest() != environment.parent.name:
         raise SystemExit("The sources changed during the build.")
 

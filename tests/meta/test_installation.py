@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "installation.py"
+SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 SESSION = """
-import sys
+import sys, sitecustomize
 from installation import installed
 with installed() as commands:
     print("serving", (commands / "build").read_text(), flush=True)
@@ -26,10 +26,15 @@ with installed() as commands:
 """
 UV = """#!/bin/sh
 case $2 in
-sync) mkdir -p "$UV_PROJECT_ENVIRONMENT/bin" ;;
+venv) mkdir -p "$3/bin" ;;
 build) "$UV_PYTHON" -IS "$(dirname "$0")/compiler.py" ;;
-pip) printf %s "$VAYLIX_BUILD" >"$UV_PROJECT_ENVIRONMENT/bin/build" ;;
+pip) printf %s "$VAYLIX_BUILD" >"${4#--python=}/bin/build" ;;
 esac
+"""
+# The headers of Python are imitated, as the compiler is.
+SITE = """
+import os, sysconfig
+sysconfig.get_path = lambda _: os.path.dirname(__file__)
 """
 COMPILER = """
 import os, socket, sys
@@ -63,10 +68,15 @@ class Checkout:
         self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._listener.settimeout(60)
         (root / "scripts").mkdir()
-        shutil.copy(SCRIPT, root / "scripts")
-        for name, text in {"uv": UV, "compiler.py": COMPILER, "uv.lock": ""}.items():
+        for name in ("installation.py", "mirrors.py"):
+            shutil.copy(SCRIPTS / name, root / "scripts")
+        # With this `python3`, pip has no settings.
+        programs = {"uv": UV, "python3": "#!/bin/sh\n"}
+        files = {"compiler.py": COMPILER, "uv.lock": "", "scripts/Python.h": ""}
+        for name, text in (programs | files | {"scripts/sitecustomize.py": SITE}).items():
             (root / name).write_text(text)
-        (root / "uv").chmod(0o755)
+        for name in programs:
+            (root / name).chmod(0o755)
 
     def start(self, **variables):
         session = subprocess.Popen(

@@ -15,7 +15,8 @@ QUICK = "not medium and not long"
 @pytest.fixture(scope="module")
 def sessions():
     nox = MagicMock(session=lambda function=None, **_: function or (lambda each: each))
-    modules = {"nox": nox, "uv": MagicMock(find_uv_bin=lambda: "uv"), "installation": MagicMock()}
+    modules = {"nox": nox, "uv": MagicMock(find_uv_bin=lambda: "uv")}
+    modules |= {"installation": MagicMock(), "mirrors": MagicMock()}
     with pytest.MonkeyPatch.context() as changes, patch.dict(os.environ):
         changes.setattr(sys, "path", [*sys.path])
         for name, module in modules.items():

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
 
+from machine import workers
+
 HERE = Path(__file__).resolve().parent
 
 
@@ -51,7 +53,7 @@ class Runner(ExitStack):
 
     def __init__(self, jobs=None):
         super().__init__()
-        self.jobs = jobs or os.cpu_count() or 1
+        self.jobs = jobs or workers()
         self._idle = SimpleQueue()
         # The order of a set of strings depends on the hash seed.
         variables = {name: text for name, text in os.environ.items() if not _is_setting(name)}
