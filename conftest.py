@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 from pytest_timeout import Settings
 
 pytest_plugins = [
+    "support.environment",
     "support.expected_skips",
     "support.start_caches",
     "support.compared_nodes",
@@ -36,8 +37,6 @@ settings.register_profile("repeatable", settings.default, derandomize=True, data
 
 # A shell starts background jobs with Ctrl-C ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-# Containers often set it, which hides how programs behave with the buffers that users have.
-os.environ.pop("PYTHONUNBUFFERED", None)
 
 
 def pytest_configure(config: pytest.Config) -> None:

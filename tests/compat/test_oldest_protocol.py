@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from compat.record import export, git
+from support.environment import USER_VARIABLES
 from vaylix_server.testing import ServerProcess
 
 pytestmark = pytest.mark.long
@@ -89,7 +90,7 @@ def install(protocol_version: str, work: Path) -> Path:
     subprocess.run(
         ["uv", "pip", "install", *options, work / CLIENT, work / PROTOCOL],
         cwd=work,
-        env=os.environ | {"VAYLIX_BUILD": "python"},
+        env=USER_VARIABLES | {"VAYLIX_BUILD": "python"},
         check=True,
     )
     assert (target / f"vaylix_protocol-{protocol_version}.dist-info").is_dir()

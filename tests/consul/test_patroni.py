@@ -3,14 +3,13 @@
 import json
 import time
 from base64 import b64decode
-from pathlib import Path
 
 import psycopg
 
 from support.consul_programs import Http, until
+from support.postgres import BINARIES
 from vaylix_server.testing import free_ports
 
-BINARIES = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
 LEADER_KEY = "service/shop/leader"
 TTL_SECONDS = 30
 # PostgreSQL refuses to run as root, and leaves the process group of Patroni. In these namespaces

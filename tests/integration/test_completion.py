@@ -13,9 +13,10 @@ import pytest
 
 SECONDS_MAX = 60
 # Each without the configuration of whoever runs the tests.
+# Without -u, zsh asks a question if anybody may write to a folder of its completions.
 SHELLS = {
     "bash": (["--norc", "--noprofile", "-i"], 'eval "$(vaylix completion bash)"'),
-    "zsh": (["-f", "-i"], 'autoload -U compinit; compinit -D; eval "$(vaylix completion zsh)"'),
+    "zsh": (["-f", "-i"], 'autoload -U compinit; compinit -Du; eval "$(vaylix completion zsh)"'),
     "fish": (["--no-config", "--private", "-i"], "vaylix completion fish | source"),
 }
 

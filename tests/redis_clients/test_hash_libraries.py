@@ -14,6 +14,7 @@ from ldclient.versioned_data_kind import FEATURES
 from throttled import RedisStore, Throttled, per_duration
 
 from support.balancer import Balancer
+from support.environment import USER_VARIABLES
 from support.resp_process import program
 from vaylix_server.testing import ClusterProcesses
 
@@ -51,7 +52,7 @@ def service(tmp_path):
 def class_path(tmp_path_factory):
     listing = tmp_path_factory.mktemp("java") / "class-path"
     resolve = [program("mvn"), "-q", "-B", CLASS_PATH_GOAL, f"-Dmdep.outputFile={listing}"]
-    subprocess.run(resolve, cwd=JAVA, check=True)
+    subprocess.run(resolve, cwd=JAVA, env=USER_VARIABLES, check=True)
     return listing.read_text()
 
 

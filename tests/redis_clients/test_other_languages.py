@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from support.environment import USER_VARIABLES
 from support.resp_process import program, resp_url
 
 HERE = Path(__file__).parent
@@ -21,7 +22,7 @@ def url(tmp_path):
 def node_project(tmp_path_factory):
     home = shutil.copytree(HERE / "node", tmp_path_factory.mktemp("clients") / "node")
     install = [program("npm"), "ci", "--ignore-scripts", "--no-audit", "--no-fund"]
-    subprocess.run(install, cwd=home, check=True)
+    subprocess.run(install, cwd=home, env=USER_VARIABLES, check=True)
     return home
 
 
@@ -33,4 +34,5 @@ def test_a_client_for_node_works(node_project, url, script):
 # With an empty cache, Go compiles for minutes on a busy machine.
 @pytest.mark.timeout(1200)
 def test_go_redis_works(url):
-    subprocess.run([program("go"), "run", ".", url], cwd=HERE / "go", check=True)
+    command = [program("go"), "run", ".", url]
+    subprocess.run(command, cwd=HERE / "go", env=USER_VARIABLES, check=True)

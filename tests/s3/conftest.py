@@ -1,7 +1,6 @@
 """SeaweedFS as the S3 server. The nox session `s3` runs these tests with only loopback."""
 
 import json
-import os
 import shutil
 import socket
 import subprocess
@@ -73,9 +72,6 @@ def s3_port(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def _variables(monkeypatch, s3_port):
     """Give an endpoint and credentials, without which the library asks a metadata address."""
-    for name in list(os.environ):
-        if name.startswith("AWS_") or name.lower().endswith("_proxy"):
-            monkeypatch.delenv(name)
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{s3_port}")
     monkeypatch.setenv("AWS_ALLOW_HTTP", "true")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)

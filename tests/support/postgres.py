@@ -15,7 +15,11 @@ from pathlib import Path
 import psycopg
 import pytest
 
-BINARIES = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
+# The package of the client alone has such a folder, too.
+BINARIES = sorted(
+    (path.parent for path in Path("/usr/lib/postgresql").glob("*/bin/initdb")),
+    key=lambda folder: float(folder.parent.name),
+)
 
 
 def until(condition: Callable[[], object]) -> None:

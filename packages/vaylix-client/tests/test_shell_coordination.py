@@ -31,8 +31,6 @@ FAMILY = "sleep 600 & (setsid sh -c 'trap \"\" TERM; echo ready; exec sleep 600'
 def server(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    for name in ("USER", "PASSWORD", "PASSWORD_FILE"):
-        monkeypatch.delenv(f"VAYLIX_{name}", raising=False)
     with toy_server_thread() as toy:
         monkeypatch.setenv("VAYLIX_URL", toy.url)
         yield toy

@@ -16,8 +16,6 @@ BINARY = bytes(range(256)) + b"\r\n"
 @pytest.fixture
 def server(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    for name in ("URL", "USER", "PASSWORD", "PASSWORD_FILE"):
-        monkeypatch.delenv(f"VAYLIX_{name}", raising=False)
     with toy_server_thread() as toy:
         yield toy
 

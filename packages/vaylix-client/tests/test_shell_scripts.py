@@ -48,10 +48,8 @@ def server():
 
 @pytest.fixture(autouse=True)
 def nobodys_home(tmp_path, monkeypatch):
-    """Keep the settings of the person who runs the tests out of them."""
+    """Give each test a configuration of its own."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    for name in ("URL", "USER", "PASSWORD", "PASSWORD_FILE"):
-        monkeypatch.delenv(f"VAYLIX_{name}", raising=False)
     return tmp_path
 
 

@@ -1,6 +1,5 @@
 """The examples of the manual print what their comments say."""
 
-import os
 import re
 import subprocess
 from pathlib import Path
@@ -28,7 +27,5 @@ def test_the_examples_with_curl_print_what_they_promise(tmp_path, page):
     assert len(promised) >= 3
     with ServerProcess(tmp_path / "data", f"--listen={LISTEN}") as server:
         script = script.replace(":8500", f":{server.address_of('consul')[1]}")
-        printed = subprocess.check_output(
-            ["sh", "-ec", script], text=True, timeout=120, env=os.environ | {"no_proxy": "*"}
-        )
+        printed = subprocess.check_output(["sh", "-ec", script], text=True, timeout=120)
     assert printed == "".join(promised)

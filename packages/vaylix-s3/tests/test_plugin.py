@@ -39,8 +39,6 @@ def test_an_invalid_url_is_refused_without_being_repeated(url):
     ],
 )
 def test_an_unusable_endpoint_is_refused_with_its_remedy(monkeypatch, endpoint, remedy):
-    for name in ("AWS_ALLOW_HTTP", "AWS_ENDPOINT_URL_S3"):
-        monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_ENDPOINT_URL", endpoint)
     with pytest.raises(ValueError, match=remedy):
         SCHEME.open("s3://bucket/prefix")

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.environment import USER_VARIABLES
 from vaylix_tui import Act, Column, Panel, Row, TableScreen
 from vaylix_tui.app import Console
 from vaylix_tui.panels import Panels, load_panels
@@ -34,7 +35,7 @@ def distribution(tmp_path):
         ["build", "--wheel", f"--out-dir={wheels}", str(SAMPLE)],
         [*install, "--no-index", "vaylix-busy"],
     ):
-        subprocess.run(["uv", *command], check=True, capture_output=True)
+        subprocess.run(["uv", *command], env=USER_VARIABLES, check=True, capture_output=True)
     return distribution
 
 

@@ -347,7 +347,13 @@ async def test_what_a_start_by_root_makes_belongs_to_the_owner_of_the_directory(
 
 
 @pytest.mark.parametrize(
-    ("bind", "level"), [("127.0.0.1,::1", "WARN"), ("0.0.0.0", "ERROR"), ("::", "ERROR")]
+    ("bind", "level"),
+    [
+        ("127.0.0.1", "WARN"),
+        ("0.0.0.0", "ERROR"),
+        pytest.param("127.0.0.1,::1", "WARN", marks=needs_ipv6),
+        pytest.param("::", "ERROR", marks=needs_ipv6),
+    ],
 )
 @pytest.mark.parametrize(
     ("changes", "risk"),

@@ -1,0 +1,77 @@
+"""Gives the tests the same surroundings on every machine: variables, home, umask and short paths.
+
+The variables of whoever runs the tests may name a server, a bucket, a database or a proxy, and
+their home may have the client's contexts. No test may use these, so tests get only the variables
+that are listed here, and an empty home.
+"""
+
+import os
+import re
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+_KEPT = re.compile(
+    # These find programs and libraries, or choose a build.
+    r"PATH|(DY)?LD_\w+|VIRTUAL_ENV|PYENV_\w+|CC|CFLAGS|SDKROOT|VAYLIX_(PURE|BUILD\w*)"
+    r"|PYTHON(PATH|HOME|MALLOC|HASHSEED|TRACEMALLOC|PYCACHEPREFIX|DONTWRITEBYTECODE)"
+    # These are for the tools that run the tests.
+    r"|(PYTEST|HYPOTHESIS|COVERAGE)_\w+|(ASAN|UBSAN)_OPTIONS|CI|STRICT_SKIPS"
+    # These let a test try more, or other seeds.
+    r"|VAYLIX_(\w+_SEEDS?|CLUSTER_MINUTES|EXPIRED_KEYS|POWER_CUTS)"
+)
+# Tests put sockets below `tmp_path`, and the path of a socket has at most 104 bytes on macOS.
+_TEMPORARY_BYTES_MAX = 16
+_OWN_BASE = pytest.StashKey[Path]()
+
+# For the programs that download packages, which need the user's mirrors, proxies and caches.
+USER_VARIABLES = dict(os.environ)
+
+
+def isolated_variables(home):
+    """Return all variables that tests get, with this folder as their home."""
+    kept = {name: value for name, value in USER_VARIABLES.items() if _KEPT.fullmatch(name)}
+    return kept | {
+        "HOME": str(home),
+        "TMPDIR": _short_temporary_folder(),
+        "LANG": "C.UTF-8",
+        "TERM": "xterm",
+        # Git reads a checkout of another owner only if this file allows that.
+        "GIT_CONFIG_GLOBAL": os.path.expanduser("~/.gitconfig"),  # noqa: PTH111 - never raises
+    }
+
+
+def _short_temporary_folder():
+    chosen = os.path.realpath(tempfile.gettempdir())
+    return chosen if len(os.fsencode(chosen)) <= _TEMPORARY_BYTES_MAX else "/tmp"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    os.umask(0o022)
+    # The default has the name of the user, which can be long, too. Workers get theirs from here.
+    if config.option.basetemp is None:
+        base = Path(tempfile.mkdtemp(prefix="vx-", dir=_short_temporary_folder()))
+        config.option.basetemp = config.stash[_OWN_BASE] = base
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart(session):
+    # The controller of pytest-xdist runs no test, and its workers need the user's variables.
+    if session.config.pluginmanager.has_plugin("dsession"):
+        return
+    home = tempfile.TemporaryDirectory(prefix="vx-home-", dir=_short_temporary_folder())
+    session.config.add_cleanup(home.cleanup)
+    variables = isolated_variables(home.name)
+    os.environ.clear()
+    os.environ.update(variables)
+    tempfile.tempdir = None
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(session):
+    """Remove the temporary files, but keep those of failed tests for a look."""
+    if _OWN_BASE in session.config.stash and not session.testsfailed:
+        shutil.rmtree(session.config.stash[_OWN_BASE], ignore_errors=True)
