@@ -52,6 +52,8 @@ jobs:
           go-version: "1.26"
           cache: false
       # As root: the script installs programs, and the power-cut and image tests mount file systems.
+      # Some tests give up root's capabilities, and must still reach the checkout below this home.
       - run: |
+          chmod o+x "$HOME"
           sudo git config --system --add safe.directory '*'
           sudo env "PATH=$PATH" bash .ci/run ${{ matrix.arguments }}
