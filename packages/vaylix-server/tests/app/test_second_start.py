@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from support import nfs
 from vaylix_server import hookimpl
 from vaylix_server.builtin.storage_wal import open_wal
 from vaylix_server.errors import StartupError
@@ -32,6 +33,12 @@ class Plugin:
     def serve(self, path, **settings):
         own = Settings(storage_backend="own", **settings)
         return serve_in_memory(path, own, extra_plugins=[self])
+
+
+@pytest.fixture(autouse=True, params=["local", "NFS"])
+def file_system(request, monkeypatch):
+    if request.param == "NFS":
+        nfs.imitate(monkeypatch.setattr, separate_machines=True)
 
 
 async def test_a_backend_in_use_is_not_opened(tmp_path):

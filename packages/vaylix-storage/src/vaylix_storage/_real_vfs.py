@@ -3,6 +3,10 @@
 Root works on data that belong to a service user: it rotates keys, copies a directory, or starts the
 server once by mistake. So a file that root creates gets the owner of its directory, and a
 replacement gets the owner of the file that it replaces.
+
+On NFS, only the lock of a file reaches other machines; that of a directory is local. There an
+exclusive lock needs a file that is open for writing, and a shared lock one that is open for
+reading. A file that is removed while it is open keeps its directory from being removed or replaced.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ if TYPE_CHECKING:
 
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR})
 _CANNOT_LOCK: Final = frozenset({errno.ENOLCK, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS})
+_CANNOT_READ: Final = _ABSENT | {errno.EACCES, errno.EPERM, errno.ELOOP, errno.ENXIO}
 _CANNOT_ALLOCATE: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM})
 
 
@@ -174,11 +179,13 @@ class RealVfs:
     def lock_shared(self, path: Path) -> Lock:
         """Take a reader's lock, which excludes `lock(path)` but not other readers.
 
-        It locks only the directory, so the file need not exist.
+        It locks the directory, and the file if that can be read and locked. The file need not
+        exist, but on NFS only its lock excludes a process of another machine.
         """
         lock = _RealLock()
         try:
             lock.acquire(path.parent, os.O_RDONLY | os.O_DIRECTORY, fcntl.LOCK_SH)
+            lock.share_if_possible(path)
         except OSError:
             lock.release()
             raise
@@ -225,6 +232,24 @@ class _RealLock:
         if flags & os.O_CREAT:
             _hand_over(descriptor, path.parent)
         fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+
+    def share_if_possible(self, path: Path) -> None:
+        try:
+            # Opening a pipe would block until it has a writer.
+            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        except OSError as error:
+            if error.errno in _CANNOT_READ:
+                return
+            raise
+        self._descriptors.append(descriptor)
+        # In a copy made of hard links, the holder of the file may be the server of the original.
+        if os.fstat(descriptor).st_nlink > 1:
+            return
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError as error:
+            if error.errno not in _CANNOT_LOCK:
+                raise
 
     def is_at(self, path: Path) -> bool:
         return _RealFile(self._descriptors[-1]).is_at(path)

@@ -39,12 +39,19 @@ def move_down(path: Path, original: Path, vfs: Vfs) -> None:
 
 
 def move_up(new: Path, path: Path, vfs: Vfs) -> None:
-    """Move all that lies in `new` to the directory that holds it, and remove it. Raises OSError."""
+    """Move all that lies in `new` to the directory that holds it, but its lock. Raises OSError."""
     _move(new, path, frozenset({"LOCK", IDENTITY_NAME}), vfs)
     if vfs.exists(new / IDENTITY_NAME):
         vfs.rename(new / IDENTITY_NAME, path / IDENTITY_NAME)
         vfs.sync_directory(path)
         vfs.sync_directory(new)
+
+
+def remove_emptied(new: Path, path: Path, vfs: Vfs) -> None:
+    """Remove `new` after `move_up`. Raises OSError.
+
+    Release its lock first: NFS keeps a removed file in its directory while it is open.
+    """
     if vfs.exists(new / "LOCK"):
         vfs.unlink(new / "LOCK")
     vfs.remove_directory(new)

@@ -66,7 +66,7 @@ from vaylix_storage.format3._copied_files import (
     take_inventory,
 )
 from vaylix_storage.format3._files import read_whole
-from vaylix_storage.format3._mounted import move_down, move_up
+from vaylix_storage.format3._mounted import move_down, move_up, remove_emptied
 from vaylix_storage.format3._reading import Format3Contents, is_format3, read_directory
 
 if TYPE_CHECKING:
@@ -431,6 +431,7 @@ class _Migration:
     def _swap(self) -> None:
         if self._is_mounted:
             self._install()
+            remove_emptied(self._new, self._path, self._vfs)
             return
         vfs, parent = self._vfs, self._path.parent
         try:
@@ -463,6 +464,7 @@ class _Migration:
         """Put the name of a directory on the disk, should a kill have come before that."""
         if self._is_mounted and self._vfs.exists(self._new):
             move_up(self._new, self._path, self._vfs)
+            remove_emptied(self._new, self._path, self._vfs)
         elif self._vfs.exists(self._path / _REPORT_NAME):
             self._vfs.sync_directory(self._path.parent)
 
@@ -489,6 +491,8 @@ class _Migration:
             self._install()
         finally:
             lock.release()
+        if self._is_mounted:
+            remove_emptied(self._new, self._path, vfs)
         return msgspec.structs.replace(report, outcome=MigrationOutcome.COMPLETED)
 
 
