@@ -84,6 +84,16 @@ def test_one_service_builds_the_image_and_none_pulls_it():
     assert len({one["image"] for one in services}) == 1
 
 
+@pytest.mark.parametrize("name", ["compose.yaml", "compose.backup.yaml", "compose.engine.yaml"])
+def test_compose_restarts_each_service_without_a_limit(name):
+    services = yaml.safe_load((DEPLOY / name).read_text(encoding="utf-8"))["services"]
+    for service, own in services.items():
+        # The file of the backup adds to the services of the cluster.
+        merged = COMPOSE["services"].get(service, {}) | own
+        assert merged["restart"] == "unless-stopped", service
+        assert "restart_policy" not in merged.get("deploy", {}), service
+
+
 def entry_point(*command, **variables):
     return subprocess.run(
         [DEPLOY / "vaylix-init", *command],

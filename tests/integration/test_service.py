@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import re
 import shlex
 import signal
@@ -14,7 +15,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from support.processes import eventually
+from support.processes import eventually, refusal, tree
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import ServerProcess
 
@@ -73,6 +74,41 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     result = CliRunner().invoke(root_command(), [*flags, "config", "show"])
     assert result.exit_code == 0, result.output
     assert 'data-dir = "/var/lib/vaylix"  # --data-dir' in result.output.splitlines()
+
+
+def test_the_unit_restarts_a_failed_server_for_ever_with_a_pause() -> None:
+    unit = configparser.ConfigParser(interpolation=None, strict=False)
+    unit.read_string(UNIT.read_text())
+    # Only 0 turns the limit off whatever a start takes, and systemd ignores it in [Service].
+    assert unit["Unit"]["StartLimitIntervalSec"] == "0"
+    assert unit["Service"]["Restart"] == "on-failure"
+    assert unit["Service"]["RestartSec"] == "2"
+    assert not {"RestartPreventExitStatus", "SuccessExitStatus"} & {
+        line.partition("=")[0] for line in UNIT.read_text().splitlines()
+    }
+
+
+@pytest.mark.medium
+def test_a_start_on_a_held_port_fails_and_leaves_nothing_that_piles_up(tmp_path: Path) -> None:
+    with ServerProcess(tmp_path / "data"):
+        pass
+    before = tree(tmp_path / "data")
+    with socket.create_server(("127.0.0.1", 0)) as held:
+        assert "already in use" in refusal(tmp_path / "data", f"--port={held.getsockname()[1]}")
+    assert tree(tmp_path / "data") == before
+
+
+@pytest.mark.parametrize("last", ["active", "inactive", ""], ids=["up", "stopped", "no answer"])
+def test_the_nightly_dump_waits_while_the_server_is_restarted(last: str) -> None:
+    text = UNIT.with_name("vaylix-backup.service").read_text()
+    (line,) = re.findall(r"(?m)^ExecStartPre=(.*)$", text)
+    assert not re.search("[$%]", line.replace("$$", "")), "systemd expands it"
+    *shell, script = shlex.split(line.replace("$$", "$"))
+    # Each call of systemctl answers with the next line of the input.
+    fakes = 'systemctl() { read -r state; echo "$state"; }; sleep() { echo waited; }; '
+    states = f"activating\nactivating\n{last}\n"
+    output = subprocess.check_output([*shell, fakes + script], input=states, text=True)
+    assert output.split() == ["waited", "waited"]
 
 
 def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
