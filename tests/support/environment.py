@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+UMASK = 0o022
 _KEPT = re.compile(
     # These find programs and libraries, or choose a build.
     r"PATH|(DY)?LD_\w+|VIRTUAL_ENV|PYENV_\w+|CC|CFLAGS|SDKROOT|VAYLIX_(PURE|BUILD\w*)"
@@ -50,7 +51,7 @@ def _short_temporary_folder():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
-    os.umask(0o022)
+    os.umask(UMASK)
     # The default has the name of the user, which can be long, too. Workers get theirs from here.
     if config.option.basetemp is None:
         base = Path(tempfile.mkdtemp(prefix="vx-", dir=_short_temporary_folder()))
