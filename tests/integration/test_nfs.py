@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import shutil
+import stat
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -78,7 +79,7 @@ def fail_locks_of_files(monkeypatch, number):
     real_flock = fcntl.flock
 
     def flock(descriptor, operation):
-        if not Path(f"/proc/self/fd/{descriptor}").is_dir():
+        if not stat.S_ISDIR(os.fstat(descriptor).st_mode):
             raise OSError(number, os.strerror(number))
         real_flock(descriptor, operation)
 

@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from support import nfs
+
 SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 SESSION = """
 import sys, sitecustomize
@@ -31,9 +33,10 @@ build) "$UV_PYTHON" -IS "$(dirname "$0")/compiler.py" ;;
 pip) printf %s "$VAYLIX_BUILD" >"${4#--python=}/bin/build" ;;
 esac
 """
-# The headers of Python are imitated, as the compiler is.
+# The headers of Python are imitated, as the compiler is. The checkout is on an imitated NFS.
 SITE = """
-import os, sysconfig
+import os, sysconfig, nfs
+nfs.imitate()
 sysconfig.get_path = lambda _: os.path.dirname(__file__)
 """
 COMPILER = """
@@ -70,6 +73,7 @@ class Checkout:
         (root / "scripts").mkdir()
         for name in ("installation.py", "mirrors.py"):
             shutil.copy(SCRIPTS / name, root / "scripts")
+        shutil.copy(nfs.__file__, root / "scripts")
         # With this `python3`, pip has no settings.
         programs = {"uv": UV, "python3": "#!/bin/sh\n"}
         files = {"compiler.py": COMPILER, "uv.lock": "", "scripts/Python.h": ""}

@@ -63,7 +63,8 @@ def environment(directory, *, separate_machines=False):
 
 
 def _refuse_if_removed_file_is_open(directory):
-    for link in Path("/proc/self/fd").iterdir():
+    # Empty on macOS.
+    for link in Path("/proc/self/fd").glob("*"):
         # The descriptor of the listing itself is closed by now.
         with suppress(FileNotFoundError):
             file = link.readlink()
