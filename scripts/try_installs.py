@@ -55,8 +55,7 @@ def run(*command: object, **variables: str) -> str:
 def pythons() -> list[str]:
     """Return the interpreters that are tried: this one, and one of each newer version."""
     found = [sys.executable]
-    # Not 3.15: lupa has no wheel for it, so the installation without a compiler would fail.
-    for minor in range(sys.version_info.minor + 1, 15):
+    for minor in range(sys.version_info.minor + 1, 16):
         finished = subprocess.run(
             ["uv", "python", "find", "--no-python-downloads", f"3.{minor}"],
             stdout=subprocess.PIPE,

@@ -5,7 +5,6 @@ would hide a failed installation.
 """
 
 import os
-import sys
 
 import pytest
 
@@ -17,15 +16,10 @@ EXPECTED = [
     "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
     "this machine has no IPv6",
     "this shallow clone lacks the release",
-    # Only in the session `newest`; elsewhere the tests of vaylix-resp fail without it.
-    "lupa is not installed",
 ]
 # The session `no_compiler` sets CC.
 if os.environ.get("VAYLIX_PURE") == "1" or os.environ.get("CC") == "false":
     EXPECTED.append("VAYLIX_PURE is set")
-# lupa has no wheel for it yet, and a build from the sources leaves out Lua's loader.
-if sys.version_info >= (3, 15):
-    EXPECTED.append("this build of lupa cannot load libraries")
 
 
 def fail_unexpected_skip(report):

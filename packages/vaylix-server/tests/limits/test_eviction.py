@@ -8,7 +8,6 @@ import pytest
 import vaylix_protocol as vtp
 from support.http_port import serve_http
 from support.local_cluster import until
-from support.lua import needs_lua
 from support.resp import serve_resp
 from vaylix_protocol.refusals import is_memory_quota
 from vaylix_server.app import composition, eviction
@@ -105,7 +104,6 @@ async def test_a_key_that_is_created_again_after_its_choice_stays(tmp_path, held
         assert await client.ask(vtp.Get(b"c/0000")) == vtp.Value(value)
 
 
-@needs_lua
 async def test_a_value_above_the_whole_cache_is_refused_and_evicts_nothing(tmp_path):
     fitting = b"x" * (SIZE - 3 - 128)
     large = fitting + b"x"

@@ -7,7 +7,6 @@ import pytest
 import vaylix_protocol as vtp
 from support.http_port import serve_http
 from support.local_cluster import until
-from support.lua import needs_lua
 from support.resp import Failure, login_with, serve_resp
 from vaylix_protocol.refusals import is_memory_quota
 from vaylix_server.errors import SettingsError
@@ -96,7 +95,6 @@ async def test_clear_restore_and_expiry_change_the_counts(tmp_path):
         assert await client.ask(vtp.Set(b"app/c", b"v")) == vtp.Ok()
 
 
-@needs_lua
 async def test_the_redis_port_answers_oom_and_lets_a_full_prefix_shrink(tmp_path):
     async with serve_resp(tmp_path, memory_quotas=QUOTAS) as server:
         client = await server.login()
@@ -129,7 +127,6 @@ async def test_the_redis_port_answers_oom_and_lets_a_full_prefix_shrink(tmp_path
             assert await client.ask(command) == reply, command
 
 
-@needs_lua
 async def test_requests_beside_a_refused_one_succeed(tmp_path):
     async with serve_resp(tmp_path, memory_quotas=QUOTAS) as server:
         one, other = await server.login(), await server.login()
