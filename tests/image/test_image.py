@@ -11,6 +11,7 @@ import shutil
 import socket
 import subprocess
 import time
+import tomllib
 import uuid
 from pathlib import Path
 
@@ -37,6 +38,15 @@ DATA = "/var/lib/vaylix"
 # For engines that may not raise them.
 LIMITS = ("--network=host", "--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024")
 OLD_VOLUME = ROOT / "packages/vaylix-storage/tests/data/format3/a_segments_no_snapshot"
+LIST_DISTRIBUTIONS = """
+import importlib.metadata, json, re
+print(json.dumps({
+    re.sub(r"[-_.]+", "-", found.name).lower(): {
+        "version": found.version, "is_requested": found.read_text("REQUESTED") is not None
+    }
+    for found in importlib.metadata.distributions()
+}))
+"""
 
 
 def run(*command, check=False, cwd=None):
@@ -253,6 +263,22 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
     ):
         finished = engine.run("vaylix", *command)
         assert finished.returncode == 0, finished.stdout
+
+
+def test_the_image_has_all_packages_and_the_locked_versions_of_their_dependencies(engine):
+    listed = engine.run("vaylix", "/opt/vaylix/bin/python", "-c", LIST_DISTRIBUTIONS)
+    assert listed.returncode == 0, listed.stdout
+    installed = json.loads(listed.stdout.splitlines()[-1])
+    lock = tomllib.loads((ROOT / "uv.lock").read_text(encoding="utf-8"))
+    own = set(lock["manifest"]["members"]) - {"vaylix"}
+    assert own < installed.keys()
+    assert not installed.keys() & {"pip", "setuptools", "uv"}
+    locked = {(package["name"], package["version"]) for package in lock["package"]}
+    others = {name: found for name, found in installed.items() if name not in own}
+    assert {(name, found["version"]) for name, found in others.items()} <= locked
+    # While the lock has the newest versions, a resolver picks the same ones. But pip marks only
+    # what it was told to install as requested.
+    assert [name for name, found in others.items() if not found["is_requested"]] == []
 
 
 @pytest.fixture
