@@ -21,6 +21,7 @@ import trustme
 import yaml
 
 import vaylix_protocol as vtp
+from support.environment import USER_VARIABLES
 from support.postgres import serve_postgres
 from support.processes import eventually
 from vaylix_server.testing import SocketClient, free_ports
@@ -57,6 +58,7 @@ def run(*command, check=False, cwd=None):
         text=True,
         check=check,
         cwd=cwd,
+        env=USER_VARIABLES,
     )
 
 
@@ -128,6 +130,7 @@ class Container:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            env=USER_VARIABLES,
         )
         self.lines = []
         self.address = None
