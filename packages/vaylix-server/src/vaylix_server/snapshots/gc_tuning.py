@@ -14,6 +14,9 @@ They stop the event loop, so their length must not grow with the keys or the con
 3. A full collection follows within a second when objects reach the oldest generation.
 
 A frozen object is still freed with its last reference, but never as part of a cycle.
+
+Python 3.14.0 to 3.14.4 have an incremental collector, with no middle generation and no third
+threshold. For rule 3, its automatic collections are counted instead.
 """
 
 from __future__ import annotations
@@ -34,6 +37,9 @@ _YOUNG_MAX = 4_000
 # The same while containers may hold thousands of items, each of which is visited then: 40 us for
 # two thousand.
 _LARGE_YOUNG_MAX = 50
+# The incremental collector puts young collections off, and marks all reachable objects at once. So
+# it had better not run then. A backup holds about 2,500 containers for a million keys.
+_LARGE_YOUNG_MAX_IF_INCREMENTAL = 50_000
 # Young collections before the next generation is collected, and a threshold never reached.
 _YOUNG_COLLECTIONS_MAX = 25
 _NEVER = 1_000_000_000
@@ -52,11 +58,29 @@ def tune_gc(loop: asyncio.AbstractEventLoop) -> None:
     gc.collect()
     gc.freeze()
     GcPause.set_usual_thresholds((_YOUNG_MAX, _YOUNG_COLLECTIONS_MAX, _NEVER))
+    if _is_incremental() and _Increments.note not in gc.callbacks:
+        gc.callbacks.append(_Increments.note)
     _collect_when_due(loop, loop.time() + _FULL_INTERVAL_SECONDS)
 
 
+def _is_incremental() -> bool:
+    """Return whether the collector has ignored the third threshold; call it after setting one."""
+    return gc.get_threshold()[2] == 0
+
+
+class _Increments:
+    """The collections since the last full one; `gc.get_stats` omits those that were put off."""
+
+    count: ClassVar[int] = 0
+
+    @classmethod
+    def note(cls, phase: str, info: dict[str, int]) -> None:
+        if phase == "stop":
+            cls.count = 0 if info["generation"] == 2 else cls.count + 1
+
+
 def _collect_when_due(loop: asyncio.AbstractEventLoop, due_at: float) -> None:
-    has_new_old_objects = gc.get_count()[2] > 0
+    has_new_old_objects = gc.get_count()[2] > 0 or _Increments.count > _YOUNG_COLLECTIONS_MAX
     if (has_new_old_objects or loop.time() >= due_at) and not GcPause.is_active():
         started = thread_time()
         gc.collect()
@@ -70,7 +94,8 @@ class GcPause:
     """A context in which only the youngest generation is collected, but often; they may overlap.
 
     For work of a few seconds that holds large containers: each of them is visited once, and few
-    of them at a time. The thresholds belong to the process, so all servers in it share the state.
+    of them at a time. The incremental collector cannot do that, and runs seldom instead.
+    The thresholds belong to the process, so all servers in it share the state.
     """
 
     _lock: ClassVar = threading.RLock()
@@ -94,6 +119,8 @@ class GcPause:
             if GcPause._depth == 0:
                 GcPause._thresholds = gc.get_threshold()
                 gc.set_threshold(_LARGE_YOUNG_MAX, _NEVER, _NEVER)
+                if _is_incremental():
+                    gc.set_threshold(_LARGE_YOUNG_MAX_IF_INCREMENTAL)
             GcPause._depth += 1
         return self
 
