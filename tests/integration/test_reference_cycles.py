@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import ssl
+import sys
 
 import pytest
 import trustme
@@ -21,6 +22,13 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import free_ports, serve_in_memory
 
 pytestmark = pytest.mark.medium
+# The server's full collections free these.
+has_cycles_of_python = pytest.mark.xfail(
+    sys.version_info < (3, 11, 2),
+    reason="`create_connection` and `asynccontextmanager` keep exceptions in cycles",
+    raises=AssertionError,
+    strict=False,
+)
 
 
 def test_a_cycle_is_found():
@@ -46,6 +54,7 @@ async def test_failed_uploads_leave_no_cycles(site):  # noqa: F811
     assert not garbage
 
 
+@has_cycles_of_python
 async def test_a_full_disk_leaves_no_cycles(tmp_path, monkeypatch):
     volume = FaultyVolume(tmp_path, monkeypatch)
     async with serve_in_memory(tmp_path) as server:
@@ -61,6 +70,7 @@ async def test_a_full_disk_leaves_no_cycles(tmp_path, monkeypatch):
     assert not garbage
 
 
+@has_cycles_of_python
 async def test_failovers_leave_no_cycles(tmp_path):
     async with LocalCluster(tmp_path, follower_mode="serve", wal_retain_segments=1) as cluster:
         # The parts of a server refer to each other, and end with its process.

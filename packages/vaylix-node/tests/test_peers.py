@@ -102,6 +102,19 @@ class Wire(asyncio.Transport):
     abort = close
 
 
+class SlowlyClosingWire(Wire):
+    """Like TLS, which waits for the other end, and must not be closed a second time."""
+
+    close_count = 0
+
+    def write(self, data):
+        self.written += data
+
+    def close(self):
+        self.is_closed = True
+        self.close_count += 1
+
+
 def open_link(wire, own=None) -> None:
     """Answer as the node `b` does."""
     stream = PeerStream(own or hello("b"), lambda _: KEY, dials=False)
@@ -152,6 +165,35 @@ async def test_an_empty_append_travels_behind_the_entries_and_a_heartbeat_beside
     peers.send([("b", message) for message in messages])
     entries, probe, heartbeat = (encode_frame(peers_module.encode_message(m)) for m in messages)
     assert [wire.drain() for wire in wires] == [heartbeat, entries + probe]
+    await peers.close()
+
+
+async def test_a_link_closes_its_connection_once() -> None:
+    wires = []
+
+    async def dial(_address, make_protocol):
+        wires.append(SlowlyClosingWire(make_protocol()))
+
+    peers = Peers(PeerHandler(), dial, lambda _: None)
+    peers.set_members({"b": "h:1"})
+    while len(wires) < 2:
+        await asyncio.sleep(0)
+    for wire in wires:
+        open_link(wire)
+        wire.protocol.end("")
+    await peers.close()
+    assert [wire.close_count for wire in wires] == [1, 1]
+
+
+async def test_a_late_refusal_does_not_close_what_the_other_node_has_closed(monkeypatch) -> None:
+    monkeypatch.setattr(peers_module, "REFUSAL_DELAY_SECONDS", 0)
+    peers = Peers(PeerHandler(), None, lambda _: None)
+    waiting, left = wires = [SlowlyClosingWire(peers.accept()) for _ in range(2)]
+    for wire in reversed(wires):
+        wire.protocol.data_received(b"\xff" * 64)
+    left.is_closed = True
+    await until(lambda: waiting.is_closed)
+    assert (waiting.close_count, left.close_count) == (1, 0)
     await peers.close()
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast, get_args
 
 from vaylix_node.internal.network.keepalive import keep_alive
@@ -427,7 +426,8 @@ class _Receiver:
             return
         if peer is not None and peer.nonce in self._peers.probes:
             self._peers.probes[peer.nonce].on_reached_self()
-            transport.close()
+            if not transport.is_closing():
+                transport.close()
             return
         name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
         if isinstance(error, RefusedError):
@@ -437,7 +437,9 @@ class _Receiver:
             self._peers.log_refusal(f"refused {name}: {error}")
 
         def close() -> None:
-            with suppress(RuntimeError):
+            # The other node may have closed. After a second `close`, `abort` of asyncio's TLS
+            # transport has no effect, or raises before Python 3.11.4.
+            if not transport.is_closing():
                 transport.write(error.refusal_frame)
                 transport.close()
 
