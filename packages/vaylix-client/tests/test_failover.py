@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import trustme
 
+from support.tls_closes import single_tls_closes  # noqa: F401
 from vaylix_client import ConnectError, OutcomeUnknownError, Pool, blocking, connect
 from vaylix_client._connection import leader_watch
 from vaylix_client.leader import find_leader
@@ -178,6 +179,26 @@ async def test_a_leader_outside_the_url_needs_a_certificate_for_its_name(kind):
         async with connected(kind, url(b, c), ssl=trusting) as client:
             await call(client.set, "k", "v")
         assert Set(b"k", b"v") in d.received
+
+
+@kinds
+@pytest.mark.usefixtures("single_tls_closes")
+async def test_a_tls_client_follows_a_failover(kind):
+    authority, trusting = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(trusting)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    async with (
+        cluster([context] * 3) as (a, b, c),
+        connected(kind, url(a, b, c), ssl=trusting, retry_reads=1) as client,
+    ):
+        await call(client.set, "k", "first")
+        await a.stop()
+        elect(c, (b, c), 2)
+        # A read is repeated if it still goes to the lost connection.
+        assert await call(client.get, "k") is None
+        await call(client.set, "k", "second")
+        assert Set(b"k", b"second") in c.received
 
 
 @kinds

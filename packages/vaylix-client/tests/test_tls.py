@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from support.tls_closes import single_tls_closes  # noqa: F401
 from vaylix_client import (
     ConfigurationError,
     ConnectError,
@@ -85,6 +86,32 @@ async def test_tls_with_the_authority_of_the_server(certificates: Certificates) 
         async with await connect(url) as client, Pool(url) as pool:
             await client.set("k", bytes(100_000))
             assert await pool.get("k") == bytes(100_000)
+
+
+@pytest.mark.usefixtures("single_tls_closes")
+async def test_a_tls_client_reconnects_after_a_restart(certificates: Certificates) -> None:
+    async with ToyServer(tls=certificates.server_context()) as server:
+        url = certificates.url(server.url, mutual=False)
+        # A read is repeated if it still goes to the lost connection.
+        async with await connect(url, retry_reads=1) as client, Pool(url, retry_reads=1) as pool:
+            await client.set("k", "v")
+            assert await pool.get("k") == b"v"
+            await server.stop()
+            await server.start()
+            assert await client.get("k") == await pool.get("k") == b"v"
+        assert server.connection_count == 4
+
+
+@pytest.mark.usefixtures("single_tls_closes")
+async def test_a_healthy_tls_connection_closes_without_an_error(certificates: Certificates) -> None:
+    errors = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    async with ToyServer(tls=certificates.server_context()) as server:
+        client = await connect(certificates.url(server.url, mutual=False))
+        await client.close()
+        await client.close()
+        assert not client.is_connected
+    assert not errors
 
 
 async def test_mutual_tls(certificates: Certificates) -> None:

@@ -7,8 +7,10 @@ import ssl
 from contextlib import asynccontextmanager
 
 import pytest
+import trustme
 
 import vaylix_protocol as vtp
+from support.tls_closes import single_tls_closes  # noqa: F401
 from vaylix_client.errors import ClientError
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import ErrorCode, error_reply
@@ -20,10 +22,10 @@ from vaylix_tui.testing import NAMES, ToyCluster, entries
 
 
 @asynccontextmanager
-async def watching(*addresses, password="ada", **options):
+async def watching(*addresses, password="ada", tls=None, **options):
     """Watch nodes; `until(condition)` waits for facts."""
     updated = asyncio.Event()
-    access = Access(login=Login("ada", password))
+    access = Access(login=Login("ada", password), options={"ssl": tls} if tls else {})
     fleet = Fleet(access, addresses, tell=updated.set, **options)
     fleet.start()
 
@@ -186,6 +188,26 @@ async def test_a_node_that_expects_tls_is_said_to():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     async with ToyServer(tls=context) as server, watching(f"127.0.0.1:{server.port}") as fleet:
         await fleet.until(lambda cluster: "expects TLS" in (cluster.nodes[0].failure or ""))
+
+
+@pytest.mark.usefixtures("single_tls_closes")
+async def test_a_restarted_node_with_tls_answers_again():
+    authority, trusting = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(trusting)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    async with (
+        ToyServer(user="ada", password="ada", tls=context) as server,
+        watching(f"127.0.0.1:{server.port}", tls=trusting) as fleet,
+    ):
+        await fleet.until(lambda cluster: cluster.answering)
+        await server.stop()
+        fleet.wake()
+        await fleet.until(lambda cluster: cluster.nodes[0].failure)
+        await server.start()
+        fleet.wake()
+        facts = await fleet.until(lambda cluster: cluster.answering)
+        assert facts.nodes[0].failure is None
 
 
 async def test_errors_and_latency_come_from_successive_replies_to_info():
