@@ -245,6 +245,23 @@ async def test_a_requested_snapshot_is_restored_and_replaces_the_log_on_every_me
         assert await cluster.words() == [b"kept", b"next"]
 
 
+async def test_a_snapshot_times_out_in_the_cleanup_of_a_cancelled_task(tmp_path) -> None:
+    async def clean_up():
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await node.take_snapshot(timeout_seconds=0.05)
+
+    async with Cluster(tmp_path, 1) as cluster:
+        node = await cluster.start(machine=(machine := Endless()))
+        await node.propose(b"")
+        task = asyncio.create_task(clean_up())
+        await asyncio.wait({task})
+        machine.lingers = False
+        assert isinstance(task.exception(), OutcomeUnknownError)
+
+
 async def test_a_requested_snapshot_reports_its_failure_and_its_timeout(tmp_path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         node = await cluster.start(machine=(machine := Endless()))

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from vaylix_client._aio import timeouts
 from vaylix_client._aio.lock_keeper import LockKeeper
 from vaylix_client._base.forks import check_fork, watch_forks
 from vaylix_client._base.settings import ConnectOptions, resolve
@@ -130,7 +131,7 @@ class Pool(AsyncCommands):
             self._start_empty()
         slots = self._slots
         try:
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 await slots.acquire()
         except TimeoutError:
             assert seconds is not None
@@ -197,7 +198,7 @@ class Pool(AsyncCommands):
     async def _checked(self, client: Client, deadline: float) -> Client:
         seconds = min(_HEALTH_CHECK_SECONDS, (deadline - time.monotonic()) / 2)
         try:
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 await client.ping()
         except (ClientError, TimeoutError):
             self._lent.discard(client)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node._errors import NodeError, NotAppliedError, OutcomeUnknownError
 from vaylix_node._messages import Change, Changed
 from vaylix_node.internal.raft.driver import NotLeaderError
+from vaylix_node.internal.system import timeouts
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +41,7 @@ class Changes:
         self._pending[change.request_id] = (change, answer)
         try:
             self._send(leader, change)
-            async with asyncio.timeout_at(deadline):
+            async with timeouts.timeout_at(deadline):
                 await answer
         except TimeoutError:
             raise OutcomeUnknownError(

@@ -37,6 +37,7 @@ from vaylix_node._settings import (
 from vaylix_node._status import Role, Status, read_status
 from vaylix_node.internal.members.credentials import Credentials
 from vaylix_node.internal.raft.driver import NotLeaderError
+from vaylix_node.internal.system import timeouts
 from vaylix_node.internal.system.listening import close_server
 from vaylix_storage.errors import DirectoryLockedError, StorageError
 
@@ -291,7 +292,7 @@ class Node(Generic[_Result]):
         """
         runtime = await self._running(timeout_seconds)
         try:
-            async with asyncio.timeout(timeout_seconds):
+            async with timeouts.timeout(timeout_seconds):
                 await runtime.snapshotter.request()
         except TimeoutError:
             raise OutcomeUnknownError(

@@ -33,6 +33,26 @@ async def test_a_hung_command_and_the_final_snapshot_are_abandoned(tmp_path: Pat
         assert await (await server.login()).ask(vtp.Get(b"k")) == Value(b"v")
 
 
+async def test_a_cancelled_task_stops_its_server_completely(tmp_path: Path) -> None:
+    """Time limits expire in this stop, which Python before 3.11.3 takes for cancellations."""
+    outputs, is_serving = [], asyncio.Event()
+
+    async def serve() -> None:
+        async with serve_in_memory(tmp_path, Settings(stop_timeout_seconds=1)) as server:
+            outputs.append(server.output)
+            assert await (await server.login()).ask(vtp.Set(b"k", b"v")) == Ok()
+            server.server.services.tasks.start(asyncio.Event().wait(), lambda _reply: None)
+            is_serving.set()
+            await asyncio.Event().wait()
+
+    task = asyncio.create_task(serve())
+    await is_serving.wait()
+    task.cancel()
+    await asyncio.wait({task})
+    assert task.cancelled()
+    assert outputs[0].getvalue().endswith("stopped; everything acknowledged is on disk\n")
+
+
 @pytest.mark.parametrize("turns", range(5))
 async def test_a_connection_that_is_accepted_during_the_stop_is_closed(turns):
     class Closing(asyncio.Protocol):

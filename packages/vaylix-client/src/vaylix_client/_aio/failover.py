@@ -7,6 +7,7 @@ import time
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
+from vaylix_client._aio import timeouts
 from vaylix_client._base.forks import random_fraction
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health
@@ -34,7 +35,7 @@ async def fail_over(
     while link.fails_over and failover.is_due(lost := link.lost_requests):
         successor = None
         with suppress(TimeoutError), nullcontext() if lost is None else lost.recovering():
-            async with asyncio.timeout(failover.deadline - time.monotonic()):
+            async with timeouts.timeout(failover.deadline - time.monotonic()):
                 successor = await _reconnect(failover, link, lost, replace)
         if successor is None:
             break

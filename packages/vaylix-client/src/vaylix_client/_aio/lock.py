@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
+from vaylix_client._aio import timeouts
 from vaylix_client._base.arguments import to_bytes
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks import nesting
@@ -96,7 +97,7 @@ class Lock(LockBase):
                     nesting.WARNING_SECONDS, nesting.warn_if_waiting, acquisition, self.name
                 )
             with suppress(TimeoutError):
-                async with asyncio.timeout(acquisition.queue_seconds):
+                async with timeouts.timeout(acquisition.queue_seconds):
                     has_turn = await queue.turn.acquire()
             await self._run_or_abandon(lease, acquisition.steps())
         except BaseException:

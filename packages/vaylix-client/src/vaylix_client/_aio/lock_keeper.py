@@ -10,6 +10,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from vaylix_client._aio import timeouts
 from vaylix_client._aio.dial import dial_leader
 from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
 from vaylix_client._base.logins import IS_BACKGROUND, Login
@@ -172,7 +173,7 @@ class LockKeeper:
     async def _renew_one(self, link: Link, lease: Lease, seconds: float) -> None:
         sent_at = clock.now()
         try:
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 outcome = await link.exchange(lease.renewal().command, reads_only=False)
         except TimeoutError:
             outcome = Cause.timeout(round(seconds, 2)).outcome_unknown(reads_only=False)

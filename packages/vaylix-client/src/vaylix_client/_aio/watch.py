@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from vaylix_client._aio import timeouts
 from vaylix_client._aio.driver import run_steps
 from vaylix_client._aio.watch_connections import Subscription
 from vaylix_client._base.forks import check_fork
@@ -140,7 +141,7 @@ async def _wait_for_end(step: asyncio.Task[T], seconds: float | None) -> None:
     step.add_done_callback(note)
     try:
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 await ended.wait()
     finally:
         step.remove_done_callback(note)

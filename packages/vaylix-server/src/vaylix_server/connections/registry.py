@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Protocol
 
+from vaylix_node.internal.system import timeouts
 from vaylix_server.connections.outbox import Outbox
 from vaylix_server.connections.value_gate import ValueGate
 from vaylix_server.status.clients import OpenConnection
@@ -170,7 +171,7 @@ class SessionRegistry:
     async def wait_until_empty(self, *, timeout_seconds: float) -> None:
         """Return when all sessions have ended; abort those that take longer."""
         try:
-            async with asyncio.timeout(timeout_seconds):
+            async with timeouts.timeout(timeout_seconds):
                 await self._all_gone.wait()
         except TimeoutError:
             for session in list(self.members.values()):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_node.internal.system import timeouts
 from vaylix_server.write.engine.path import reason_of
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ class Roster:
                 await asyncio.sleep(REPORT_SECONDS)
         finally:
             with suppress(Exception):
-                async with asyncio.timeout(_REMOVAL_SECONDS):
+                async with timeouts.timeout(_REMOVAL_SECONDS):
                     await self._path.in_time(self._store.report_server(name, None))
 
     def fields(self) -> list[tuple[str, object]]:

@@ -10,6 +10,7 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, TypeVar
 
+from vaylix_node.internal.system import timeouts
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
 from vaylix_server.limits.maintenance_errors import cluster_refusal
 from vaylix_server.write.engine.path import BEING_REPLACED
@@ -112,7 +113,7 @@ class EngineKeyspace:
     async def _turn_to_replace(self) -> AsyncIterator[None]:
         """Wait as long as any write. A CLEAR must not run long after its client has given up."""
         try:
-            async with asyncio.timeout(self._timeout_seconds):
+            async with timeouts.timeout(self._timeout_seconds):
                 await self._replacing.acquire()
         except TimeoutError:
             raise EngineUnavailableError(BEING_REPLACED) from None
