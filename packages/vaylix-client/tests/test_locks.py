@@ -1025,10 +1025,11 @@ async def test_a_lock_serves_one_block_after_the_other(kind):
 
 
 def test_the_clock_counts_a_suspend_where_the_system_can(monkeypatch):
-    assert lock_clock.CLOCK_ID == time.CLOCK_BOOTTIME
+    # A Python that was built with old headers lacks it.
+    assert getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC) == lock_clock.CLOCK_ID
     try:
         with monkeypatch.context() as patch:
-            patch.delattr(time, "CLOCK_BOOTTIME")
+            patch.delattr(time, "CLOCK_BOOTTIME", raising=False)
             patch.delattr(time, "CLOCK_MONOTONIC")
             importlib.reload(lock_clock)
             assert time.monotonic() <= lock_clock.now() <= time.monotonic()
