@@ -1,4 +1,4 @@
-"""How `toy_server_thread` ends."""
+"""How a toy server and its thread end."""
 
 import asyncio
 import socket
@@ -40,3 +40,16 @@ def test_a_subclass_of_the_toy_server_ends_its_own_tasks():
     with toy_server_thread(server):
         pass
     assert server.task.result() is True
+
+
+@pytest.mark.parametrize("iterations", range(5))
+async def test_a_stop_closes_a_connection_that_is_being_accepted(iterations):
+    with socket.socket() as peer:
+        async with ToyServer() as server:
+            peer.connect(("127.0.0.1", server.port))
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+        # The loop does not run meanwhile, so the stop itself must have closed it.
+        peer.settimeout(10)
+        with suppress(ConnectionResetError):
+            assert peer.recv(1) == b""

@@ -142,8 +142,18 @@ class ToyServer:
     async def stop(self) -> None:
         """Close all connections and stop listening. The keys stay."""
         assert self._server is not None, "not started"
+        loop = self._server.get_loop()
+        if isinstance(loop, asyncio.SelectorEventLoop):
+            # This loop makes a transport one iteration after the accept, and drops the socket
+            # unclosed if the server was closed in between.
+            for listening in self._server.sockets:
+                loop.remove_reader(listening.fileno())
+            await asyncio.sleep(0)
         self._server.close()
-        self.disconnect()
+        # A connection that was just accepted becomes a session one iteration later.
+        for _ in range(2):
+            self.disconnect()
+            await asyncio.sleep(0)
         await self._server.wait_closed()
 
     def disconnect(self) -> None:
