@@ -12,11 +12,13 @@ from pathlib import Path
 import pytest
 
 SECONDS_MAX = 60
+# Without -u, zsh asks a question if anybody may write to a folder of its completions, as to
+# /usr/share on the runners of GitHub. `open` is such a folder.
+COMPINIT = "autoload -U compinit; fpath+=~/open; compinit -D -u"
 # Each without the configuration of whoever runs the tests.
-# Without -u, zsh asks a question if anybody may write to a folder of its completions.
 SHELLS = {
     "bash": (["--norc", "--noprofile", "-i"], 'eval "$(vaylix completion bash)"'),
-    "zsh": (["-f", "-i"], 'autoload -U compinit; compinit -Du; eval "$(vaylix completion zsh)"'),
+    "zsh": (["-f", "-i"], f'{COMPINIT}; eval "$(vaylix completion zsh)"'),
     "fish": (["--no-config", "--private", "-i"], "vaylix completion fish | source"),
 }
 
@@ -56,6 +58,8 @@ def test_the_tab_key_completes_tools_and_flags(tmp_path, shell):
     if shutil.which(shell) is None:
         pytest.skip(f"missing: apt-get install -y {shell}")
     flags, load = SHELLS[shell]
+    (tmp_path / "open").mkdir()
+    (tmp_path / "open").chmod(0o777)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {"PATH": path, "HOME": str(tmp_path), "TERM": "xterm", "LC_ALL": "C.UTF-8"}
     typist = Typist([shell, *flags], environment)
