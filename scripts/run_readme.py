@@ -18,6 +18,8 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from workspace import drop_user_settings
+
 DEFAULT_PORT = "9173"
 
 
@@ -64,6 +66,7 @@ def run_as_peers(example: str, peers: list[tuple[str, str]]) -> None:
 
 def main() -> None:
     """Run the example in a temporary directory and pass its exit code on."""
+    drop_user_settings()
     example = python_example(Path(sys.argv[1]).read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory() as directory:
         server = None

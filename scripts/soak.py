@@ -28,6 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from soak_cluster import ProductionCluster
+from workspace import drop_user_settings
 
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, SocketClient
@@ -291,6 +292,7 @@ def soak_cluster(directory: Path, seconds: float) -> list[str]:
 
 def main() -> None:
     """Print what is wrong, and end with 1 if anything is."""
+    drop_user_settings()
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--minutes", type=float, default=1.0)
     setups = {"server": soak_server, "cluster": soak_cluster}

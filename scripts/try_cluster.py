@@ -21,6 +21,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from workspace import drop_user_settings
+
 ROOT = Path(__file__).resolve().parent.parent
 # What installing and compiling may take on a slow machine, in seconds.
 TIMEOUT_SECONDS = 900
@@ -29,6 +31,7 @@ START_SECONDS = 120
 
 def main() -> None:
     """Exit with 0 if all went as printed."""
+    drop_user_settings()
     with tempfile.TemporaryDirectory() as directory:
         flags = (f"--port={free_ports()}", f"--data-dir={directory}")
         session = subprocess.Popen(

@@ -20,7 +20,7 @@ import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from workspace import PACKAGES, ROOT, dependencies, install_command
+from workspace import PACKAGES, ROOT, dependencies, drop_user_settings, install_command
 
 # Behind a name, an older pip takes no URL without a host.
 URL = ROOT.as_uri().replace("file://", "git+file://localhost")
@@ -277,6 +277,7 @@ def try_tool(work: Path) -> None:
 
 def main() -> None:
     """Try the usual ways, or all others, two at a time."""
+    drop_user_settings()
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(2) as pool:
         work = Path(directory).resolve()
         if len(sys.argv) == 1:

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, NamedTuple
 
 from installation import can_compile
+from workspace import drop_user_settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -49,6 +50,7 @@ class Start(NamedTuple):
 
 def main() -> None:
     """Exit with 0 if all went as the README says."""
+    drop_user_settings()
     with serving() as first:
         talk(first)
         if "slower build" in first.printed:

@@ -9,6 +9,7 @@ addresses in these lead to a listener of this script. The run fails if that sees
 from __future__ import annotations
 
 import os
+import secrets
 import socket
 import subprocess
 import sys
@@ -25,12 +26,14 @@ def user_variables(folder: Path, port: int) -> dict[str, str]:
     temporary = folder / ("long" * 27)
     temporary.mkdir()
     (folder / "password").write_text("Meadow-House-42\n", encoding="utf-8")
+    (folder / "backup.key").write_text(secrets.token_hex(32), encoding="utf-8")
     return {
         "TMPDIR": str(temporary),
         "PIP_USER": "1",
         "VAYLIX_URL": f"vaylix://127.0.0.1:{port}",
         "VAYLIX_PASSWORD_FILE": str(folder / "password"),
         "VAYLIX_BACKUP_URL": "s3://production/vaylix",
+        "VAYLIX_BACKUP_KEY_FILE": str(folder / "backup.key"),
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
         "AWS_ALLOW_HTTP": "true",
         "AWS_ACCESS_KEY_ID": "example",

@@ -1,7 +1,8 @@
-"""The packages of this repository, and the commands with which their READMEs install them."""
+"""The packages of this repository, their install commands, and the variables for trying them."""
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import tomllib
@@ -9,6 +10,13 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
+
+
+def drop_user_settings() -> None:
+    """Remove the user's settings of Vaylix, which may name a real server, bucket or database."""
+    for name in list(os.environ):
+        if name.startswith("VAYLIX_") and not name.startswith(("VAYLIX_BUILD", "VAYLIX_PURE")):
+            del os.environ[name]
 
 
 def direct_dependencies(folder: Path, *extras: str) -> set[str]:
