@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -53,3 +54,16 @@ def test_a_test_gets_no_setting_of_the_user(tmp_path, options):
     )
     assert finished.returncode == 0, finished.stdout + finished.stderr
     assert not Path((tmp_path / "base").read_text()).parent.exists()
+
+
+@pytest.mark.medium
+def test_a_run_removes_the_files_that_failed_runs_have_left_a_week_ago(tmp_path):
+    with TemporaryDirectory(prefix="vxt-") as old, TemporaryDirectory(prefix="vxt-") as recent:
+        os.utime(old, (0, 0))
+        subprocess.run(
+            [sys.executable, "-m", "pytest", "-p", "support.environment"],
+            cwd=tmp_path,
+            env=os.environ | {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+            check=False,
+        )
+        assert (Path(old).exists(), Path(recent).exists()) == (False, True)
