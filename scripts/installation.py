@@ -47,21 +47,6 @@ def can_compile() -> bool:
     return headers.exists() and any(map(shutil.which, compilers))
 
 
-def locked_installation(environment: Path, *selection: str) -> list[tuple[str, ...]]:
-    """Return the commands that install the third-party packages of uv.lock into an environment.
-
-    `selection` has options of `uv export`. `uv sync` does not work with a mirror: with `--locked`
-    it refuses a lock that was made without the user's settings, and with `--frozen` it downloads
-    from the addresses in the lock.
-    """
-    listing = environment / "locked.txt"
-    export = ("export", "--frozen", "--no-emit-workspace", *selection, f"--output-file={listing}")
-    install = ("pip", "install", f"--python={environment}", f"--requirements={listing}")
-    # As for `uv sync --frozen`, the age of a locked file does not matter.
-    exactly = ("--no-deps", "--require-hashes", "--exclude-newer=false")
-    return [("uv", "--quiet", *export), ("uv", "--quiet", *install, *exactly)]
-
-
 @contextmanager
 def installed() -> Iterator[Path]:
     """Install this checkout unless that is done; yield the folder of its commands.
@@ -227,10 +212,10 @@ def _install(environment: Path, work: Path) -> None:
         if subprocess.call(command, cwd=ROOT, env=variables, stdin=subprocess.DEVNULL):
             raise SystemExit(1)
 
-    uv = ("uv", "--quiet")
+    uv = (os.environ.get("UV", "uv"), "--quiet")
     run(*uv, "venv", environment)
-    for command in locked_installation(environment, "--all-packages", "--no-default-groups"):
-        run(*command)
+    locked = Path(__file__).with_name("locked.py")
+    run(sys.executable, locked, environment, "--all-packages", "--no-default-groups")
     # Not with `uv sync`, which would cache a slower wheel for every later installation.
     run(*uv, "build", "--all-packages", "--wheel", f"--out-dir={work / 'wheels'}")
     wheels = sorted(work.glob("wheels/*.whl"))

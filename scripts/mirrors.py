@@ -12,27 +12,48 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
-# Settings of pip that belong to its mirror, and the variables from which uv takes them.
-_UV_VARIABLES = {
-    "index-url": "UV_DEFAULT_INDEX",
-    "cert": "SSL_CERT_FILE",
-    "client-cert": "SSL_CLIENT_CERT",
-}
+# Settings of pip that name files, and the variables from which uv takes them.
+_CERTIFICATES = {"cert": "SSL_CERT_FILE", "client-cert": "SSL_CLIENT_CERT"}
+
+
+class _UvIndexes(NamedTuple):
+    """The indexes that the user has set for uv."""
+
+    # It replaces the public index.
+    default: str | None
+    # The same, but only for `uv pip`.
+    default_of_pip: str | None
+    # uv asks these first, so one of them can be a mirror, too.
+    additional: list[str]
 
 
 def variables_for_pip() -> dict[str, str]:
-    """Return the variables with which pip uses the mirror of uv."""
-    mirror = _uv_mirror()
-    return {"PIP_INDEX_URL": mirror} if mirror and "index-url" not in _pip_settings() else {}
+    """Return the variables with which pip uses the indexes of uv."""
+    indexes = _uv_indexes()
+    if not any(indexes) or "index-url" in (settings := _pip_settings()):
+        return {}
+    if mirror := indexes.default_of_pip or indexes.default:
+        return {"PIP_INDEX_URL": mirror}
+    additional = [*settings.get("extra-index-url", "").split(), *indexes.additional]
+    return {"PIP_EXTRA_INDEX_URL": " ".join(additional)}
 
 
 def variables_for_uv() -> dict[str, str]:
-    """Return the variables with which uv uses the mirror of pip."""
-    if _uv_mirror() or "index-url" not in (settings := _pip_settings()):
+    """Return the variables with which all commands of uv use the mirror of `uv pip` or of pip."""
+    indexes = _uv_indexes()
+    if indexes.default:
         return {}
-    variables = {_UV_VARIABLES[name]: settings[name] for name in _UV_VARIABLES.keys() & settings}
+    if indexes.default_of_pip:
+        return {"UV_DEFAULT_INDEX": indexes.default_of_pip}
+    settings = _pip_settings()
+    if "index-url" not in settings:
+        return {}
+    variables = {"UV_DEFAULT_INDEX": settings["index-url"]}
+    for name in _CERTIFICATES.keys() & settings:
+        variables[_CERTIFICATES[name]] = os.path.expanduser(settings[name])  # noqa: PTH111
     if hosts := settings.get("trusted-host"):
         # pip also takes them on separate lines.
         variables["UV_INSECURE_HOST"] = " ".join(hosts.split())
@@ -75,21 +96,30 @@ def _pip_configuration() -> str:
     return ""
 
 
-def _uv_mirror() -> str | None:
-    """Return the default index that the user has set for uv, which may not be installed yet."""
-    if variable := os.environ.get("UV_DEFAULT_INDEX") or os.environ.get("UV_INDEX_URL"):
-        # It may have the form NAME=URL.
-        return re.sub(r"^[\w.-]+=", "", variable)
+def _uv_indexes() -> _UvIndexes:
+    """Read them from the variables and the files of uv, which may not be installed yet."""
+    defaults = _urls_in("UV_DEFAULT_INDEX") + _urls_in("UV_INDEX_URL")
+    additional = _urls_in("UV_INDEX") + _urls_in("UV_EXTRA_INDEX_URL")
+    defaults_of_pip = [*defaults]
     for file in _uv_files():
         try:
             settings = tomllib.loads(file.read_text(encoding="utf-8"))
         except (OSError, ValueError):
             # uv reports a file that it cannot use.
             continue
-        defaults = (index.get("url") for index in settings.get("index", ()) if index.get("default"))
-        if url := next(defaults, settings.get("index-url")):
-            return str(url)
-    return None
+        for index in settings.get("index", ()):
+            if "url" in index and not index.get("explicit"):
+                (defaults if index.get("default") else additional).append(index["url"])
+        defaults.append(settings.get("index-url", ""))
+        defaults_of_pip.append(settings.get("pip", {}).get("index-url", ""))
+        additional += settings.get("extra-index-url", ())
+    default, of_pip = (next(filter(None, urls), None) for urls in (defaults, defaults_of_pip))
+    return _UvIndexes(default, of_pip, additional)
+
+
+def _urls_in(variable: str) -> list[str]:
+    """Return the indexes of a variable, each of which may have the form NAME=URL."""
+    return [re.sub(r"^[\w.-]+=", "", index) for index in os.environ.get(variable, "").split()]
 
 
 def _uv_files() -> list[Path]:

@@ -71,7 +71,7 @@ class Checkout:
         self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._listener.settimeout(60)
         (root / "scripts").mkdir()
-        for name in ("installation.py", "mirrors.py"):
+        for name in ("installation.py", "locked.py", "mirrors.py"):
             shutil.copy(SCRIPTS / name, root / "scripts")
         shutil.copy(nfs.__file__, root / "scripts")
         # With this `python3`, pip has no settings.

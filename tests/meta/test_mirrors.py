@@ -12,11 +12,12 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from installation import locked_installation
 from mirrors import variables_for_pip, variables_for_uv
 
 from vaylix_server.testing import free_ports
 
+LOCKED = Path(__file__).resolve().parents[2] / "scripts" / "locked.py"
+UV = os.environ.get("UV", "uv")
 PROJECT = """
 [project]
 name = "project"
@@ -45,7 +46,7 @@ PIP_MIRROR = "[global]\nindex-url = {mirror}\n"
 
 pytestmark = [
     pytest.mark.medium,
-    pytest.mark.skipif(not shutil.which("uv"), reason="uv is not installed"),
+    pytest.mark.skipif(not shutil.which(UV), reason="uv is not installed"),
 ]
 
 
@@ -96,8 +97,8 @@ class Machine:
         environment, variables = self.root / "environment", os.environ | variables_for_uv()
         # The last step is that of the sessions, which must find nothing left to download.
         variables["UV_PROJECT_ENVIRONMENT"] = str(environment)
-        steps = [("uv", "venv", environment), *locked_installation(environment)]
-        for command in (*steps, ("uv", "sync", "--frozen")):
+        steps = [(UV, "venv", "--clear", environment), (sys.executable, LOCKED, environment)]
+        for command in (*steps, (UV, "sync", "--frozen")):
             subprocess.run(command, env=variables, check=True)
         return [path.stem for path in environment.glob("lib/*/site-packages/*.dist-info")]
 
@@ -119,18 +120,25 @@ def machine(tmp_path, monkeypatch):
         {"uv/uv.toml": UV_MIRROR},
         {"uv/uv.toml": f'exclude-newer = "2020-01-01"\n{UV_MIRROR}'},
         {"UV_DEFAULT_INDEX": "{mirror}", "UV_EXCLUDE_NEWER": "7 days", "PIP_INDEX_URL": "{closed}"},
+        {"uv/uv.toml": '[pip]\nindex-url = "{mirror}"', "UV_CONSTRAINT": "uv.lock"},
         {"pip/pip.conf": f"{PIP_MIRROR}quiet = 1\n"},
         {"pip/pip.conf": "[install]\nindex-url = {mirror}\n[global]\nindex-url = {closed}\n"},
         {"PIP_INDEX_URL": "{mirror}", "pip/pip.conf": "[install]\nindex-url = {closed}\n"},
         {"uv/uv.toml": UV_MIRROR, "pip/pip.conf": "[global]\nindex-url = {closed}\n"},
     ],
-    ids=["uv", "exclude-newer", "uv's variables", "pip", "pip install", "pip's variable", "both"],
 )
 def test_the_locked_version_comes_from_the_mirror(machine, settings):
     machine.configure(settings)
     lock = (machine.root / "uv.lock").read_text()
     assert machine.install() == ["library-1"]
     assert (machine.root / "uv.lock").read_text() == lock
+
+
+def test_a_warm_cache_needs_no_index(machine):
+    machine.configure({"uv/uv.toml": UV_MIRROR})
+    machine.install()
+    shutil.rmtree(machine.wheels)
+    assert machine.install() == ["library-1"]
 
 
 def test_a_file_that_differs_from_the_locked_one_is_refused(machine, capfd):
@@ -142,30 +150,35 @@ def test_a_file_that_differs_from_the_locked_one_is_refused(machine, capfd):
 
 
 def test_uv_reaches_and_trusts_the_mirror_of_pip_as_pip_does(machine):
-    settings = "cert = /company.pem\nproxy = {closed}\ntrusted-host = one\n  two:8080\n"
+    settings = "cert = ~/company.pem\nproxy = {closed}\ntrusted-host = one\n  two:8080\n"
     machine.configure({"pip/pip.conf": PIP_MIRROR + settings})
     assert variables_for_uv() == {
         "UV_DEFAULT_INDEX": machine.urls["mirror"],
         "UV_SYSTEM_CERTS": "true",
-        "SSL_CERT_FILE": "/company.pem",
+        "SSL_CERT_FILE": str(Path.home() / "company.pem"),
         "HTTP_PROXY": machine.urls["closed"],
         "UV_INSECURE_HOST": "one two:8080",
     }
 
 
 @pytest.mark.parametrize(
-    ("settings", "is_taken"),
+    ("settings", "variable"),
     [
-        ({"uv/uv.toml": UV_MIRROR, "etc/uv/uv.toml": 'index-url = "{closed}"'}, True),
-        ({"etc/uv/uv.toml": 'index-url = "{mirror}"', "uv/uv.toml": "damaged"}, True),
-        ({"UV_DEFAULT_INDEX": "company={mirror}", "uv/uv.toml": 'index-url = "{closed}"'}, True),
-        ({"uv/uv.toml": '[[index]]\nurl = "{mirror}"\nexplicit = true'}, False),
-        ({"uv/uv.toml": UV_MIRROR, "UV_NO_CONFIG": "1"}, False),
-        ({"uv/uv.toml": UV_MIRROR, "PIP_INDEX_URL": "{closed}"}, False),
+        ({"uv/uv.toml": UV_MIRROR, "etc/uv/uv.toml": 'index-url = "{closed}"'}, "PIP_INDEX_URL"),
+        ({"etc/uv/uv.toml": 'index-url = "{mirror}"', "uv/uv.toml": "damaged"}, "PIP_INDEX_URL"),
+        (
+            {"UV_DEFAULT_INDEX": "company={mirror}", "uv/uv.toml": 'index-url = "{closed}"'},
+            "PIP_INDEX_URL",
+        ),
+        ({"uv/uv.toml": '[pip]\nindex-url = "{mirror}"'}, "PIP_INDEX_URL"),
+        ({"uv/uv.toml": '[[index]]\nurl = "{mirror}"'}, "PIP_EXTRA_INDEX_URL"),
+        ({"UV_INDEX": "{mirror}"}, "PIP_EXTRA_INDEX_URL"),
+        ({"uv/uv.toml": '[[index]]\nurl = "{mirror}"\nexplicit = true'}, None),
+        ({"uv/uv.toml": UV_MIRROR, "UV_NO_CONFIG": "1"}, None),
+        ({"uv/uv.toml": UV_MIRROR, "PIP_INDEX_URL": "{closed}"}, None),
     ],
-    ids=["user", "system", "variable", "additional index", "no config", "pip has its own"],
 )
-def test_pip_gets_the_mirror_of_uv_unless_it_has_its_own(machine, settings, is_taken):
+def test_pip_gets_the_mirror_of_uv_unless_it_has_its_own(machine, settings, variable):
     # With this, pip reads no file, such as /etc/pip.conf.
     machine.configure({"PIP_CONFIG_FILE": os.devnull} | settings)
-    assert variables_for_pip() == ({"PIP_INDEX_URL": machine.urls["mirror"]} if is_taken else {})
+    assert variables_for_pip() == ({variable: machine.urls["mirror"]} if variable else {})
