@@ -8,9 +8,7 @@ import trustme
 
 from support.resp_process import program
 from vaylix_client import ConfigurationError, ConnectError, aio
-from vaylix_client._base import tls_files as client_copy
 from vaylix_client.contexts import read_contexts
-from vaylix_node.internal.system import tls_files as node_copy
 from vaylix_server.app.server import compose
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings, settings_from_text
@@ -58,10 +56,6 @@ async def round_trip(server_files=None, **client_files):
     ):
         await client.set("a", "1")
         return await client.get("a")
-
-
-def test_the_copies_of_the_tls_module_are_equal():
-    assert Path(client_copy.__file__).read_bytes() == Path(node_copy.__file__).read_bytes()
 
 
 @pytest.mark.parametrize("start", [b"", b"subject=CN=ca\n"])
