@@ -1,5 +1,6 @@
 """The scenarios of the usual CI, and tests of the simulation itself."""
 
+import os
 import re
 import shlex
 import subprocess
@@ -119,7 +120,10 @@ def test_a_seed_repeats_exactly_in_another_process(outcomes):
 
 def simulate(*arguments):
     command = [sys.executable, "-m", "simulation", *arguments]
-    return subprocess.run(command, cwd=ROOT / "tests", capture_output=True, text=True, check=False)
+    variables = os.environ | {"PYTHONPATH": "tests:scripts"}
+    return subprocess.run(
+        command, cwd=ROOT, env=variables, capture_output=True, text=True, check=False
+    )
 
 
 def test_a_failure_is_shrunk_and_its_command_replays_it():
