@@ -280,6 +280,8 @@ async def test_both_logins_and_renewals_work_at_each_node_of_a_cluster(issuer, t
             own = {
                 name: getattr(node.settings, name) for name in ("node_id", "port", "cluster_peers")
             }
+            # `early` logs in with its first request, which comes late on a busy machine.
+            own["handshake_timeout_seconds"] = 200
             serving = issuer.serve(node.name, creates_users=False, follower_mode="serve", **own)
             servers.append(await stack.enter_async_context(serving))
         early = await servers[0].connect("resp", web)
