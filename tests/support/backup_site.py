@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import shutil
 from contextlib import asynccontextmanager
 from itertools import groupby
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -70,7 +72,9 @@ class Site:
 
     async def uploaded(self, time_ms: int, chains: int = 1) -> None:
         async def is_there() -> bool:
-            pieces = self.store.rglob("*.log")
+            # Unlike `Path.rglob`, this passes over a folder that a node removes meanwhile.
+            found = glob.glob("**/*.log", root_dir=self.store, recursive=True)  # noqa: PTH207
+            pieces = map(Path, found)
             later = {path.parent for path in pieces if int(path.name.split("-")[2]) >= time_ms}
             return len(later) >= chains
 
