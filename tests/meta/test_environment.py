@@ -1,4 +1,4 @@
-"""The settings of whoever runs the tests reach no test."""
+"""No test gets the settings of the user."""
 
 import os
 import subprocess

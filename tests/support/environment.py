@@ -1,6 +1,6 @@
 """Gives the tests the same surroundings on every machine: variables, home, umask and short paths.
 
-The variables of whoever runs the tests may name a server, a bucket, a database or a proxy, and
+The environment variables of the user may name a server, a bucket, a database or a proxy, and
 their home may have the client's contexts. No test may use these, so tests get only the variables
 that are listed here, and an empty home.
 """
