@@ -1,0 +1,85 @@
+"""What the commands of `vaylix backup` print. Text from clients and nodes is escaped."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from vaylix_protocol.grammar import escape_controls
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.cli.tools._common import (
+    emit,
+    now_ms,
+)
+
+if TYPE_CHECKING:
+    from vaylix_server.backups.continuous.deletions import Deletion
+    from vaylix_server.backups.continuous.restore import Restored
+
+
+def emit_lines(*lines: str) -> None:
+    """Print results on standard output."""
+    # Values and names come from clients and nodes. The escapes are those of JSON.
+    emit("\n".join(map(escape_controls, lines)).encode(errors="backslashreplace"))
+
+
+def erase_progress() -> None:
+    """Erase a progress bar on the terminal, also that of an import in the same pipe."""
+    if sys.stderr.isatty():
+        click.echo("\r\x1b[K", err=True, nl=False)
+
+
+def say(line: str) -> None:
+    """Print a line on standard error."""
+    erase_progress()
+    click.echo(escape_controls(line), err=True)
+
+
+def note(text: str) -> None:
+    """Print a remark on standard error."""
+    say(f"note: {text}")
+
+
+def show_state(restored: Restored) -> None:
+    """Print where a state comes from, and its size."""
+    machine = restored.machine
+    warn_if_suspect(restored)
+    emit_lines(f"database={restored.database.name}")
+    emit_lines(f"chain={restored.chain}")
+    emit_lines(f"time={time_text(restored.time_ms)}")
+    emit_lines(f"sequence={machine.last_applied}")
+    emit_lines(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
+    emit_lines(f"users={len(machine.access.users)}")
+
+
+def note_damage(restored: Restored) -> None:
+    """Name the damaged files that the state did not need."""
+    for error in restored.damage:
+        note(f"other files replaced {error.path}: {error.reason}")
+
+
+def warn_if_suspect(restored: Restored) -> None:
+    """Warn if the state comes from a node that had diverged."""
+    if restored.is_suspect:
+        click.echo("warning: the node of this chain had diverged; the data may be wrong", err=True)
+
+
+def warn_if_within(deletion: Deletion | None) -> None:
+    """Warn if the chosen time has interrupted a deletion of many keys."""
+    if deletion is not None:
+        say(
+            "warning: this time is in the middle of a deletion, which had removed "
+            f"{keys_text(deletion.key_count)} by then; {state_before(deletion.first_ms)}"
+        )
+
+
+def state_before(time_ms: int) -> str:
+    """Return the hint at the state before a time."""
+    return f"the state before is --to-time {time_text(time_ms - 1)}"
+
+
+def keys_text(count: int) -> str:
+    """Return a number of keys with its noun."""
+    return "1 key" if count == 1 else f"{count} keys"

@@ -1,0 +1,99 @@
+"""`vaylix backup restore`: makes a data directory from the continuous backup."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.choice import candidates
+from vaylix_server.backups.continuous.deletions import Deletions
+from vaylix_server.backups.continuous.restore import install
+from vaylix_server.cli.tools._backup_output import (
+    note_damage,
+    say,
+    show_state,
+    warn_if_within,
+)
+from vaylix_server.cli.tools._backup_source import (
+    chain_option,
+    database_option,
+    open_backup,
+    read_state,
+    store_options,
+    time_option,
+)
+from vaylix_server.cli.tools._common import (
+    PathOption,
+    errors_reported,
+    examples,
+    key_provider_option,
+    now_ms,
+    parse_time,
+    progress,
+    provider_for,
+)
+from vaylix_storage import RealVfs
+from vaylix_storage.offline.internal import RestoreTarget
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@click.command(
+    "restore",
+    epilog=examples(
+        "vaylix backup restore --backup-url backup --backup-key-file backup.key --target-dir new",
+        "vaylix backup restore --config vaylix.toml --target-dir new --to-time '1h ago'",
+    ),
+)
+@store_options
+@click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
+@time_option
+@database_option
+@chain_option
+@key_provider_option
+@click.option(
+    "--target-key-file",
+    "key_file",
+    type=PathOption(),
+    envvar="VAYLIX_KEY_FILE",
+    help="The --key-file of the server that will start from the target; by default that of "
+    "--config, or else storage.key in the target.",
+)
+@click.option("--force", is_flag=True, help="Rename an existing target instead of failing.")
+def restore_command(  # noqa: PLR0913 - one for each flag
+    *,
+    backup_url: str | None,
+    backup_key_file: Path | None,
+    target_dir: Path,
+    to_time: str | None,
+    database: str | None,
+    chain: str | None,
+    key_provider: str,
+    key_file: Path | None,
+    force: bool,
+) -> None:
+    """Restore keys, users, roles and grants into a new data directory.
+
+    For a cluster, restore only on the node whose name sorts first. Start the other nodes with empty
+    directories, and add them with `cluster join`.
+    """
+    time_ms = None if to_time is None else parse_time(to_time)
+    provider = provider_for(key_provider, key_file, flag="--target-key-file")
+    with errors_reported():
+        files = open_backup(backup_url, backup_key_file)
+        target = RestoreTarget(target_dir, RealVfs())
+        target.check((), force=force)
+        deletions = Deletions(b"", until_ms=time_ms)
+        restored = read_state(files, database, candidates, chain, time_ms, deletions.apply)
+        replaced = install(
+            restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
+        )
+    note_damage(restored)
+    if replaced is not None:
+        say(f"the old target is kept in {replaced}")
+    show_state(restored)
+    warn_if_within(deletions.interrupted(files, restored))
+    say(f"restored the state of {time_text(restored.time_ms)} into {target_dir}")
