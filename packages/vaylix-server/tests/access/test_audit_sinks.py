@@ -1,6 +1,7 @@
 """Audit sinks: each record arrives at least once, and no request waits for that."""
 
 import asyncio
+import bz2
 import gzip
 import json
 import os
@@ -271,3 +272,12 @@ def test_the_tool_verifies_a_copy_of_standard_output(tmp_path):
     assert verify("-").startswith("1 Error: no audit record")
     assert verify(tmp_path / "none").startswith("1 Error: cannot read")
     assert "not both" in verify(copy, "--data-dir", tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("suffix", "pack"), [("", bytes), (".gz", gzip.compress), (".bz2", bz2.compress)]
+)
+def test_the_tool_reads_a_plain_or_compressed_copy(tmp_path, suffix, pack):
+    (copy := tmp_path / f"syslog{suffix}").write_bytes(pack(b"a line of another program\n"))
+    result = CliRunner().invoke(root_command(), ["audit", "verify", str(copy)])
+    assert "no audit record found" in result.output

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import bz2
 import fileinput
+import gzip
+import os
 import sys
 import zlib
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -43,7 +47,8 @@ from vaylix_server.cli.tools._common import (
 from vaylix_server.errors import StartupError
 
 if TYPE_CHECKING:
-    from pathlib import Path
+    from io import BufferedIOBase
+    from os import PathLike
 
 
 log_path_option = click.option(
@@ -97,12 +102,20 @@ def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[st
     emit(f"without_checkpoint={check.unprotected_count}")
 
 
+def _open_copy(name: str | bytes | PathLike[str] | PathLike[bytes], _mode: str) -> BufferedIOBase:
+    # `fileinput.hook_compressed` fails for a plain file on Python 3.11.2, which Debian 12 has.
+    path = Path(os.fsdecode(name))
+    if path.suffix == ".gz":
+        return gzip.open(path, "rb")
+    return bz2.open(path, "rb") if path.suffix == ".bz2" else path.open("rb")
+
+
 def _verify_copies(files: tuple[str, ...]) -> None:
     sources = map(click.get_current_context().get_parameter_source, ("data_dir", "audit_log_path"))
     if ParameterSource.COMMANDLINE in sources:
         raise click.UsageError("Name either the files of a receiver or a server's log, not both.")
     try:
-        with fileinput.FileInput(files, mode="rb", openhook=fileinput.hook_compressed) as lines:
+        with fileinput.FileInput(files, mode="rb", openhook=_open_copy) as lines:
             chains = verify_copy(lines)
     except (AuditError, OSError, EOFError, zlib.error) as error:
         raise click.ClickException(f"cannot read the copy: {error}") from None
