@@ -1,5 +1,6 @@
 """The store of vaylix-s3 against a real S3 server, also through a proxy that fails."""
 
+import errno
 import http.client
 import os
 import random
@@ -185,6 +186,22 @@ def test_an_error_names_its_cause_in_one_line_without_credentials(open_store, ur
     with pytest.raises(OSError, match=r"^S3: .*403 Forbidden: InvalidAccessKeyId$") as raised:
         open_store(url).put("file", [b"x"])
     assert key not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "is_full"),
+    [
+        (403, "QuotaExceeded", True),
+        (400, "XMinioAdminBucketQuotaExceeded", True),
+        (507, "XMinioStorageFull", True),
+        (403, "AccessDenied", False),
+    ],
+)
+def test_an_error_says_whether_the_bucket_is_full(open_store, url, proxy, status, code, is_full):
+    proxy.fault = lambda _: (status, f"<Code>{code}</Code>".encode())
+    with pytest.raises(OSError, match=f"^S3: .*{code}") as raised:
+        open_store(url).put("file", [b"x"])
+    assert (raised.value.errno == errno.ENOSPC) == is_full
 
 
 def test_wrong_settings_are_no_empty_store(open_store, url, monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
@@ -25,6 +26,8 @@ _KINDS: Final = (
         PermanentStoreError,
     ),
 )
+# A bucket without space or quota. Each product has its own code, under several statuses.
+_FULL: Final = re.compile(r"status code: 507 |: \w*(QuotaExceeded|StorageFull)\b")
 
 
 @contextmanager
@@ -38,13 +41,19 @@ def as_os_errors() -> Iterator[None]:
         kind = next((kind for pattern, kind in _KINDS if re.search(pattern, text)), other)
         if ": InvalidCertificate" in text:
             text += "; for a private CA, AWS_CA_BUNDLE must name a readable PEM file"
-        raise kind(with_variable_hint(f"S3: {text}")) from None
+        raise _with_errno(kind(with_variable_hint(f"S3: {text}"))) from None
     except BaseException as error:
         # The library panics at an invalid header or URL. These classes cannot be imported.
         if type(error).__name__ not in ("PanicException", "RustPanic"):
             raise
         text = f"S3: the library failed with the given AWS_* variables: {describe(error)}"
         raise PermanentStoreError(with_variable_hint(text)) from None
+
+
+def _with_errno(error: OSError) -> OSError:
+    if _FULL.search(str(error)):
+        error.errno = errno.ENOSPC
+    return error
 
 
 def may_concern_checksum(error: OSError) -> bool:
