@@ -25,6 +25,7 @@ class State(StrEnum):
     KILL_IN_FILE_OPERATION = "kill inside a file operation"
     IO_ERROR = "I/O error in a file operation"
     NO_SPACE = "write to a full volume"
+    FAULT_IN_BACKFILL = "fault of the backup store during a backfill"
     LEADER_WITH_WRONG_CLOCK = "leader has a wrong clock"
     KEY_EXPIRED = "key read after its expiry"
     KEY_EVICTED = "key evicted from a cache"

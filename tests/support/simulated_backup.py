@@ -73,6 +73,9 @@ class Store:
         self.caller, self.histories = None, {}
         self.failure_rate = self.damage_rate = self.offset_ms = 0
         self.capacity = math.inf
+        # A plugin's store need not say that it is full.
+        self.full_errno, self.refused_at = errno.ENOSPC, -math.inf
+        self.backfill_seconds = self.backfill_failure_rate = 0
 
     def used(self) -> int:
         return sum(len(content) for content, _ in self.files.values())
@@ -82,11 +85,22 @@ class Store:
             raise OSError(errno.EIO, "the request was lost")
 
     def put(self, name, chunks) -> None:
+        try:
+            self._put(name, b"".join(chunks))
+        except OSError:
+            self.refused_at = self._world.loop.time()
+            raise
+
+    def _put(self, name, content) -> None:
         self._may_fail()
-        content = b"".join(chunks)
+        is_backfill = name.endswith(".backfill")
+        if is_backfill and self._world.rng.random() < self.backfill_failure_rate:
+            raise OSError(errno.EIO, "the request was lost")
         if self.used() + len(content) > self.capacity:
-            raise OSError(errno.ENOSPC, "the store is full")
-        assert self.ever.get(name, content) == content or name in self.damaged, "a name is reused"
+            raise OSError(self.full_errno, "the store is full")
+        # Two members may upload the same entries under one name.
+        may_differ = name in self.damaged or (is_backfill and self._world.is_cluster)
+        assert self.ever.get(name, content) == content or may_differ, "a name is reused"
         self.damaged.discard(name)
         if name.endswith(".base") and self._world.rng.random() < self.damage_rate:
             content = content[:-1] + bytes([content[-1] ^ 1])
@@ -110,6 +124,9 @@ class Store:
     def delete(self, name) -> None:
         self._may_fail()
         self.files.pop(name, None)
+        if name.endswith(".backfill") and self._world.loop.time() - self.refused_at < 2 * WINDOW:
+            # It has made room for new writes, so its times need not stay.
+            self.ever.pop(name, None)
         self._may_fail()
 
 
@@ -241,6 +258,8 @@ class Node:
 
         if world.rng.random() < world.hang_rate:
             delay = world.rng.uniform(10, 1.5 * WINDOW)
+        if getattr(work, "func", None) == world.files.put and work.args[0].is_backfill:
+            delay += world.store.backfill_seconds
         world.loop.call_later(delay, finish)
         return future
 
@@ -319,6 +338,7 @@ class World:
         self.check_calm()
         # Each of these has an outcome that other faults would hide.
         incidents = [self._idle, self._fill_store, self._empty_store, self._look_at_copy]
+        incidents += [self._interrupt_backfill, self._overfill_with_backfill]
         for incident in self.rng.sample(incidents, len(incidents)):
             await incident()
             self.check_retention()
@@ -326,7 +346,8 @@ class World:
 
     def _end_faults(self) -> None:
         self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
-        self.store.capacity = math.inf
+        self.store.backfill_seconds = self.store.backfill_failure_rate = 0
+        self.store.capacity, self.store.full_errno = math.inf, errno.ENOSPC
         for node in self.nodes:
             node.cut_off_at = None
 
@@ -363,11 +384,9 @@ class World:
         assert all(LOST in node.problems for node in self.nodes), "a loss is not reported"
         # As after a move to another store: numbers and uptime begin again.
         if -1 not in self._signs and self.rng.random() < 0.5:
-            for node in self.nodes:
-                await node.end(0)
-            await asyncio.sleep(1)
+            await self._kill_all()
             deleted, store.files = deleted | store.files, {}
-            self.nodes = [Node(self, node.node_id) for node in self.nodes]
+            self._start_all()
             await self._live(INTERVAL)
         for name, (content, _) in deleted.items():
             store.files[name] = content, self.wall_ms() + store.offset_ms
@@ -378,6 +397,62 @@ class World:
         if -1 not in self._signs:
             left = self.database(deleted.keys() & store.files.keys())
             assert not left.chains, "files that were put back are kept for ever"
+
+    async def _interrupt_backfill(self) -> None:
+        """Backfills are slow or fail, and the nodes are killed. The gap closes nonetheless."""
+        store = self.store
+        during_ms = await self._write_without_backup()
+        store.backfill_seconds, store.backfill_failure_rate = self.rng.choice(((10, 0), (0, 0.7)))
+        for _ in range(2):
+            self._start_all()
+            await self._require_new_write(2 * INTERVAL)
+            await self._kill_all()
+        self._end_faults()
+        self._start_all()
+        await self._live(3 * INTERVAL)
+        spans, end_ms = self._offered_spans(), self.history.now_ms() - 2000 * INTERVAL
+        assert any(a <= during_ms and end_ms <= b for a, b in spans), "a backfill is not resumed"
+
+    async def _overfill_with_backfill(self) -> None:
+        """The store has room for new writes, but not for the entries that it lacks."""
+        store = self.store
+        await self._write_without_backup()
+        store.capacity = store.used() + 9000 * len(self.nodes)
+        store.full_errno = self.rng.choice((errno.ENOSPC, errno.EDQUOT, errno.EIO))
+        self._start_all()
+        await asyncio.sleep(INTERVAL)
+        # Larger than the room that a backfill can have left.
+        value = self.rng.randbytes(2000)
+        await self._require_new_write((7 if store.full_errno == errno.EIO else 2) * INTERVAL, value)
+        self._write(c.Set(KEYS[0], b""))
+        self._end_faults()
+        await self._live(3 * INTERVAL)
+
+    async def _write_without_backup(self) -> int:
+        """Kill all nodes, and write the entries of many backfills; return a time before that."""
+        await self._live(2 * INTERVAL)
+        before_ms = self.history.now_ms()
+        await self._kill_all()
+        for _ in range(20):
+            await asyncio.sleep(0.1)
+            self._write(c.Set(KEYS[1], self.rng.randbytes(900)))
+        self._write(c.Set(KEYS[1], b""))
+        return before_ms
+
+    async def _kill_all(self) -> None:
+        for node in self.nodes:
+            await node.end(0)
+        await asyncio.sleep(1)
+
+    def _start_all(self) -> None:
+        self.nodes = [Node(self, node.node_id) for node in self.nodes]
+
+    async def _require_new_write(self, seconds: float, value: bytes = b"new") -> None:
+        self._write(c.Set(KEYS[0], value))
+        await asyncio.sleep(seconds)
+        restored = self._restore(None)
+        is_there = restored is None or state_of(restored.machine) == self.history.states[-1]
+        assert is_there, "a backfill delays new writes"
 
     async def _look_at_copy(self) -> None:
         """Run a restored copy with the URL of its original, then stop or kill it."""
@@ -492,6 +567,14 @@ class World:
             for ms in (ms for ms in recent if any(a <= ms <= b for a, b in whole)):
                 assert any(a <= ms <= b for a, b in kept), "a time in the window was removed"
 
+    def _offered_spans(self) -> list:
+        """Return the times that `backup list` shows. Only heads bring in those of backfills."""
+        store = self.store
+        rate, store.failure_rate = store.failure_rate, 0
+        spans = read_heads(self.files, self.database(store.files)).spans()
+        store.failure_rate = rate
+        return spans
+
     def _can_restore(self, names) -> bool:
         return self.database(names).route_to(None, 0) is not None
 
@@ -516,7 +599,7 @@ class World:
 
     def check_restores(self) -> None:
         """Restore times that are offered, and hold the nodes to the lag that they report."""
-        spans = self.database(self.store.files).spans()
+        spans = self._offered_spans()
         written = [batch.timestamp_ms for each in self.histories for batch in each.batches]
         for first_ms, last_ms in self.rng.sample(spans, min(2, len(spans))):
             inside = [ms for ms in written if first_ms < ms <= last_ms] or [last_ms]

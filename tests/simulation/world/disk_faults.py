@@ -33,6 +33,8 @@ class DiskFaults:
         # The size of each full volume; 0 if another program takes all space that is freed.
         self.capacities = {}
         self.slow_until = 0
+        # An action sets this. It is called before a backfill gets its name in the backup store.
+        self.before_backfill = None
         self._faults_left = 0
         self._visits_left = {}
 
@@ -64,6 +66,8 @@ class DiskFaults:
 
     def before(self, process, operation, path, tear):
         """Return if the operation is to happen. `tear` does the part that precedes a kill."""
+        if self.before_backfill and path.endswith(".backfill") and operation == "rename":
+            self.before_backfill()
         if not self._faults_left:
             return
         point = f"{operation} {_kind_of_file(path)} in {_callers()}"

@@ -1,7 +1,11 @@
 """A restart leaves no gap in the continuous backup while the log has the entries."""
 
+import errno
+import glob
+import os
 import shutil
 import threading
+from contextlib import suppress
 
 import pytest
 
@@ -9,7 +13,7 @@ import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.backup_site import wait_for_reason
 from support.local_cluster import LocalCluster, until
-from vaylix_server.backups.continuous import source, writer
+from vaylix_server.backups.continuous import backfill, source, writer
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
@@ -26,6 +30,31 @@ def one_batch_in_each_file(monkeypatch):
 
 def periods(site) -> int:
     return site.tool("list").stdout.count("restorable from")
+
+
+def stored(site, pattern: str) -> set[str]:
+    # Unlike `Path.glob`, this passes over a folder that a node removes meanwhile.
+    return set(glob.glob(f"*/*/{pattern}", root_dir=site.store))  # noqa: PTH207
+
+
+def backfills(site) -> set[str]:
+    return stored(site, "*.backfill")
+
+
+def before_each_put(monkeypatch, fault) -> None:
+    def put(store, name, chunks, real=DirectoryStore.put) -> None:
+        content = b"".join(chunks)
+        fault(name, len(content))
+        real(store, name, [content])
+
+    monkeypatch.setattr(DirectoryStore, "put", put)
+
+
+async def until_logged(site, text: str) -> None:
+    async def has_it() -> bool:
+        return text in site.running.output.getvalue()
+
+    await until(has_it)
 
 
 async def set_and_delete(server, client) -> str:
@@ -95,33 +124,108 @@ async def test_the_downtime_of_an_idle_server_is_no_gap(site) -> None:
     assert periods(site) == 1
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-async def test_an_interrupted_backfill_is_completed(site, restarts) -> None:
-    def fail_after_the_first() -> None:
-        if any(site.store.rglob("*.backfill")):
-            raise OSError("the store is gone")
+@pytest.mark.parametrize("restarts", [0, 1, 2])
+async def test_an_interrupted_backfill_is_completed(site, monkeypatch, restarts) -> None:
+    def fail_after_the_first(name, _size) -> None:
+        if is_failing and name.endswith(".backfill") and backfills(site):
+            raise OSError("the request was lost")
 
-    time, works, site.fault = await miss_entries(site), site.fault, fail_after_the_first
-    async with site.server(wal_retain_segments=0, snapshot_retain=1) as client:
-        await wait_for_reason(client, "the store is gone")
-        assert site.exported() == {"k": "v"}
-        if not restarts:
-            site.fault = works
-            await site.write(client, b"v")
-    site.fault = works
+    time, is_failing = await miss_entries(site), True
+    before_each_put(monkeypatch, fail_after_the_first)
+    for number in range(restarts or 1):
+        async with site.server(wal_retain_segments=0, snapshot_retain=1) as client:
+            await wait_for_reason(client, "the request was lost")
+            await site.write(client, b"%d" % number)
+            assert site.exported() == {"k": str(number)}
+            is_failing = restarts > 0
+    uploaded, is_failing = backfills(site), False
+    await run_once(site)
+    assert_no_gap(site, time)
+    first_entries = [name.rpartition("/")[2].partition("-")[0] for name in backfills(site)]
+    assert uploaded <= backfills(site)
+    assert first_entries.count(min(first_entries)) == 1
+
+
+async def test_a_backfill_that_hangs_delays_no_new_write(site, monkeypatch) -> None:
+    time, may_arrive = await miss_entries(site), threading.Event()
+    before_each_put(monkeypatch, lambda name, _: name.endswith(".backfill") and may_arrive.wait())
+    async with site.server() as client:
+        try:
+            await wait_for_reason(client, "does not answer")
+            await site.write(client, b"new")
+            assert (site.exported(), backfills(site)) == ({"k": "new"}, set())
+        finally:
+            may_arrive.set()
+    assert_no_gap(site, time)
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO], ids=errno.errorcode.get)
+async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code) -> None:
+    def refuse_beyond_the_capacity(_name, size) -> None:
+        if size + sum(map(size_of, stored(site, "*.*"))) > capacity:
+            raise OSError(code, "no room")
+
+    def size_of(name) -> int:
+        with suppress(FileNotFoundError):
+            return (site.store / name).stat().st_size
+        return 0
+
+    time, capacity = await miss_entries(site), 2_000_000
+    async with site.server(**NO_BACKUP) as client:
+        for _ in range(15):
+            assert await client.ask(vtp.Set(b"k", os.urandom(200_000))) == vtp.Ok()
+        assert await client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+    monkeypatch.setattr(backfill, "REFUSED_SECONDS", 0.1)
+    before_each_put(monkeypatch, refuse_beyond_the_capacity)
+    async with site.server() as client:
+        if code == errno.EIO:
+            # Such a store may just be failing, so only a refused new write ends the backfill.
+            await wait_for_reason(client, "no room")
+        else:
+            await until_logged(site, "made room for new writes")
+        await site.write(client, os.urandom(250_000))
+        await site.write(client, b"new")
+        await wait_for_reason(client, "none")
+    assert (site.exported(), periods(site)) == ({"k": "new"}, 2)
+    # The remedy that the node has logged.
+    capacity = 10**9
     await run_once(site)
     assert_no_gap(site, time)
 
 
-async def test_a_store_that_denies_backfills_still_gets_new_writes(site, monkeypatch) -> None:
-    def deny_backfills(store, name, chunks):
-        if name.endswith(".backfill"):
-            raise PermissionError("the policy allows only .base and .log")
-        put(store, name, chunks)
+@pytest.mark.parametrize("large_bytes", [1, backfill.LARGE_GAP_BYTES])
+async def test_a_full_store_costs_only_large_backfills(site, monkeypatch, large_bytes) -> None:
+    def refuse(_name, _size) -> None:
+        refused.append(None)
+        raise OSError(errno.ENOSPC, "no room")
+
+    async def has_tried_often() -> bool:
+        return len(refused) > 3
 
     await miss_entries(site)
-    put = DirectoryStore.put
-    monkeypatch.setattr(DirectoryStore, "put", deny_backfills)
+    await run_once(site)
+    refused = []
+    monkeypatch.setattr(backfill, "LARGE_GAP_BYTES", large_bytes)
+    before_each_put(monkeypatch, refuse)
+    async with site.server():
+        await (until_logged(site, "made room") if large_bytes == 1 else until(has_tried_often))
+    assert periods(site) == (2 if large_bytes == 1 else 1)
+
+
+async def test_verify_counts_backfills(site) -> None:
+    await miss_entries(site)
+    await run_once(site)
+    assert backfills(site)
+    assert f"its {len(stored(site, '*.*'))} files are intact" in site.tool("verify").stderr
+
+
+async def test_a_store_that_denies_backfills_still_gets_new_writes(site, monkeypatch) -> None:
+    def deny_backfills(name, _size):
+        if name.endswith(".backfill"):
+            raise PermissionError("the policy allows only .base and .log")
+
+    await miss_entries(site)
+    before_each_put(monkeypatch, deny_backfills)
     async with site.server() as client:
         await site.write(client, b"new")
         await wait_for_reason(client, "none")
@@ -184,11 +288,11 @@ async def test_a_backlog_that_is_longer_than_the_window_is_left_out(site, monkey
 async def test_backfills_leave_the_store_with_the_window(site) -> None:
     await miss_entries(site)
     await run_once(site)
-    backfills = [*site.store.rglob("*.backfill")]
-    assert backfills
+    old = backfills(site)
+    assert old
 
     async def are_gone() -> bool:
-        return not any(each.exists() for each in backfills)
+        return old.isdisjoint(backfills(site))
 
     async with site.server(backup_window_seconds=1):
         await until(are_gone)

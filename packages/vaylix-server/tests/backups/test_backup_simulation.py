@@ -8,8 +8,10 @@ import pytest
 
 from support.simulated_backup import World
 from vaylix_server.backups.continuous import (
+    backfill,
     catalog,
     fetching,
+    gaps,
     history,
     restore,
     retention,
@@ -26,6 +28,7 @@ def simulate(seed: int, monkeypatch, steps: int = STEPS) -> None:
     monkeypatch.setattr(source, "wall_ms", world.wall_ms)
     monkeypatch.setattr(writer, "PIECE_BYTES", 500)
     monkeypatch.setattr(writer, "BASE_AFTER_BYTES", 3000)
+    monkeypatch.setattr(backfill, "LARGE_GAP_BYTES", 2000)
     monkeypatch.setattr(writer, "_POLL_SECONDS", 10)
     monkeypatch.setattr(writer, "token_hex", lambda size: world.rng.randbytes(size).hex())
     monkeypatch.setattr(fetching, "_PAUSE_SECONDS_MIN", 0)
@@ -62,7 +65,7 @@ def _ignoring_the_time(files, needed, _time_ms, progress, replay=restore._replay
 
 # What is replaced, by what, the first seed to try, and the rule that it breaks.
 BUGS = {
-    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 4, "was removed"),
+    "late horizon": (retention, "_horizon_ms", _horizon_at_the_end, 1, "was removed"),
     "wall clock": (writer.BackupWriter, "_uptime_ms", _uptime_by_the_wall_clock, 1, "was removed"),
     "no retention": (retention, "_remove_before", lambda *_: None, 1, "too much is kept"),
     "stale member": (source.NodeSource, "position", _never_stale, 0, "differs"),
@@ -88,6 +91,8 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
         (history.StoredHistory, "stalled_ms", lambda *_: 0, "no room|kept for ever"),
         (history.StoredHistory, "note_broken_chain", lambda *_: None, "not reported"),
         (writer, "REPLACEMENTS_MAX", 0, "pile up"),
+        (gaps, "GAPS_MAX", 1, "not resumed"),
+        (backfill.Backfiller, "_note_shortage", lambda *_: None, "delays new writes"),
     ],
 )
 def test_an_incident_finds_a_planted_bug(owner, name, replacement, rule, monkeypatch) -> None:

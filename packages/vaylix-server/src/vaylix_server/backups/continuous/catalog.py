@@ -114,7 +114,8 @@ class Chain:
         assert last is not None
         yield from self.pieces(route.base.serial, last.serial)
         if route.last.is_backfill:
-            yield from ((file, self.continuation[file]) for file in self._backfills_after(last))
+            sizes = self.continuation
+            yield from ((file, sizes[file]) for file in backfills_after(last, sizes))
 
     @property
     def last_piece(self) -> FileName:
@@ -130,7 +131,7 @@ class Chain:
         """Yield a route for each base that the pieces have caught up with."""
         for base in self.bases:
             if (last := self._last_before_gap(base.serial)) and last.last_index >= base.last_index:
-                backfills = self._backfills_after(last) if with_backfills else []
+                backfills = backfills_after(last, self.continuation) if with_backfills else []
                 yield Route(base, backfills[-1] if backfills else last)
 
     def orphans(self) -> set[int]:
@@ -143,15 +144,6 @@ class Chain:
         first = min((base.serial for base in self.bases), default=self.last_piece.serial)
         serials = [first - 1, *map(_serial, self._records[self._position(first) :])]
         return {serial for low, high in pairwise(serials) for serial in range(low + 1, high)}
-
-    def _backfills_after(self, last: FileName) -> list[FileName]:
-        """Return those that follow a piece without a gap. Those of several nodes may overlap."""
-        found = []
-        for file in sorted(self.continuation, key=_reach):
-            if file.serial <= last.last_index + 1 and _reach(file) > _reach(last):
-                found.append(file)
-                last = file
-        return found
 
     def _position(self, serial: int) -> int:
         return bisect_left(self._records, serial, key=_serial)
@@ -167,6 +159,16 @@ class Chain:
             range(len(records)), 1, start, key=lambda at: _serial(records[at]) - serial - at + start
         )
         return self._piece(end - 1)[0] if end > start else None
+
+
+def backfills_after(last: FileName, backfills: Iterable[FileName]) -> list[FileName]:
+    """Return those that follow a piece without a gap. Those of several nodes may overlap."""
+    found = []
+    for file in sorted(backfills, key=_reach):
+        if file.serial <= last.last_index + 1 and _reach(file) > _reach(last):
+            found.append(file)
+            last = file
+    return found
 
 
 def _reach(file: FileName) -> tuple[int, int]:
@@ -185,7 +187,7 @@ class Database:
     chains: dict[str, Chain]
     # The name, and a number that changes with each upload.
     version: str
-    # The newest and the oldest file, by the store's clock.
+    # The newest and the oldest base or piece, by the store's clock.
     modified_ms: int
     first_modified_ms: int = 0
     # The head of the last readable piece of each chain; see `with_heads`.
@@ -347,6 +349,9 @@ def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Dat
             if file.chain not in folders[name]:
                 folders[name][file.chain] = Chain(name, file.chain)
             folders[name][file.chain].add(file, stored.size_bytes)
+            if file.is_backfill:
+                # It arrives after the last piece, by which the choice of a database dates uploads.
+                continue
             uptime_ms[name] = max(uptime_ms[name], file.uptime_ms)
             modified_ms[name] = max(modified_ms[name], stored.modified_ms)
             first_ms[name] = min(first_ms.get(name, stored.modified_ms), stored.modified_ms)

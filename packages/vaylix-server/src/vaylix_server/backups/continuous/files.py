@@ -6,6 +6,7 @@ coordination of nonces. All functions block, and hold about a chunk in memory be
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -51,6 +52,12 @@ class StoreError(StorageError):
         """Whether a retry is futile until an operator acts."""
         kinds = (PermissionError, PermanentStoreError, NotADirectoryError, IsADirectoryError)
         return isinstance(self.__cause__, kinds)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the store says that it lacks space or quota."""
+        cause = self.__cause__
+        return isinstance(cause, OSError) and cause.errno in {errno.ENOSPC, errno.EDQUOT}
 
 
 class DamagedFileError(CorruptionError):

@@ -18,21 +18,23 @@ all nodes are down, which only keeps files for longer.
    the chain with the newest state.
 6. Files that were copied into the store can have any uptime. So a chain has no recent file once a
    node has seen it unchanged for a window.
-7. A backfill is removed after the first base of its chain, to which it leads.
+7. A backfill leads to the first base of its chain. It is removed once that base is before the
+   horizon, or gone.
 
 Listings are streamed, since a week can have millions of pieces.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import chain_number, database_of, is_cluster
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import FileName
@@ -102,11 +104,6 @@ class Survey:
         chains = self.chains.values()
         return any(each.last_base_until(time_ms) and time_ms <= each.time_ms_max for each in chains)
 
-    def last_piece(self) -> FileName | None:
-        """Return the piece with the newest state."""
-        pieces = (chain.last_piece for chain in self.chains.values() if chain.last_piece)
-        return max(pieces, key=_by_state, default=None)
-
     def newest(self) -> tuple[FileName, FileName] | None:
         """Return the last usable base and the last piece of the chain with the newest state."""
         ends = [
@@ -114,7 +111,7 @@ class Survey:
             for chain in self.chains.values()
             if chain.last_piece and (bases := chain.usable_bases())
         ]
-        return max(ends, key=lambda end: _by_state(end[1]), default=None)
+        return max(ends, key=lambda end: by_state(end[1]), default=None)
 
 
 def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
@@ -132,6 +129,28 @@ def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
                 found.chains[file.chain] = ChainSummary(file, file)
             found.chains[file.chain].add(file, stored, old_until_ms)
     return found
+
+
+class ChainBackfills(NamedTuple):
+    """The backfills of one chain, in order."""
+
+    chain: str
+    files: list[FileName]
+    size_bytes: int
+    # Whether the last one reaches the first base of a chain that a restore can use.
+    is_closed: bool
+
+
+def backfills_by_chain(found: Survey) -> Iterator[ChainBackfills]:
+    """Yield the backfills of each chain that has some."""
+    by_chain: defaultdict[str, list[FileName]] = defaultdict(list)
+    for file in sorted(found.backfills):
+        by_chain[file.chain].append(file)
+    for name, files in by_chain.items():
+        bases = found.chains[name].usable_bases() if name in found.chains else []
+        is_closed = any(base.time_ms - 1 == file.time_ms for base in bases[:1] for file in files)
+        size_bytes = sum(found.backfills[file].size_bytes for file in files)
+        yield ChainBackfills(name, files, size_bytes, is_closed)
 
 
 def prune(
@@ -172,14 +191,16 @@ def prune(
         chain = found.chains[name]
         # Not what was uploaded since the survey.
         _remove_before(files, chain, chain.last.serial + 1 if kept is None else kept.serial)
-    _remove_backfills(files, found, stored_until_ms)
+    _remove_backfills(files, found, horizon_ms, stored_until_ms)
 
 
-def _remove_backfills(files: BackupFiles, found: Survey, stored_until_ms: int) -> None:
+def _remove_backfills(
+    files: BackupFiles, found: Survey, horizon_ms: int, stored_until_ms: int
+) -> None:
     bases = (base for chain in found.chains.values() for base in chain.bases)
-    uncut = {base.chain for base in bases if base.serial == 1}
+    needed = {base.chain for base in bases if base.serial == 1 and base.time_ms >= horizon_ms}
     for file, stored in found.backfills.items():
-        if file.chain not in uncut and stored.modified_ms <= stored_until_ms:
+        if file.chain not in needed and stored.modified_ms <= stored_until_ms:
             files.delete(file)
 
 
@@ -219,7 +240,7 @@ def _pieces(files: BackupFiles, member: FileName) -> Iterable[FileName]:
     return (file for file in parsed if file and not (file.is_base or file.is_backfill))
 
 
-def _by_state(piece: FileName) -> tuple[int, int]:
+def by_state(piece: FileName) -> tuple[int, int]:
     """Order chains as a restore does: a single server can go back, by a start from a copy."""
     rank = piece.last_index if is_cluster(piece.database) else chain_number(piece.chain)
     return rank, piece.time_ms

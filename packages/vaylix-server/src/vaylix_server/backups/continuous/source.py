@@ -20,6 +20,7 @@ from vaylix_storage.offline.internal import SnapshotSender
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_server.backups.continuous.names import BackupKey
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.write.write_path import WritePath
@@ -93,6 +94,11 @@ class NodeSource:
     def identity(self) -> tuple[str, str | None]:
         """Return the id of the data directory, and that of the cluster if there is one."""
         return self.storage.node_id, self.cluster_id()
+
+    def database(self, key: BackupKey) -> str:
+        """Return the folder of the store to which the node uploads."""
+        node_id, cluster_id = self.identity()
+        return key.database(cluster_id or node_id, is_cluster=bool(cluster_id))
 
     def position(self) -> Position:
         """Return the present position."""

@@ -119,7 +119,7 @@ def verify_command(
             click.echo("the newest state can be restored, but some earlier times may not", err=True)
             sys.exit(EXIT_CORRUPT)
         _check_age(restored, listed_ms)
-    count = sum(len(each.bases) + each.piece_count for each in chosen.chains.values())
+    count = sum(1 for _ in chosen.files())
     click.echo(f"the backup restores, and its {count} files are intact", err=True)
 
 

@@ -1,0 +1,81 @@
+"""The backup is turned on again after a bulk job, and its store has a fault during the backfill."""
+
+import asyncio
+import errno
+import json
+
+from simulation import invariants, restores
+from simulation.actions.backups import write_filler
+from simulation.actions.registry import action, skip_unless
+from simulation.node import tool
+from simulation.reached import State, reach
+from simulation.rules import eventually, require
+from simulation.world import threads
+from simulation.world.disk_faults import disk_faults, os_error
+
+# Longer than the wait for the new write.
+_FAULT_SECONDS = restores.UPLOAD_SECONDS + 8
+
+
+@action(weight=0.3, needs_writes=True)
+async def backfill_to_slow_store(site, _node):
+    await _backfill(site, lambda: threads.sleep(_FAULT_SECONDS))
+
+
+@action(weight=0.3, needs_writes=True)
+async def backfill_to_full_store(site, _node):
+    await _backfill(site, lambda: disk_faults.fill("backup", _FAULT_SECONDS, free_bytes=0))
+
+
+@action(weight=0.3, needs_writes=True)
+async def backfill_to_failing_store(site, _node):
+    def fail():
+        raise os_error(errno.EIO)
+
+    await _backfill(site, fail)
+
+
+async def _backfill(site, fault):
+    def disturb():
+        reach(State.FAULT_IN_BACKFILL)
+        fault()
+
+    nodes = site.running
+    skip_unless(nodes == site.ready)
+    async with site.workload.paused():
+        await invariants.check(site)
+        before = site.checkpoints[-1]
+        await _run_job_without_backup(site, nodes)
+        disk_faults.before_backfill = disturb
+        await site.start(*nodes)
+        await asyncio.sleep(1)
+        await _new_write_is_backed_up(site)
+        # The restart interrupts the backfill. It is also the remedy after a full store.
+        site.kill(*nodes)
+        disk_faults.before_backfill = None
+        await invariants.faults_end(site)
+        await site.start(*nodes)
+        await invariants.check(site)
+        await asyncio.sleep(restores.UPLOAD_SECONDS)
+        has_whole_logs = all(any(node.directory.glob("wal/1-*.wal")) for node in nodes)
+        if has_whole_logs and before in restores.checkpoints_in_backup(site, before.time):
+            restores.backup_has_no_gap(site, before)
+
+
+async def _run_job_without_backup(site, nodes):
+    await site.stop(*nodes)
+    backup = {name: site.flags.pop(name) for name in ("backup-url", "backup-key-file")}
+    await site.start(*nodes)
+    await eventually(site.find_leader)
+    await write_filler(site, count=25)
+    await site.stop(*nodes)
+    site.flags |= backup
+
+
+async def _new_write_is_backed_up(site):
+    value = str(next(site.numbers))
+    await site.tell_leader(f"set probe {value}")
+    await asyncio.sleep(restores.UPLOAD_SECONDS)
+    export = tool("backup", "export", *site.backup_flags, "--prefix", "probe")
+    found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
+    require(found.get("probe") == value, "a backfill delays no new write", found, "not", value)
