@@ -48,6 +48,10 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     that the restore starts from, or None without one. `unconfirmed` counts the source's durable
     entries that are not known to be committed. After a dry run, `is_done` is false, and the ids of
     the new directory are None.
+
+    The result has all writes up to `reached_ms`, a Unix time, which is None if it is not known.
+    `warning` gives the likely cause and a remedy if the source is not known to cover the requested
+    time, or if that time precedes the first write.
     """
 
     source: Path
@@ -62,6 +66,8 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     node_id: str | None = None
     timeline: str | None = None
     notes: tuple[str, ...] = ()
+    reached_ms: int | None = None
+    warning: str | None = None
 
 
 def cut_store_batch(batch: Batch, count: int) -> bytes:
@@ -73,11 +79,12 @@ def cut_store_batch(batch: Batch, count: int) -> bytes:
 class RestoreOptions:
     """Options of a point-in-time restore.
 
-    - `now_ms`: the creation time of the new directory.
+    - `now_ms`: the present time, which becomes the creation time of the new directory.
     - `cut`: gets a batch and a count, and returns the payload of that many leading commands. It is
       used if the point lies inside a batch.
     - `include_unconfirmed`: also restore entries that are durable but not known to be committed.
     - `force`: accept an existing target, and keep it beside the new one under another name.
+    - `strict`: raise RestorePointError rather than return a result with a `warning`.
     - `free_bytes`: returns the free space of the file system that holds a path.
     - `epilogue`: gets the batches that the restore discards, and returns kind and payload of
       entries to append to the target.
@@ -91,6 +98,7 @@ class RestoreOptions:
     include_unconfirmed: bool = False
     force: bool = False
     dry_run: bool = False
+    strict: bool = False
     random_bytes: Callable[[int], bytes] = os.urandom
     free_bytes: Callable[[Path], int] | None = None
     progress: Progress = no_progress

@@ -25,6 +25,7 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
+from vaylix_storage.offline.pitr._coverage import remedy_for_seconds
 from vaylix_storage.offline.pitr._inspection import window_of
 
 if TYPE_CHECKING:
@@ -244,6 +245,7 @@ class RestorePlan:
                 begin_ms = window.earlier[0].earliest_timestamp_ms
             if index is None and point.timestamp_ms >= begin_ms:
                 remedy += "; entries of that time are missing, so name an entry instead"
+            remedy = remedy_for_seconds(point.timestamp_ms) or remedy
         if index is not None and limit < index <= self._history.last_index:
             remedy = "the entry is durable but not known to be committed: --include-unconfirmed"
         return RestorePointError(

@@ -1,0 +1,168 @@
+"""`pitr restore` says how far it reaches, and warns if its source may not cover the time."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+import vaylix_protocol as vtp
+from support.local_cluster import until
+from vaylix_protocol.reach import describe_reach
+from vaylix_server.cli import tools
+from vaylix_server.testing import serve_in_memory
+from vaylix_storage import (
+    Batch,
+    BatchKind,
+    Engine,
+    FileKeyProvider,
+    HardState,
+    RealVfs,
+    SnapshotMeta,
+)
+
+# Entry N of a test's log has the time ZERO + N * 1000.
+ZERO = 1_700_000_000_000
+
+
+def write_log(path: Path, *, commit: int | None = None, snapshot_at_ms: int | None = None) -> None:
+    """Write three entries. With `commit`, they are those of a cluster node."""
+    vfs, data, term = RealVfs(), path / "data", int(commit is not None)
+    provider = FileKeyProvider(data / "storage.key", vfs=vfs)
+    kinds = (BatchKind.CONFIGURATION if term else BatchKind.NOOP, BatchKind.NOOP, BatchKind.NOOP)
+    batches = [
+        Batch.create(
+            first_index=n, count=1, term=term, kind=kind, timestamp_ms=ZERO + 1000 * n, payload=b""
+        )
+        for n, kind in enumerate(kinds, 1)
+    ]
+    with closing(Engine.open(data, vfs=vfs, provider=provider, now_ms=1)) as engine:
+        engine.log.append(batches, HardState(term=term, commit=commit) if term else None)
+        engine.log.sync()
+        if snapshot_at_ms is not None:
+            meta = SnapshotMeta(3, term, ZERO + 3000, snapshot_at_ms)
+            engine.commit_snapshot(engine.create_snapshot(meta).finish())
+
+
+def restore(path: Path, *flags: object, source: str = "data", target: str = "new") -> Result:
+    words = ("restore", "--source-dir", path / source, "--target-dir", path / target, *flags)
+    return CliRunner().invoke(tools.pitr, list(map(str, words)), catch_exceptions=False)
+
+
+def assert_covers(path: Path, time_ms: int | None, *flags: object) -> None:
+    done = restore(path, "--strict", "--dry-run", "--force", *flags)
+    assert (done.exit_code, done.stdout, "warning" in done.stderr) == (0, "", False), done.stderr
+    assert describe_reach(time_ms) in done.stderr.splitlines()
+
+
+def warning_for(path: Path, time_ms: int, *flags: object, reached_ms: int) -> str:
+    """Return the warning of a restore, after checking that `--strict` fails with its text."""
+    flags = (f"--to-timestamp-ms={time_ms}", *flags)
+    done = restore(path, *flags)
+    assert done.exit_code == 0
+    assert describe_reach(reached_ms) in done.stderr.splitlines()
+    (warning,) = re.findall("^warning: (.*)", done.stderr, re.MULTILINE)
+    before = sorted(path.rglob("*"))
+    for target in ("new", "other"):
+        refused = restore(path, *flags, "--strict", "--force", target=target)
+        assert (refused.exit_code, refused.stdout) == (1, "")
+        assert re.match(rf"\[ENG-012\].*{re.escape(warning)}", refused.stderr)
+    assert sorted(path.rglob("*")) == before
+    return warning
+
+
+def flag_in(warning: str) -> list[str]:
+    return re.search(r"--to-[\w-]+ \S+", warning)[0].split()
+
+
+def test_a_point_within_the_source_is_reached_without_a_warning(tmp_path: Path) -> None:
+    write_log(tmp_path)
+    assert_covers(tmp_path, ZERO + 1500, f"--to-timestamp-ms={ZERO + 1500}")
+    assert_covers(tmp_path, ZERO + 2000, "--to-sequence=2")
+    assert_covers(tmp_path, None, "--to-sequence=0")
+    done = restore(tmp_path, "--to-sequence=3", "--output=json")
+    assert json.loads(done.stdout)["restore"]["reached_ms"] == ZERO + 3000
+
+
+@pytest.mark.parametrize(
+    ("time_ms", "has_archive", "cause"),
+    [
+        (ZERO + 3001, False, "no --wal-archive-dir was given"),
+        (ZERO + 3001, True, "an archive gets a file only when the server removes it"),
+        (ZERO * 10**6, False, "in the future"),
+    ],
+)
+def test_a_time_after_the_end_warns_and_names_one_that_passes(
+    tmp_path: Path, time_ms: int, cause: str, *, has_archive: bool
+) -> None:
+    write_log(tmp_path)
+    archive = [f"--wal-archive-dir={tmp_path / 'archive'}"] if has_archive else []
+    warning = warning_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
+    assert cause in warning
+    assert_covers(tmp_path, ZERO + 3000, *flag_in(warning))
+
+
+def test_a_time_before_the_first_write_warns_that_the_result_is_empty(tmp_path: Path) -> None:
+    write_log(tmp_path)
+    assert "the result is empty" in warning_for(tmp_path, ZERO, reached_ms=ZERO)
+
+
+def test_seconds_in_place_of_milliseconds_are_corrected_by_the_warning(tmp_path: Path) -> None:
+    write_log(tmp_path)
+    seconds = ZERO // 1000 + 2
+    warning = warning_for(tmp_path, seconds, reached_ms=seconds)
+    assert_covers(tmp_path, ZERO + 2000, *flag_in(warning))
+
+
+def test_seconds_are_also_corrected_if_the_log_lacks_its_beginning(tmp_path: Path) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    assert restore(tmp_path, "--to-sequence=3").exit_code == 0
+    refused = restore(tmp_path, f"--to-timestamp-ms={ZERO // 1000}", source="new", target="other")
+    assert (refused.exit_code, flag_in(refused.stderr)[1]) == (1, str(ZERO))
+
+
+def test_unconfirmed_entries_warn_only_if_the_time_needs_them(tmp_path: Path) -> None:
+    write_log(tmp_path, commit=2)
+    assert_covers(tmp_path, ZERO + 2000, f"--to-timestamp-ms={ZERO + 2000}")
+    assert "--include-unconfirmed" in warning_for(tmp_path, ZERO + 3000, reached_ms=ZERO + 2000)
+    assert_covers(
+        tmp_path, ZERO + 3000, f"--to-timestamp-ms={ZERO + 3000}", "--include-unconfirmed"
+    )
+
+
+def test_a_later_snapshot_shows_that_a_standalone_server_was_idle(tmp_path: Path) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    assert_covers(tmp_path, ZERO + 8000, f"--to-timestamp-ms={ZERO + 8000}")
+    assert "the source ends at" in warning_for(tmp_path, ZERO + 9001, reached_ms=ZERO + 9000)
+
+
+def test_a_later_snapshot_of_a_cluster_node_shows_nothing(tmp_path: Path) -> None:
+    write_log(tmp_path, commit=3, snapshot_at_ms=ZERO + 9000)
+    assert "the source ends at" in warning_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
+
+
+def test_the_snapshot_that_a_restore_has_written_shows_nothing(tmp_path: Path) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    assert restore(tmp_path, "--to-sequence=3", target="restored/data").exit_code == 0
+    warning = warning_for(tmp_path / "restored", ZERO + 8000, reached_ms=ZERO + 3000)
+    assert "the source ends at" in warning
+
+
+@pytest.mark.medium
+async def test_a_stopped_server_covers_the_time_until_its_stop(tmp_path: Path) -> None:
+    async with serve_in_memory(tmp_path) as running:
+        assert await (await running.login()).ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        clock = running.server.services.write_path.read_time_ms
+        idle_ms = clock() + 1
+
+        async def has_passed() -> bool:
+            # The snapshot is dated by the wall clock, which log time only follows.
+            return time.time_ns() // 10**6 > idle_ms
+
+        await until(has_passed)
+    assert_covers(tmp_path, idle_ms, f"--to-timestamp-ms={idle_ms}")

@@ -1,0 +1,131 @@
+"""Up to which time a restore reaches, and whether that is known to be the requested one.
+
+A log does not record that nothing was written. So a source that ends before the requested time may
+be that of an idle server, or an old copy. The source covers a time if it has an entry from that
+time or later, or a snapshot that shows that no entry had followed the last one by then.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from vaylix_storage.offline.pitr._options import Point, RestoreOptions
+    from vaylix_storage.offline.pitr.history import History
+
+# As seconds, these are the years 2001 to 2286. As milliseconds, they are days of 1970.
+_PLAUSIBLE_SECONDS: Final = range(10**9, 10**10)
+
+
+class Shortfall(NamedTuple):
+    """Why a result may not be the requested state, and what to do about it."""
+
+    reason: str
+    remedy: str
+
+
+class Coverage(NamedTuple):
+    """The time up to which a result has all writes, if it is known, and what it may lack."""
+
+    reached_ms: int | None
+    shortfall: Shortfall | None = None
+
+
+def coverage_of(history: History, index: int, point: Point, options: RestoreOptions) -> Coverage:
+    """Compare a restore up to entry `index` with the requested point. Raises CorruptionError."""
+    entry_ms, requested_ms = _time_of(history, index), point.timestamp_ms
+    if requested_ms is None:
+        return Coverage(entry_ms or None)
+    limit = history.last_index if options.include_unconfirmed else history.committed_index
+    if index < limit:
+        # The next entry is later than the request, or else the restore would have taken it.
+        if entry_ms:
+            return Coverage(requested_ms)
+        return Coverage(requested_ms, _too_early(history, index, requested_ms))
+    reached_ms = min(requested_ms, max(entry_ms, _idle_until(history, index)))
+    if index < history.last_index and history.index_at(requested_ms, history.last_index) != index:
+        return Coverage(entry_ms or None, _unconfirmed(history.last_index - index))
+    if reached_ms == requested_ms:
+        return Coverage(reached_ms)
+    return Coverage(
+        reached_ms or None, _too_late(history, index, reached_ms, requested_ms, options)
+    )
+
+
+def remedy_for_seconds(timestamp_ms: int) -> str | None:
+    """Return a remedy if a time in ms looks like one in seconds."""
+    if timestamp_ms not in _PLAUSIBLE_SECONDS:
+        return None
+    return f"{timestamp_ms} looks like seconds, so pass --to-timestamp-ms {timestamp_ms * 1000}"
+
+
+def _time_of(history: History, index: int) -> int:
+    """Return the time of an entry; 0 for the empty state and for a migrated one without a time."""
+    for snapshot in history.snapshots:
+        if snapshot.meta.index == index:
+            return snapshot.meta.timestamp_ms
+    batches = history.batches(index - 1, index) if index else ()
+    return next((batch.timestamp_ms for batch in batches), 0)
+
+
+def _idle_until(history: History, index: int) -> int:
+    """Return when a standalone server took a snapshot that ends with this entry; 0 if none did.
+
+    A cluster member, which has a term, may have been cut off. A restore or a migration also dates
+    its snapshot anew, but leaves no log with the snapshot's last entry.
+    """
+    if not any(part.first_index <= index <= part.last_index for part in history.segments):
+        return 0
+    metas = (snapshot.meta for snapshot in history.snapshots)
+    return max(
+        (meta.created_at_ms for meta in metas if meta.index == index and not meta.term), default=0
+    )
+
+
+def _too_early(history: History, index: int, requested_ms: int) -> Shortfall:
+    first = _time_text(_time_of(history, index + 1))
+    return Shortfall(
+        f"the requested time is before the first write in the log, at {first}"
+        + ("" if index else ", so the result is empty"),
+        remedy_for_seconds(requested_ms) or "check the date, and its UTC offset",
+    )
+
+
+def _unconfirmed(count: int) -> Shortfall:
+    return Shortfall(
+        "writes from before the requested time are left out, since this node did not know its "
+        f"last {'entry' if count == 1 else f'{count} entries'} to be committed",
+        "pass the data directory of the last leader as --source-dir, or add "
+        "--include-unconfirmed, which can restore writes that the cluster has discarded",
+    )
+
+
+def _too_late(
+    history: History, index: int, reached_ms: int, requested_ms: int, options: RestoreOptions
+) -> Shortfall:
+    reached = _time_text(reached_ms)
+    end = f"the source ends at {reached if reached_ms else 'an unknown time'}"
+    point = f"--to-time {reached}" if reached_ms else f"--to-sequence {index}"
+    if requested_ms > options.now_ms:
+        return Shortfall(
+            f"the requested time is in the future, and {end}",
+            f"check the time, its unit and this machine's clock; {point} restores the whole source",
+        )
+    remedy = "pass the server's own data directory, or a newer copy of it, as --source-dir"
+    if history.problems:
+        cause = f"a file is unusable ({history.problems[-1]})"
+    elif options.archive is None:
+        cause = "the source may be an older copy, and no --wal-archive-dir was given"
+    else:
+        cause = "an archive gets a file only when the server removes it from its data directory"
+    return Shortfall(
+        f"{end}, before the requested time, so later writes may be missing: {cause}",
+        f"{remedy}; if the server took no later write, pass {point} instead",
+    )
+
+
+def _time_text(time_ms: int) -> str:
+    """Return a time as `--to-time` takes it."""
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
