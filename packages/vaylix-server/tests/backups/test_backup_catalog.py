@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from vaylix_server.backups.continuous.catalog import databases_in
-from vaylix_server.backups.continuous.choice import candidates, likeliest
+from vaylix_server.backups.continuous.choice import candidates, likeliest, survivors
 from vaylix_server.backups.continuous.files import Origin, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
 from vaylix_server.interfaces import StoredFile
@@ -139,3 +139,30 @@ def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() 
         assert tracemalloc.get_traced_memory()[1] / sample * week < 300 << 20
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("source", ["the lost database", "the trial"])
+@pytest.mark.parametrize("wrote", [0, 240])
+def test_a_trial_without_a_write_is_not_restored_in_place_of_a_database_with_writes(
+    source, wrote
+) -> None:
+    trial = database("t", 210, 300, **SUCCESSOR, index=150)
+    origin = SUCCESSOR if source == "the lost database" else {"source": trial}
+    production = database("r", 220, 240, wrote=wrote, **origin)
+    databases = {each.name: each for each in (P, trial, production)}
+    assert candidates(databases) == ([trial.name, production.name] if wrote else [trial.name])
+    assert survivors(databases) == likeliest(databases) == [trial.name]
+
+
+def test_a_trial_without_a_write_is_not_restored_in_place_of_inherited_writes() -> None:
+    trial = database("t", 210, 300, **SUCCESSOR, index=150)
+    second = database("2", 220, 240, wrote=240, **SUCCESSOR)
+    third = database("3", 250, 260, source=second, resumes=True, index=240)
+    databases = {each.name: each for each in (P, trial, second, third)}
+    assert candidates(databases) == [trial.name, third.name]
+
+
+def test_an_ended_drill_of_the_lost_database_is_not_in_the_way_of_an_idle_successor() -> None:
+    drill = database("x", 160, 170, wrote=170, **COPY)
+    successor = database("r", 210, 220, **SUCCESSOR, index=150)
+    assert candidates({each.name: each for each in (P, drill, successor)}) == [successor.name]

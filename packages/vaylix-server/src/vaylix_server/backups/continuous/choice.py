@@ -12,7 +12,9 @@ Unless the other is empty, the two must be related: the winner is an ancestor of
 younger and shares an ancestor with it, or both were restored from the same last upload.
 
 A copy *conflicts* with a related database that took writes after the copy's first upload. Nothing
-in the store shows which of the two the applications used, so a restore takes neither.
+in the store shows which of the two the applications used, so a restore takes neither. A copy that
+has never been written, such as a trial that was left running, conflicts with any related database
+whose writes it lacks.
 
 So the loss of production does not make an empty replacement, a forgotten copy or a staging server
 the default.
@@ -158,6 +160,10 @@ class Lifetime:
 
     def conflicts_with(self, other: Lifetime, lives: Mapping[str, Lifetime]) -> bool:
         """Return whether it, or a copy that it descends from, lacks later writes of the other."""
+        if self.source and not self.written_ms and self.is_related(other):
+            others_only = lives.keys() & other.ancestry - self.ancestry
+            if any(lives[name].written_ms for name in others_only):
+                return True
         is_descendant = other.database.name in self.ancestry
         is_older = self.first_upload_ms < other.first_upload_ms
         if not self.is_related(other) or (is_older and not is_descendant):
