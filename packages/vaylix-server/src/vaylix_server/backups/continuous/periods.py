@@ -15,7 +15,11 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
 
 
-class LateBeginningError(RestorePointError):
+class MissingChangesError(RestorePointError):
+    """A database lacks a part of the changes that an export has asked for."""
+
+
+class LateBeginningError(MissingChangesError):
     """The backup has no change before `first_ms`, and all from then on."""
 
     def __init__(self, reason: str, first_ms: int) -> None:
@@ -25,7 +29,7 @@ class LateBeginningError(RestorePointError):
 
 def missing_changes(
     database: Database, since_ms: int, first_ms: int, suspects: Container[FileName]
-) -> RestorePointError:
+) -> MissingChangesError:
     """Return the error for an export since `since_ms`, whose last period begins at `first_ms`."""
     reason = f"the backup lacks a part of the changes since {time_text(since_ms)}"
     earlier = _periods_before(database, since_ms, first_ms, suspects)
@@ -41,7 +45,14 @@ def missing_changes(
         lines.append(f"removed until {last}: {start} --to-time {last}")
         lines.append(_gap_line(period.last_ms, following.first_ms))
     lines.append(f"removed later: use --deleted-since {time_text(first_ms)}")
-    return RestorePointError(reason, remedy="\n  ".join(lines))
+    return MissingChangesError(reason, remedy="\n  ".join(lines))
+
+
+def periods_between(
+    database: Database, since_ms: int, until_ms: int, suspects: Container[FileName]
+) -> list[Span]:
+    """Return the periods without a gap between two times, both included, in order."""
+    return _periods_before(database, since_ms, until_ms + 2, suspects)
 
 
 def _gap_line(last_ms: int, next_ms: int) -> str:

@@ -26,8 +26,8 @@ from vaylix_server.cli.tools._backup_output import (
     note,
     note_damage,
     say,
+    show_reach,
     state_before,
-    warn_if_suspect,
     warn_if_within,
 )
 from vaylix_server.cli.tools._backup_source import (
@@ -118,7 +118,7 @@ def export_command(
         deletions = Deletions(os.fsencode(prefix), until_ms=time_ms)
         restored = read_state(files, database, survivors, chain, time_ms, deletions.apply)
     note_damage(restored)
-    warn_if_suspect(restored)
+    show_reach(restored)
     keyspace, at_ms = restored.machine.keyspace, restored.time_ms
     is_filtered = time_ms is not None and not with_holders
     count = _export(
@@ -139,7 +139,7 @@ def _export_removed(
             remedy="choose an earlier time, or a later --to-time, or wait for the next upload",
         )
     note_damage(restored)
-    warn_if_suspect(restored)
+    show_reach(restored)
     first_ms, last_ms = restored.time_ms, since_ms
 
     def found() -> Iterator[tuple[bytes, Entry, bool]]:

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 import click
 
 from vaylix_protocol.grammar import escape_controls
+from vaylix_protocol.reach import describe_reach
 from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.shortfalls import DIVERGED
 from vaylix_server.cli.tools._common import (
     emit,
     now_ms,
@@ -17,6 +19,7 @@ from vaylix_server.cli.tools._common import (
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.deletions import Deletion
     from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.shortfalls import Shortfall
 
 
 def emit_lines(*lines: str) -> None:
@@ -45,7 +48,7 @@ def note(text: str) -> None:
 def show_state(restored: Restored) -> None:
     """Print where a state comes from, and its size."""
     machine = restored.machine
-    warn_if_suspect(restored)
+    show_reach(restored)
     emit_lines(f"database={restored.database.name}")
     emit_lines(f"chain={restored.chain}")
     emit_lines(f"time={time_text(restored.time_ms)}")
@@ -60,10 +63,16 @@ def note_damage(restored: Restored) -> None:
         note(f"other files replaced {error.path}: {error.reason}")
 
 
-def warn_if_suspect(restored: Restored) -> None:
-    """Warn if the state comes from a node that had diverged."""
+def show_reach(restored: Restored) -> None:
+    """Say up to which time a state reaches, and warn if its node had diverged."""
+    say(describe_reach(restored.time_ms))
     if restored.is_suspect:
-        click.echo("warning: the node of this chain had diverged; the data may be wrong", err=True)
+        warn_of(DIVERGED)
+
+
+def warn_of(shortfall: Shortfall) -> None:
+    """Warn that a state may not be the requested one."""
+    say(f"warning: {shortfall.reason}; {shortfall.remedy}")
 
 
 def warn_if_within(deletion: Deletion | None) -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
 
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
@@ -14,20 +12,24 @@ from vaylix_server.backups.continuous.choice import candidates, choose
 from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.overview import describe
-from vaylix_server.backups.continuous.periods import LateBeginningError
+from vaylix_server.backups.continuous.periods import MissingChangesError
+from vaylix_server.backups.continuous.predecessors import is_continued
 from vaylix_server.backups.continuous.restore import read_databases, rebuild
+from vaylix_server.backups.continuous.shortfalls import DIVERGED, list_bases, newest_shortfall
 from vaylix_server.backups.continuous.waiting import await_upload
 from vaylix_server.cli.tools._backup_output import (
     note,
     say,
+    warn_of,
 )
+from vaylix_server.cli.tools._backup_undo import remedy_with_exports
 from vaylix_server.cli.tools._common import (
     TIME_FORMS,
     PathOption,
     now_ms,
     progress,
 )
-from vaylix_server.cli.tools._config_file import config_path, configured, disabled_plugins
+from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.settings.quoting import unwrapped
 from vaylix_storage.errors import KeyringError, RestorePointError
 
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.choice import Selector
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.shortfalls import Shortfall
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage import Batch
 
@@ -76,6 +79,12 @@ chain_option = click.option(
     metavar="NAME",
     help="Read only this upload chain, as named by `vaylix backup list`. Needed when a server and "
     "a copy of its data directory have both uploaded to this URL.",
+)
+strict_option = click.option(
+    "--strict",
+    is_flag=True,
+    help="Fail instead of warning if there are signs that the backup lacks later writes, or if the "
+    "state comes from a node that had diverged.",
 )
 
 
@@ -136,14 +145,21 @@ def read_state(
     time_ms: int | None,
     apply: Callable[[StateMachine, Batch], None],
     since_ms: int | None = None,
+    *,
+    strict: bool = False,
 ) -> Restored:
-    """Return the state at a time, or the newest; raises StorageError."""
+    """Return the state at a time, or the newest; raises StorageError.
+
+    If the state may lack requested writes, this warns, or with `strict` raises RestorePointError.
+    """
     begun_ms, databases = now_ms(), list_databases(files)
     chosen, is_complete = choose_database(files, databases, name, select), False
     waits = since_ms is not None and time_ms is None
+    if waits:
+        chosen, is_complete = await_upload(files, chosen, chain, begun_ms, note)
+    is_newest = time_ms is None and since_ms is None
+    bases = list_bases(files, chosen, chain) if is_newest else []
     try:
-        if waits:
-            chosen, is_complete = await_upload(files, chosen, chain, begun_ms, note)
         restored = rebuild(
             files,
             chosen,
@@ -152,16 +168,24 @@ def read_state(
             wall_ms=now_ms,
             progress=progress(),
             others=[other for other in databases.values() if other.name != chosen.name],
-            apply=None if time_ms is None and since_ms is None else apply,
+            apply=None if is_newest else apply,
             since_ms=since_ms,
         )
-    except LateBeginningError as error:
-        error.remedy = f"replace the export with this one:\n  {_export_line(error.first_ms)}"
+    except MissingChangesError as error:
+        assert since_ms is not None
+        databases[chosen.name] = chosen
+        error.remedy = remedy_with_exports(error, files, databases, chosen.name, since_ms)
         raise
+    if strict and restored.is_suspect:
+        raise _refusal(DIVERGED)
+    if is_newest and (shortfall := newest_shortfall(restored, chain, bases, begun_ms)):
+        if strict:
+            raise _refusal(shortfall)
+        warn_of(shortfall)
     if is_complete:
         # The chain that was read has all entries, but its node may have uploaded earlier.
         restored.time_ms = max(restored.time_ms, begun_ms)
-    elif waits:
+    elif waits and not is_continued(databases, chosen.name):
         say(
             f"warning: the backup ends at {time_text(restored.time_ms)}, and no further upload has "
             "come, so later deletions are missing; if a node runs, see its HEALTH and its clock, "
@@ -170,13 +194,6 @@ def read_state(
     return restored
 
 
-def _export_line(since_ms: int) -> str:
-    """Return the running export as it was typed, but with another --deleted-since."""
-    context, words = click.get_current_context(), ["vaylix", "backup", "export"]
-    if (config := config_path(context)) is not None:
-        words += "--config", config
-    for name, value in (context.params | {"deleted_since": time_text(since_ms)}).items():
-        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
-            flag = f"--{name.replace('_', '-')}"
-            words += (flag,) if value is True else (flag, str(value))
-    return shlex.join(words)
+def _refusal(shortfall: Shortfall) -> RestorePointError:
+    remedy = f"{shortfall.remedy}; without --strict, the command accepts this state"
+    return RestorePointError(shortfall.reason, remedy=remedy)

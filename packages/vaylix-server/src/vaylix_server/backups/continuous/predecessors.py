@@ -1,0 +1,68 @@
+"""The databases that the data of another one have passed through. Reads no file and no clock.
+
+A restore begins a new database, whose backup has none of the earlier changes.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, NamedTuple
+
+from vaylix_server.backups.continuous.catalog import EPOCH
+from vaylix_server.backups.continuous.choice import lifetimes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.choice import Lifetime
+
+
+class Predecessor(NamedTuple):
+    """A database whose writes another one has inherited: all, or those up to `until_ms`."""
+
+    database: Database
+    until_ms: int | None
+
+
+def predecessors(databases: Mapping[str, Database], name: str) -> Iterator[Predecessor]:
+    """Yield the predecessors of a database that are at its URL, the nearest first."""
+    lives, until_ms = lifetimes(databases), None
+    life, left = lives.get(name), set(lives) - {name}
+    while life is not None and (names := sorted(left & life.ancestry)):
+        # The nearest one descends from all the others.
+        earlier = max((lives[each] for each in names), key=lambda each: len(each.ancestry))
+        left.remove(earlier.database.name)
+        ends = (until_ms, _inherited_until(life, earlier))
+        until_ms = min((end for end in ends if end is not None), default=None)
+        yield Predecessor(earlier.database, until_ms)
+        life = earlier
+
+
+def written_since(databases: Mapping[str, Database], time_ms: int) -> set[str]:
+    """Return the databases whose backup may have entries of their own from a time on."""
+    return {
+        name
+        for name, life in lifetimes(databases).items()
+        # The time of a piece can be a millisecond before that of its last entry.
+        if life.last_index != life.origin.restored_index and life.last_entry_ms + 1 >= time_ms
+    }
+
+
+def is_continued(databases: Mapping[str, Database], name: str) -> bool:
+    """Return whether a database has ended, and another one has gone on with its data."""
+    lives = lifetimes(databases)
+    return name in lives and any(each.follows(lives[name]) for each in lives.values())
+
+
+def _inherited_until(life: Lifetime, earlier: Lifetime) -> int | None:
+    """Return the time up to which a database has the writes of an earlier one; None for all."""
+    origin = life.origin
+    if life.source == earlier.database.name:
+        if origin.restored_index >= earlier.last_index:
+            return None
+        if origin.restored_time is not None:
+            restored = datetime.fromisoformat(origin.restored_time)
+            return (restored - EPOCH) // timedelta(milliseconds=1)
+    # `pitr restore` records no time, but it cannot have taken writes from after the first upload.
+    return life.first_upload_ms if earlier.last_entry_ms > life.first_upload_ms else None

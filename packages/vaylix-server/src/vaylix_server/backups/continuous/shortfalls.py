@@ -1,0 +1,118 @@
+"""Signs that the newest state of a backup lacks writes of its servers. Reads no clock.
+
+Servers that are lost leave no final upload, and the writes of their last seconds are missing. That
+is the ordinary case, and no shortfall. A backup that failed while its servers went on looks the
+same, so only its age can raise a doubt.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.choice import Lifetime
+from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.waiting import end_ms
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.files import BackupFiles
+    from vaylix_server.backups.continuous.names import FileName
+    from vaylix_server.backups.continuous.restore import Restored
+
+
+# Most recoveries begin within a day of the loss.
+_RECOVERY_MS: Final = 86_400_000
+# Log time can be behind a node's wall clock for five minutes.
+_UPLOAD_LAG_MS: Final = 600_000
+_FROM_DIRECTORY: Final = (
+    "if a node or its data directory is left, let the node upload and repeat the command, or "
+    "recover from that directory"
+)
+
+
+class Shortfall(NamedTuple):
+    """Why a result may not be the requested state, and what to do about it."""
+
+    reason: str
+    remedy: str
+
+
+DIVERGED: Final = Shortfall(
+    "the node of this chain had diverged; the data may be wrong",
+    "leave out --chain to use the snapshot of another node, or to learn the last time that has one",
+)
+
+
+def list_bases(files: BackupFiles, database: Database, chain: str | None) -> list[FileName]:
+    """Return the bases of a database, also those of chains that its catalog omits.
+
+    A base that has arrived since the database was listed is left out, like the pieces after it.
+    """
+    found = (
+        files.key.parse(stored.name)
+        for stored in files.list(f"{database.name}/")
+        if stored.name.endswith(".base") and stored.modified_ms <= database.modified_ms
+    )
+    return [file for file in found if file is not None and chain in {None, file.chain}]
+
+
+def newest_shortfall(
+    restored: Restored, chain: str | None, bases: Iterable[FileName], now_ms: int
+) -> Shortfall | None:
+    """Return the clearest sign that the newest state lacks writes, given `list_bases`."""
+    database = restored.database.only(chain).serving(None)
+    return (
+        _later_base(restored, bases)
+        or _upload_lag(restored, database)
+        or _old_end(database, now_ms)
+    )
+
+
+def _later_base(restored: Restored, bases: Iterable[FileName]) -> Shortfall | None:
+    # A single server can go back, and an abandoned chain then has more entries, but older ones.
+    since_ms = 0 if is_cluster(restored.database.name) else restored.time_ms
+    index = restored.machine.last_applied
+    later = [base.time_ms for base in bases if base.last_index > index and base.time_ms >= since_ms]
+    if not later:
+        return None
+    return Shortfall(
+        f"later writes are missing: the store has a newer snapshot, of {time_text(max(later))}, "
+        "but the log file that a restore of it needs was not uploaded or is lost",
+        _FROM_DIRECTORY,
+    )
+
+
+def _upload_lag(restored: Restored, database: Database) -> Shortfall | None:
+    # The earliest, since the clock of a single member may be ahead.
+    uploaded_ms = min(
+        (
+            head.created_at_ms
+            for name, head in database.heads.items()
+            if database.chains[name].last_piece.last_index == restored.machine.last_applied
+        ),
+        default=0,
+    )
+    if uploaded_ms - restored.time_ms < _UPLOAD_LAG_MS:
+        return None
+    return Shortfall(
+        f"later writes may be missing: at {time_text(uploaded_ms)} the node still uploaded much "
+        "older ones, so it was catching up with a failed or slow store, or with its cluster",
+        _FROM_DIRECTORY,
+    )
+
+
+def _old_end(database: Database, now_ms: int) -> Shortfall | None:
+    if not database.heads:
+        return None
+    life = Lifetime(database)
+    if life.is_stopped or now_ms - life.uploaded_ms < _RECOVERY_MS:
+        return None
+    return Shortfall(
+        f"later writes may be missing: the last upload, at {time_text(life.uploaded_ms)}, is over "
+        "a day old and was not that of a stop, so the backup may have failed while the servers ran",
+        f"{_FROM_DIRECTORY}; if the servers were lost at that time, pass --to-time "
+        f"{time_text(end_ms(database))}",
+    )

@@ -1,0 +1,86 @@
+"""The lines that `export --deleted-since` recommends if the deletion precedes a restore."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.backup_origins import cluster_of_one, write
+from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from vaylix_server.backups.continuous.catalog import time_text
+
+pytestmark = pytest.mark.medium
+
+
+async def remove(site, client, key: bytes) -> int:
+    """Write and delete a key after the first snapshot; return an uploaded time after that."""
+    await site.uploaded(site.running.server.services.write_path.read_time_ms() + 1)
+    await client.ask_all([vtp.Set(key, b"v"), vtp.Del((key,))])
+    time_ms = await site.write(client, b"")
+    await site.uploaded(time_ms + 1)
+    return time_ms
+
+
+async def serve(site, name: str, removed: bytes | None = None) -> None:
+    async with site.server(name) as client:
+        await site.uploaded(site.running.server.services.write_path.read_time_ms())
+        if removed is not None:
+            await remove(site, client, removed)
+
+
+def keys_of_each_line(site) -> list[list[str]]:
+    """Run each export that the failed undo recommends; return the keys of each."""
+    refused = site.tool("export", "--deleted-since=1h ago", "--prefix=app/")
+    assert (refused.exit_code, refused.stdout) == (1, "")
+    lines = [line for line in refused.stderr.splitlines() if "  vaylix backup export" in line]
+    exports = [shlex.split(line)[3:] for line in lines]
+    for flags in exports:
+        if "--database" in flags:
+            assert "warning" not in site.tool("export", *flags).stderr
+    return [list(site.exported(*flags)) for flags in exports]
+
+
+async def test_the_only_line_after_a_restore_has_the_keys_that_were_deleted_before(site) -> None:
+    await serve(site, "a", b"app/old")
+    assert site.restore(name="b").exit_code == 0
+    await serve(site, "b")
+    assert keys_of_each_line(site) == [["app/old"]]
+
+
+async def test_each_database_with_writes_gets_a_line_and_the_latest_comes_first(site) -> None:
+    await serve(site, "a", b"app/a")
+    for name, removed in (("b", b"app/b"), ("idle", None), ("c", b"app/c")):
+        assert site.restore(name=name).exit_code == 0
+        await serve(site, name, removed)
+    assert keys_of_each_line(site) == [["app/c"], ["app/b"], ["app/a"]]
+
+
+async def test_the_line_leaves_out_what_followed_the_restored_time(site) -> None:
+    async with site.server() as client:
+        time = time_text(await remove(site, client, b"app/old"))
+        await remove(site, client, b"app/abandoned")
+        await site.write(client, b"abandoned", b"app/old")
+    assert site.restore("--to-time", time, name="b").exit_code == 0
+    await serve(site, "b", b"app/new")
+    assert keys_of_each_line(site) == [["app/new"], ["app/old"]]
+
+
+async def test_a_cluster_names_the_server_that_it_has_grown_from(site) -> None:
+    await serve(site, "a", b"app/old")
+    async with cluster_of_one(site, "a") as cluster:
+        await write(site, cluster, b"new")
+    assert keys_of_each_line(site) == [[], ["app/old"]]
+
+
+async def test_without_the_earlier_database_the_error_says_that_no_export_helps(site) -> None:
+    await serve(site, "a", b"app/old")
+    (old,) = site.store.glob("server-*")
+    assert site.restore(name="b").exit_code == 0
+    await serve(site, "b", b"app/new")
+    shutil.rmtree(old)
+    said = site.tool("export", "--deleted-since=1h ago").stderr
+    assert "no export brings back the keys that were removed before" in said
+    assert keys_of_each_line(site) == [["app/new"]]
