@@ -22,6 +22,7 @@ from vaylix_server.cli.tools._backup_source import (
     open_backup,
     read_state,
     store_options,
+    strict_option,
     time_option,
 )
 from vaylix_server.cli.tools._common import (
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     "--config, or else storage.key in the target.",
 )
 @click.option("--force", is_flag=True, help="Rename an existing target instead of failing.")
+@strict_option
 def restore_command(  # noqa: PLR0913 - one for each flag
     *,
     backup_url: str | None,
@@ -74,6 +76,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     key_provider: str,
     key_file: Path | None,
     force: bool,
+    strict: bool,
 ) -> None:
     """Restore keys, users, roles and grants into a new data directory.
 
@@ -87,7 +90,9 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         target = RestoreTarget(target_dir, RealVfs())
         target.check((), force=force)
         deletions = Deletions(b"", until_ms=time_ms)
-        restored = read_state(files, database, candidates, chain, time_ms, deletions.apply)
+        restored = read_state(
+            files, database, candidates, chain, time_ms, deletions.apply, strict=strict
+        )
         replaced = install(
             restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
         )
