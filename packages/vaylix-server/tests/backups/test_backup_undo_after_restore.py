@@ -6,11 +6,13 @@ import shlex
 import shutil
 
 import pytest
+from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.cli import tools
 
 pytestmark = pytest.mark.medium
 
@@ -73,6 +75,28 @@ async def test_a_cluster_names_the_server_that_it_has_grown_from(site) -> None:
     async with cluster_of_one(site, "a") as cluster:
         await write(site, cluster, b"new")
     assert keys_of_each_line(site) == [[], ["app/old"]]
+
+
+async def test_a_point_in_time_recovery_names_the_database_of_its_source(site) -> None:
+    await serve(site, "a", b"app/old")
+    (site.path / "b").mkdir()
+    directories = f"--source-dir={site.path / 'a/data'}", f"--target-dir={site.path / 'b/data'}"
+    done = CliRunner().invoke(tools.pitr, ["restore", *directories, "--to-time=2999-01-01T00:00Z"])
+    assert done.exit_code == 0, done.output
+    await serve(site, "b", b"app/new")
+    assert keys_of_each_line(site) == [["app/new"], ["app/old"]]
+
+
+async def test_the_error_for_a_gap_also_names_the_earlier_database(site) -> None:
+    await serve(site, "a", b"app/old")
+    assert site.restore(name="b").exit_code == 0
+    await serve(site, "b", b"app/first")
+    off = {"backup_url": None, "backup_key_file": None, "wal_retain_segments": 0}
+    async with site.server("b", **off) as client:
+        await client.ask_all([vtp.Set(b"k", b"in the gap"), vtp.Save()])
+    await serve(site, "b", b"app/second")
+    assert "removed in the gap" in site.tool("export", "--deleted-since=1h ago").stderr
+    assert keys_of_each_line(site) == [["app/old"]]
 
 
 async def test_without_the_earlier_database_the_error_says_that_no_export_helps(site) -> None:

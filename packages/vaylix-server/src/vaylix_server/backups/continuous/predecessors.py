@@ -61,7 +61,7 @@ def _inherited_until(life: Lifetime, earlier: Lifetime) -> int | None:
     if life.source == earlier.database.name:
         if origin.restored_index >= earlier.last_index:
             return None
-        if origin.restored_time is not None:
+        if origin.restored_time:
             restored = datetime.fromisoformat(origin.restored_time)
             return (restored - EPOCH) // timedelta(milliseconds=1)
     # `pitr restore` records no time, but it cannot have taken writes from after the first upload.

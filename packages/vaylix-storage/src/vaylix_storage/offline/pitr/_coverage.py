@@ -118,7 +118,10 @@ def _too_late(
     elif options.archive is None:
         cause = "the source may be an older copy, and no --wal-archive-dir was given"
     else:
-        cause = "an archive gets a file only when the server removes it from its data directory"
+        cause = (
+            "the source may be an older copy, and an archive gets a file only when the server "
+            "removes it from its data directory"
+        )
     return Shortfall(
         f"{end}, before the requested time, so later writes may be missing: {cause}",
         f"{remedy}; if the server took no later write, pass {point} instead",
