@@ -68,10 +68,16 @@ def parse_segment_name(name: str) -> tuple[int, NameKind] | None:
     return None
 
 
+def sealed_last_index(name: str) -> int | None:
+    """Return the last entry that the name of a sealed segment gives; None for any other name."""
+    match = _SEALED_NAME.fullmatch(name)
+    return None if match is None else int(match[2])
+
+
 def is_history(name: str, snapshot_index: int) -> bool:
     """Return whether a name is that of a sealed segment which a snapshot covers."""
-    match = _SEALED_NAME.fullmatch(name)
-    return match is not None and int(match[2]) <= snapshot_index
+    last_index = sealed_last_index(name)
+    return last_index is not None and last_index <= snapshot_index
 
 
 class SegmentInfo:

@@ -51,10 +51,12 @@ class Segments(msgspec.Struct):
 
     `chain` is what can be followed from the newest one backwards, oldest first; it is whole only
     if `recover` says so. `counted` says, by number, how much of a segment its successor declares
-    valid.
+    valid. If a segment is missing or has a damaged header, `older_chains` has the chains before
+    it, oldest first. Superseded segments are in no chain.
     """
 
     chain: list[SegmentInfo]
+    older_chains: list[list[SegmentInfo]]
     counted: dict[int, Predecessor]
     errors: list[StorageError]
 
@@ -83,9 +85,23 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
             errors.append(damage_at(path, 0, f"it cannot be read: {error}"))
         else:
             infos[info.header.number] = info
-    chain: list[SegmentInfo] = []
     counted: dict[int, Predecessor] = {}
-    number = max(infos, default=0)
+    chains = [_follow_back(infos, max(infos, default=0), counted)]
+    while chains[0] and (lost := chains[0][0].header.predecessor) is not None:
+        # Segments with numbers between that of the lost one and the chain are superseded.
+        limit = min(lost.number, chains[0][0].header.number)
+        older = [number for number in infos if number < limit]
+        if not older:
+            break
+        chains.insert(0, _follow_back(infos, max(older), counted))
+    return Segments(chains[-1], chains[:-1], counted, errors)
+
+
+def _follow_back(
+    infos: dict[int, SegmentInfo], number: int, counted: dict[int, Predecessor]
+) -> list[SegmentInfo]:
+    """Return the chain that ends in a segment, oldest first, and add its links to `counted`."""
+    chain: list[SegmentInfo] = []
     while number in infos:
         info = infos[number]
         chain.append(info)
@@ -95,7 +111,7 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
         counted[predecessor.number] = predecessor
         number = predecessor.number
     chain.reverse()
-    return Segments(chain, counted, errors)
+    return chain
 
 
 class SegmentScanner:

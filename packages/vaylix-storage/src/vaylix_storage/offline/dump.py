@@ -1,8 +1,8 @@
 """Showing every entry of a log, of a damaged one as far as it can be read.
 
-Only unreadable parts are reported as damage: entries that a cut has superseded are not shown,
-those after the known commit are. What a payload means is up to the application that wrote it, so
-the caller passes a decoder; that of a plain `Store` is the default.
+Only unreadable and missing parts are reported as damage: entries that a cut has superseded are not
+shown, those after the known commit are. What a payload means is up to the application that wrote
+it, so the caller passes a decoder; that of a plain `Store` is the default.
 
 A *batch* is a group of consecutive log entries that are written together, with one payload.
 """
@@ -10,20 +10,23 @@ A *batch* is a group of consecutive log entries that are written together, with 
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, TypeAlias, Union
 
 import msgspec
 
-from vaylix_storage._names import WAL_NAME
+from vaylix_storage._names import MANIFEST_NAME, WAL_NAME
 from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
-from vaylix_storage.errors import StorageError
+from vaylix_storage.errors import CorruptionError, StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
+from vaylix_storage.log._catalog import sealed_last_index
 from vaylix_storage.log._log import missing_log
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._layout import load_identity, load_keyring, segment_names
-from vaylix_storage.offline._segments import SegmentScanner, read_segments
+from vaylix_storage.offline._segments import Segments, SegmentScanner, read_segments
 from vaylix_storage.offline.verify import LIVE_REMEDY, reading
+from vaylix_storage.snapshot._manifest import load_manifest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.format._segment_parts import Body, Predecessor
     from vaylix_storage.keys._key_providers import KeyProvider
+    from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._catalog import SegmentInfo
 
 __all__ = [
@@ -48,6 +52,7 @@ __all__ = [
 
 JsonValue: TypeAlias = Union[bool, int, float, str, "list[JsonValue]", "dict[str, JsonValue]", None]
 _SHOWN_CHARACTERS: Final = 200
+_GAP_REMEDY: Final = "bring the segment back from a copy, or see `vaylix storage repair`"
 
 
 class DumpSegment(msgspec.Struct, frozen=True, tag_field="record", tag="segment"):
@@ -97,8 +102,8 @@ class DumpDamage(msgspec.Struct, frozen=True, tag_field="record", tag="damage"):
     """A part of the log that `dump_log` cannot read.
 
     After damage within a segment, the dump skips the rest of that segment. An unreadable header is
-    reported before all segments. The dump then lacks that segment and, if a newer one is readable,
-    all older ones.
+    reported before all segments, and the dump lacks that segment. A gap in the log is reported
+    where it lies, with the path of the segment after it.
     """
 
     path: str
@@ -187,8 +192,48 @@ def _dump(
     keyring = load_keyring(path, vfs=vfs, provider=provider)
     segments = read_segments(wal, vfs=vfs, keyring=keyring, timeline=timeline)
     yield from (_damage(error, wal) for error in segments.errors)
+    if segments.chain:
+        yield from _dump_chains(segments, _snapshot_end(path, vfs, keyring, timeline), vfs, decode)
+
+
+def _snapshot_end(path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes) -> int | None:
+    """Return the last entry of the current snapshot: 0 without one, None if that is unknown."""
+    try:
+        manifest = load_manifest(path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=timeline)
+    except StorageError:
+        # The log can be read without it.
+        return None
+    return 0 if manifest.current is None else manifest.current.meta.index
+
+
+def _dump_chains(
+    segments: Segments,
+    snapshot_end: int | None,
+    vfs: Vfs,
+    decode: Callable[[Batch], Sequence[JsonValue]],
+) -> Iterator[DumpRecord]:
+    """Yield all segments, and the gaps between them."""
+    oldest = (*segments.older_chains, segments.chain)[0][0]
+    # Retention removes only the oldest segments, and only those that the snapshot covers.
+    if snapshot_end is not None and oldest.first_index > snapshot_end + 1:
+        yield _gap(snapshot_end + 1, oldest)
+    for chain, following in pairwise((*segments.older_chains, segments.chain)):
+        *linked, last = chain
+        for info in linked:
+            yield from _dump_segment(info, segments.counted[info.header.number], vfs, decode)
+        # The lost successor said how much of this segment is valid; now only its name does.
+        last_index = sealed_last_index(last.path.name)
+        yield from _dump_segment(last, None, vfs, decode, last_index)
+        yield _gap((last.last_index if last_index is None else last_index) + 1, following[0])
     for info in segments.chain:
         yield from _dump_segment(info, segments.counted.get(info.header.number), vfs, decode)
+
+
+def _gap(first_index: int, following: SegmentInfo) -> DumpDamage:
+    reason = "the segment before this one is missing or cannot be read"
+    if first_index < following.first_index:
+        reason += f", so the dump lacks entries {first_index} to {following.first_index - 1}"
+    return DumpDamage(str(following.path), None, CorruptionError.code, reason, _GAP_REMEDY)
 
 
 def _dump_segment(
@@ -196,13 +241,17 @@ def _dump_segment(
     counted: Predecessor | None,
     vfs: Vfs,
     decode: Callable[[Batch], Sequence[JsonValue]],
+    last_index: int | None = None,
 ) -> Iterator[DumpRecord]:
     yield DumpSegment(
         str(info.path), info.header.number, info.first_index, info.header.key_id.hex()
     )
+    scanner = SegmentScanner(info, counted)
     try:
-        for frame, body in SegmentScanner(info, counted).frames(vfs):
+        for frame, body in scanner.frames(vfs):
             yield from _dump_frame(frame.position.offset, body, decode)
+            if last_index is not None and scanner.next_index > last_index:
+                return
     except StorageError as error:
         yield _damage(error, info.path)
 
