@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from support.container_disk import ContainerDisk
 from support.crashes import Arm, stops
 from vaylix_storage import Batch, DataDirectory, Entry, FileKeyProvider, Keyspace, RealVfs, Vfs
 from vaylix_storage.directory._builder import read_back
@@ -371,6 +372,31 @@ def test_a_stop_at_every_call_of_the_migration_of_a_mount_point_loses_nothing(
         if not vfs.exists(DATA / "node.json"):
             with pytest.raises(MigrationRequiredError, match="storage migrate"):
                 DataDirectory.open(DATA, vfs=vfs)
+        run(DATA, vfs, seed=vfs.generation)
+        vfs.power_cut()
+        check_mounted(vfs, before)
+    assert attempt.call > 60
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("arm", [MemoryVfs.crash_at, MemoryVfs.fail_at])
+@pytest.mark.parametrize("volumes", [(), (DATA, DATA / "wal")])
+def test_a_migration_in_a_read_only_parent_survives_each_stop_and_keeps_a_log_volume(
+    arm: Arm, volumes: tuple[Path, ...]
+) -> None:
+    for attempt in stops(arm):
+        vfs = load("b_snapshot_and_wal", disk=ContainerDisk)
+        assert isinstance(vfs, ContainerDisk)
+        for volume in volumes:
+            vfs.mount(volume)
+        vfs.read_only.add(DATA.parent)
+        before = files_of(DATA, vfs)
+        with attempt.during(vfs):
+            run(DATA, vfs)
+        vfs.power_cut(*SURVIVALS[attempt.call % len(SURVIVALS)])
+        if vfs.exists(DATA / ".format3/UNFINISHED") or vfs.exists(DATA / ".migrating"):
+            # Root resumes it, and may write to the parent.
+            vfs.read_only.clear()
         run(DATA, vfs, seed=vfs.generation)
         vfs.power_cut()
         check_mounted(vfs, before)

@@ -154,6 +154,12 @@ class RealVfs:
         """Return whether a file or directory belongs to the user of this process."""
         return path.stat().st_uid == os.geteuid()
 
+    def is_writable(self, path: Path) -> bool:
+        """Return whether permissions and mount options let this process add to a directory."""
+        # With the real ids, the check would ignore the capabilities of a user other than root.
+        is_effective = os.access in os.supports_effective_ids
+        return os.access(path, os.W_OK | os.X_OK, effective_ids=is_effective)
+
     def adopt_owner(self, path: Path, like: Path) -> None:
         """Give the directory `path` the owner of `like`, if this process is root."""
         if os.geteuid() == 0:

@@ -33,7 +33,8 @@ from vaylix_storage._names import (
     SNAPSHOTS_NAME,
 )
 from vaylix_storage._vfs import Lock, Vfs, create_file_durably, read_file
-from vaylix_storage.directory._staging import content_names, migrate_command, refuse_unfinished
+from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
+from vaylix_storage.directory._vacancy import content_names, list_names
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,
@@ -85,7 +86,6 @@ _EARLY_NAMES: Final = frozenset(
         "storage.key.tmp",
     }
 )
-_SHOWN_NAMES: Final = 3
 _HexId = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")]
 
 
@@ -293,11 +293,9 @@ def _refuse_foreign(path: Path, vfs: Vfs, known: Iterable[Path]) -> None:
     root = vfs.resolve(path)
     inside = [real.relative_to(root) for real in map(vfs.resolve, known) if _is_below(real, root)]
     allowed = _EARLY_NAMES.union(real.parts[0] for real in inside)
-    foreign = sorted(content_names(path, vfs) - allowed)
+    foreign = content_names(path, vfs) - allowed
     if foreign:
-        shown = ", ".join(foreign[:_SHOWN_NAMES])
-        if len(foreign) > _SHOWN_NAMES:
-            shown += f" and {len(foreign) - _SHOWN_NAMES} more"
+        shown = list_names(foreign)
         raise ForeignFormatError(
             f"this is no data directory of Vaylix: it holds {shown}, but no {IDENTITY_NAME}",
             path=path,

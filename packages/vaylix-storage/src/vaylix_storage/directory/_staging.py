@@ -3,45 +3,36 @@
 A directory holds a file `UNFINISHED` from before its first file to after its last: a directory with
 it is incomplete and can be built again. A migration builds `<path>.migrating`, renames the old
 `<path>` to `<path>.format3`, and the new one to `<path>`. A restore builds `<path>.restoring`.
-A volume cannot be renamed, so a restore or a copy is built in it, under the same mark.
+Where no rename is possible, a restore or a copy is built in place under the same mark (`_vacancy`).
 """
 
 from __future__ import annotations
 
+import errno
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage._names import (
-    IDENTITY_NAME,
-    KEY_NAME,
-    KEYRING_NAME,
-    LOG_BEGUN_NAME,
-    MANIFEST_NAME,
-    SERVER_LOCK_NAME,
-    SNAPSHOTS_NAME,
-    STAGING_SUFFIX,
-    WAL_NAME,
+from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
+from vaylix_storage._vfs import Vfs, adopt_owner, create_file_durably, is_writable
+from vaylix_storage.directory._vacancy import (
+    LOST_AND_FOUND,
+    UNFINISHED_NAME,
+    content_names,
+    is_built_name,
+    is_separate_wal,
+    names_in,
 )
-from vaylix_storage._vfs import Vfs, adopt_owner, create_file_durably
 from vaylix_storage.errors import FileSystemError, MigrationRequiredError
+from vaylix_storage.log._catalog import STAGING_NAME, parse_segment_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
 
-UNFINISHED_NAME: Final = "UNFINISHED"
 MIGRATING_SUFFIX: Final = ".migrating"
 ORIGINAL_SUFFIX: Final = ".format3"
 RESTORING_SUFFIX: Final = ".restoring"
-_LOST_AND_FOUND: Final = "lost+found"
-# Keep an empty directory in version control.
-_PLACEHOLDERS: Final = frozenset({".gitignore", ".gitkeep", ".keep"})
-# All that a copy or a restore writes. Other files of a volume are somebody else's.
-_BUILT_NAMES: Final = frozenset(
-    {IDENTITY_NAME, KEYRING_NAME, KEY_NAME, LOG_BEGUN_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME}
-    | {UNFINISHED_NAME, "LOCK", "migration.json", "restore.json"}
-)
 _COPY_BYTES: Final = 1024 * 1024
 
 
@@ -100,22 +91,6 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
         )
 
 
-def content_names(path: Path, vfs: Vfs) -> set[str]:
-    """Return the names in a directory, except locks, placeholders and an unused `wal/`."""
-    names = _names_in(path, vfs) - {"LOCK", SERVER_LOCK_NAME, *_PLACEHOLDERS}
-    wal = path / WAL_NAME
-    is_new = IDENTITY_NAME not in names and vfs.is_directory(wal)
-    if is_new and _names_in(wal, vfs) <= {_LOST_AND_FOUND, *_PLACEHOLDERS}:
-        names.discard(WAL_NAME)
-    return names
-
-
-def is_empty(path: Path, vfs: Vfs) -> bool:
-    """Return whether a directory holds nothing but, maybe, a lock."""
-    names = [*vfs.list_directory(path), *vfs.list_subdirectories(path)]
-    return all(name == "LOCK" for name in names)
-
-
 def is_unfinished(path: Path, vfs: Vfs) -> bool:
     """Return whether a directory is being built, or was when that was interrupted."""
     return vfs.exists(path / UNFINISHED_NAME)
@@ -125,30 +100,6 @@ def is_bare(path: Path, vfs: Vfs) -> bool:
     """Return whether a directory is as when it was just made, or about to be removed."""
     names = vfs.list_directory(path)
     return not vfs.list_subdirectories(path) and set(names) <= {f"{UNFINISHED_NAME}.tmp"}
-
-
-def is_vacant_volume(path: Path, vfs: Vfs) -> bool:
-    """Return whether a path is the root of a file system, and is empty or an unfinished build."""
-    if not _is_volume(path, vfs):
-        return False
-    names = _names_in(path, vfs) - {_LOST_AND_FOUND}
-    if UNFINISHED_NAME in names:
-        return all(map(_is_built, names))
-    return names <= {"LOCK", f"{UNFINISHED_NAME}.tmp"}
-
-
-def _is_volume(path: Path, vfs: Vfs) -> bool:
-    return vfs.is_directory(path) and (
-        vfs.is_mount_point(path) or vfs.exists(path / _LOST_AND_FOUND)
-    )
-
-
-def _names_in(path: Path, vfs: Vfs) -> set[str]:
-    return {*vfs.list_directory(path), *vfs.list_subdirectories(path)}
-
-
-def _is_built(name: str) -> bool:
-    return name.removesuffix(STAGING_SUFFIX) in _BUILT_NAMES
 
 
 def begin_building(path: Path, vfs: Vfs) -> None:
@@ -173,25 +124,49 @@ def hand_over(path: Path, like: Path, vfs: Vfs) -> None:
     for name in vfs.list_directory(path):
         adopt_owner(vfs, path / name, like)
     for name in vfs.list_subdirectories(path):
-        if name != _LOST_AND_FOUND:
+        if name != LOST_AND_FOUND:
             hand_over(path / name, like, vfs)
 
 
 def remove_built(path: Path, vfs: Vfs) -> None:
-    """Remove a directory that was built, finished or not; of a volume, only what was built.
+    """Remove a directory that was built under a staging name, finished or not.
 
     It is unfinished from the first step on, so that an interrupted removal leaves nothing that
     looks complete. Raises OSError.
     """
     begin_building(path, vfs)
-    is_volume = _is_volume(path, vfs)
-    foreign = [name for name in _names_in(path, vfs) if is_volume and not _is_built(name)]
-    _remove_contents(path, vfs, kept=(UNFINISHED_NAME, *foreign))
+    _remove_contents(path, vfs, kept=(UNFINISHED_NAME,))
     vfs.sync_directory(path)
     vfs.unlink(path / UNFINISHED_NAME)
-    if not is_volume:
-        vfs.remove_directory(path)
-    vfs.sync_directory(path if is_volume else path.parent)
+    vfs.remove_directory(path)
+    vfs.sync_directory(path.parent)
+
+
+def clear_built(path: Path, vfs: Vfs) -> None:
+    """Remove what was built in place, and keep the directory with all else. Raises OSError.
+
+    As with `remove_built`, an interruption leaves the directory unfinished.
+    """
+    begin_building(path, vfs)
+    if not vfs.is_mount_point(path) and is_writable(vfs, path.parent):
+        # A copy that was killed may have renamed the directory without syncing its name.
+        vfs.sync_directory(path.parent)
+    _clear_wal(path, vfs)
+    foreign = [name for name in names_in(path, vfs) if not is_built_name(name)]
+    _remove_contents(path, vfs, kept=(UNFINISHED_NAME, WAL_NAME, *foreign))
+    finish_building(path, vfs)
+
+
+def _clear_wal(path: Path, vfs: Vfs) -> None:
+    wal = path / WAL_NAME
+    if not vfs.is_directory(wal):
+        return
+    for name in vfs.list_directory(wal):
+        if name == STAGING_NAME or parse_segment_name(name) is not None:
+            vfs.unlink(wal / name)
+    vfs.sync_directory(wal)
+    if not (is_separate_wal(path, vfs) or names_in(wal, vfs)):
+        vfs.remove_directory(wal)
 
 
 def _remove_contents(path: Path, vfs: Vfs, kept: tuple[str, ...] = ()) -> None:
@@ -224,3 +199,24 @@ def copy_file(source: Path, target: Path, vfs: Vfs) -> int:
             offset += len(data)
         writer.sync()
     return offset
+
+
+def move_file(path: Path, directory: Path, vfs: Vfs) -> None:
+    """Move a file durably into a directory, also to another volume; repeatable. Raises OSError.
+
+    A rename is tried first, since it needs neither free space nor readable sectors.
+    """
+    target = directory / path.name
+    vfs.make_directory(directory)
+    try:
+        vfs.rename(path, target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        if vfs.exists(target):
+            vfs.unlink(target)
+        copy_file(path, target, vfs)
+    vfs.sync_directory(directory)
+    if vfs.exists(path):
+        vfs.unlink(path)
+    vfs.sync_directory(path.parent)

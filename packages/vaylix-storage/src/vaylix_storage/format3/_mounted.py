@@ -1,10 +1,12 @@
-"""How a directory is migrated that is a mount point, as volumes of containers are.
+"""How a directory is migrated that cannot be renamed: a mount point, or one in a read-only parent.
 
-It cannot be renamed, so the old and the new directory lie in it instead of beside it:
+The old and the new directory lie in it instead of beside it:
 
     <path>/.format3     gets all old files. From then on it is only read.
     <path>/.migrating   is built from it. When it is whole, all of it moves to
     <path>              with the identity last, without which no node starts.
+
+A volume at `wal/` stays where it is, and its files are moved one by one.
 
 An interruption at any moment leaves a state from which the next call resumes.
 """
@@ -13,13 +15,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage._names import IDENTITY_NAME
+from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
+from vaylix_storage._vfs import is_writable
 from vaylix_storage.directory._staging import (
     MIGRATING_SUFFIX,
     ORIGINAL_SUFFIX,
     begin_building,
     finish_building,
+    is_unfinished,
+    move_file,
 )
+from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names, is_separate_wal
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,19 +33,41 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
 
-# The last is of the file system.
-_STAYING: Final = frozenset({"LOCK", MIGRATING_SUFFIX, ORIGINAL_SUFFIX, "lost+found"})
+_STAYING: Final = frozenset({"LOCK", MIGRATING_SUFFIX, ORIGINAL_SUFFIX, LOST_AND_FOUND})
+
+
+def is_migrated_within(path: Path, vfs: Vfs) -> bool:
+    """Return whether the migration of a resolved path works within it. Raises OSError."""
+    if not vfs.is_directory(path):
+        return False
+    return vfs.is_mount_point(path) or not is_writable(vfs, path.parent) or _is_begun(path, vfs)
+
+
+def _is_begun(path: Path, vfs: Vfs) -> bool:
+    """Let root resume what a user has begun who cannot write to the parent."""
+    return (
+        is_unfinished(path / ORIGINAL_SUFFIX, vfs)
+        or vfs.exists(path / MIGRATING_SUFFIX)
+        or content_names(path, vfs) - {LOST_AND_FOUND} == {ORIGINAL_SUFFIX}
+    )
 
 
 def move_down(path: Path, original: Path, vfs: Vfs) -> None:
     """Move all that lies in a directory into one below it. Raises OSError."""
     begin_building(original, vfs)
-    _move(path, original, _STAYING, vfs)
+    staying = _STAYING
+    if is_separate_wal(path, vfs):
+        _move_log(path, original, vfs)
+        staying |= {WAL_NAME}
+    _move(path, original, staying, vfs)
     finish_building(original, vfs)
 
 
 def move_up(new: Path, path: Path, vfs: Vfs) -> None:
     """Move all that lies in `new` to the directory that holds it, but its lock. Raises OSError."""
+    if is_separate_wal(path, vfs) and vfs.exists(new / WAL_NAME):
+        _move_log(new, path, vfs)
+        vfs.remove_directory(new / WAL_NAME)
     _move(new, path, frozenset({"LOCK", IDENTITY_NAME}), vfs)
     if vfs.exists(new / IDENTITY_NAME):
         vfs.rename(new / IDENTITY_NAME, path / IDENTITY_NAME)
@@ -56,6 +84,11 @@ def remove_emptied(new: Path, path: Path, vfs: Vfs) -> None:
         vfs.unlink(new / "LOCK")
     vfs.remove_directory(new)
     vfs.sync_directory(path)
+
+
+def _move_log(source: Path, target: Path, vfs: Vfs) -> None:
+    for name in vfs.list_directory(source / WAL_NAME):
+        move_file(source / WAL_NAME / name, target / WAL_NAME, vfs)
 
 
 def _move(source: Path, target: Path, staying: frozenset[str], vfs: Vfs) -> None:

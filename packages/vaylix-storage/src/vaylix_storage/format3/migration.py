@@ -14,7 +14,7 @@ What an interruption leaves is one of these, and running it again finishes it:
 | new | none | old | nothing |
 
 No node starts in an unfinished directory, or where the data are missing beside the other two names
-(`DataDirectory.open`). For a mount point, see `_mounted`.
+(`DataDirectory.open`). For a directory that cannot be renamed, see `_mounted`.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ from vaylix_storage.directory._staging import (
     finish_building,
     hand_over,
     is_bare,
-    is_empty,
     is_unfinished,
     migrate_command,
     remove_built,
     sibling,
 )
+from vaylix_storage.directory._vacancy import is_empty
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
@@ -66,7 +66,7 @@ from vaylix_storage.format3._copied_files import (
     take_inventory,
 )
 from vaylix_storage.format3._files import read_whole
-from vaylix_storage.format3._mounted import move_down, move_up, remove_emptied
+from vaylix_storage.format3._mounted import is_migrated_within, move_down, move_up, remove_emptied
 from vaylix_storage.format3._reading import Format3Contents, is_format3, read_directory
 
 if TYPE_CHECKING:
@@ -190,8 +190,8 @@ class _Migration:
         self._given_path = path
         # Beside what a link leads to, not beside the link.
         self._path = vfs.resolve(path)
-        self._is_mounted = vfs.is_mount_point(self._path)
-        if self._is_mounted:
+        self._is_within = is_migrated_within(self._path, vfs)
+        if self._is_within:
             self._new = self._path / MIGRATING_SUFFIX
             self._original = self._path / ORIGINAL_SUFFIX
         else:
@@ -214,7 +214,7 @@ class _Migration:
         if vfs.exists(path / _IDENTITY_NAME):
             read_identity(path, vfs)
             return _State.CURRENT
-        if self._is_mounted and (state := self._find_state_within()) is not None:
+        if self._is_within and (state := self._find_state_within()) is not None:
             return state
         if is_format3(path, vfs):
             self._check_names()
@@ -311,7 +311,7 @@ class _Migration:
         vfs = self._vfs
         if vfs.exists(self._new):
             remove_built(self._new, vfs)
-        if self._is_mounted:
+        if self._is_within:
             self._source = self._original
             if not self._has_moved():
                 move_down(self._path, self._original, vfs)
@@ -429,7 +429,7 @@ class _Migration:
         finish_building(self._new, self._vfs)
 
     def _swap(self) -> None:
-        if self._is_mounted:
+        if self._is_within:
             self._install()
             remove_emptied(self._new, self._path, self._vfs)
             return
@@ -454,7 +454,7 @@ class _Migration:
 
     def _install(self) -> None:
         hand_over(self._new, self._original, self._vfs)
-        if self._is_mounted:
+        if self._is_within:
             move_up(self._new, self._path, self._vfs)
             return
         self._vfs.rename(self._new, self._path)
@@ -462,7 +462,7 @@ class _Migration:
 
     def confirm(self) -> None:
         """Put the name of a directory on the disk, should a kill have come before that."""
-        if self._is_mounted and self._vfs.exists(self._new):
+        if self._is_within and self._vfs.exists(self._new):
             move_up(self._new, self._path, self._vfs)
             remove_emptied(self._new, self._path, self._vfs)
         elif self._vfs.exists(self._path / _REPORT_NAME):
@@ -491,7 +491,7 @@ class _Migration:
             self._install()
         finally:
             lock.release()
-        if self._is_mounted:
+        if self._is_within:
             remove_emptied(self._new, self._path, vfs)
         return msgspec.structs.replace(report, outcome=MigrationOutcome.COMPLETED)
 

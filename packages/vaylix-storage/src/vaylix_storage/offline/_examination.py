@@ -26,6 +26,7 @@ from vaylix_storage._names import (
 from vaylix_storage._vfs import read_file
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.directory._permissions import OWN_NAMES, find_loose_modes
+from vaylix_storage.directory._vacancy import is_repair_name
 from vaylix_storage.errors import (
     RESTORE_REMEDY,
     CorruptionError,
@@ -356,7 +357,9 @@ class Examination:
             if name not in _KNOWN_NAMES and not is_audit_name(name):
                 self._note_stray(path / name)
         for name in vfs.list_subdirectories(path):
-            if name not in _KNOWN_DIRECTORIES:
+            if is_repair_name(name):
+                self.notes.append(f"{path / name}: set aside by a repair; no server needs it")
+            elif name not in _KNOWN_DIRECTORIES:
                 self.notes.append(f"{path / name}: no directory of Vaylix; it was not checked")
         for directory in (path / WAL_NAME, path / SNAPSHOTS_NAME):
             for name in vfs.list_directory(directory) if vfs.exists(directory) else ():

@@ -5,7 +5,7 @@ torn tail at worst.
 
 The copy is built under a staging name, marked as unfinished, verified from its files like any
 directory, and only then gets its name and loses the mark. It is the same node of the same history:
-a backup, not a second node. An empty volume cannot be renamed, so there it is built in place.
+a backup, not a second node. A target that no rename can replace is filled in place (`_vacancy`).
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from vaylix_storage._names import KEY_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_N
 from vaylix_storage._vfs import create_file_durably
 from vaylix_storage.directory._staging import (
     begin_building,
+    clear_built,
     finish_building,
     hand_over,
     is_bare,
     is_unfinished,
-    is_vacant_volume,
     remove_built,
     sibling,
 )
+from vaylix_storage.directory._vacancy import describe_contents, is_filled_in_place, is_vacant
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, file_errors
 from vaylix_storage.offline._consistent_view import SMALL_NAMES, ConsistentViewVfs, Part
 from vaylix_storage.offline._examination import missing_snapshot
@@ -86,7 +87,8 @@ def copy_directory(
     such as backups, are not copied.
 
     Raises CorruptionError for a source that is damaged, FileSystemError, and what
-    `verify_directory` raises; then there is no target. After a crash the call can be repeated.
+    `verify_directory` raises; then the target is missing or empty. After a crash the call can be
+    repeated.
     """
     with file_errors("cannot be copied", source):
         check_is_directory(source, ReadOnlyVfs(vfs))
@@ -98,7 +100,8 @@ def copy_directory(
         except BaseException:
             # If this fails, too, the next attempt does it.
             with suppress(StorageError, OSError):
-                remove_built(staging, vfs)
+                discard = clear_built if staging == vfs.resolve(target) else remove_built
+                discard(staging, vfs)
             raise
         with _writing(target):
             resolved = vfs.resolve(target)
@@ -125,18 +128,15 @@ def _prepare_staging(source: Path, target: Path, vfs: Vfs) -> Path:
             path=target,
             remedy="choose another target",
         )
-    is_in_place = is_vacant_volume(to_path, vfs)
-    if vfs.is_directory(target) and is_unfinished(target, vfs):
-        remove_built(to_path, vfs)
-    if is_in_place:
+    if is_filled_in_place(to_path, vfs):
+        if is_unfinished(to_path, vfs):
+            clear_built(to_path, vfs)
         return to_path
-    if vfs.exists(target) and (
-        not vfs.is_directory(target)
-        or vfs.list_directory(target)
-        or vfs.list_subdirectories(target)
-    ):
+    if vfs.exists(to_path) and not is_vacant(to_path, vfs):
         raise FileSystemError(
-            "the target is not empty", path=target, remedy="choose one that does not exist"
+            f"the target is not empty{describe_contents(to_path, vfs)}",
+            path=target,
+            remedy="choose one that is empty or does not exist",
         )
     staging = sibling(target, _SUFFIX, vfs)
     _clear(staging, vfs)
@@ -181,7 +181,7 @@ def _copy_and_verify(
             break
         if copy_number == _COPIES_MAX:
             raise _damaged(verification, target, source)
-        remove_built(staging, vfs)
+        clear_built(staging, vfs)
         begin_building(staging, vfs)
     names = (*vfs.list_directory(source), *vfs.list_subdirectories(source))
     kept = {*SMALL_NAMES, SNAPSHOTS_NAME, WAL_NAME, "LOCK"}

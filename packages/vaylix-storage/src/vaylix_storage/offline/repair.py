@@ -8,7 +8,8 @@ with its remedy: a hole in the log after the snapshot, a lost keyring or manifes
 A plan is tried before it is made: the directory as it would be afterwards is examined, and only
 what would then be clean or torn is offered. The steps, each on the disk before the next:
 
-1. every file that steps 2 to 6 change or remove is copied to `<path>.repair-<time>`;
+1. every file that steps 2 to 6 change or remove is copied to `<path>.repair-<time>`, or to
+   `<path>/.repair-<time>` if the parent directory is not writable;
 2. what stays of the newest segment is written under a staging name;
 3. a segment with the name of a clean stop gets that of an active one, since its end is cut;
 4. the staged file takes its place;
@@ -25,7 +26,6 @@ it; without a cluster, every synced entry is.
 
 from __future__ import annotations
 
-import errno
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -34,10 +34,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage._vfs import create_file_durably, replace_file_durably
+from vaylix_storage._vfs import create_file_durably, is_writable, replace_file_durably
 from vaylix_storage.directory._archive import sealed_segments
 from vaylix_storage.directory._directory import lock_directory
-from vaylix_storage.directory._staging import copy_file, sibling
+from vaylix_storage.directory._staging import copy_file, move_file, sibling
+from vaylix_storage.directory._vacancy import REPAIR_PREFIX
 from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError, file_errors
 from vaylix_storage.format._segment_format import HEADER_BYTES
 from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, parse_segment_name
@@ -192,19 +193,25 @@ def repair_directory(
     with file_errors(
         "cannot be repaired",
         path,
-        remedy="fix the cause, then repair it again; copies of what was changed are beside",
+        remedy="fix the cause, then repair it again; copies of what was changed are kept",
     ):
         check_is_directory(path, vfs)
         lock = lock_directory(path / "LOCK", vfs)
         try:
             repair = _Repair(path, vfs, provider, progress)
-            plan = repair.plan(sibling(path, f".repair-{now_ms}", vfs), drops_history=drops_history)
+            plan = repair.plan(_place_of_copies(path, now_ms, vfs), drops_history=drops_history)
             if plan is None or not confirm(plan):
                 return RepairResult(plan=plan, is_done=False, verification=repair.found)
             repair.carry_out(plan)
             return RepairResult(plan=plan, is_done=True, verification=repair.check())
         finally:
             lock.release()
+
+
+def _place_of_copies(path: Path, now_ms: int, vfs: Vfs) -> Path:
+    """Prefer the place beside the directory, where the copies may take no space from the data."""
+    name, resolved = f"{REPAIR_PREFIX}{now_ms}", vfs.resolve(path)
+    return sibling(path, name, vfs) if is_writable(vfs, resolved.parent) else resolved / name
 
 
 class _Repair:
@@ -362,22 +369,7 @@ class _Repair:
         if plan.snapshots:
             self._vfs.sync_directory(self._path / SNAPSHOTS_NAME)
         for path in () if plan.history is None else plan.history.paths:
-            self._move(path, plan.copies / WAL_NAME)
-
-    def _move(self, path: Path, directory: Path) -> None:
-        """Move a file durably. A rename needs neither free space nor readable sectors."""
-        vfs = self._vfs
-        vfs.make_directory(directory)
-        try:
-            vfs.rename(path, directory / path.name)
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                raise
-            copy_file(path, directory / path.name, vfs)
-        vfs.sync_directory(directory)
-        if vfs.exists(path):
-            vfs.unlink(path)
-        vfs.sync_directory(path.parent)
+            move_file(path, plan.copies / WAL_NAME, self._vfs)
 
     def _copy(self, plan: RepairPlan) -> None:
         """Keep every file that will be changed or removed, and the plan."""
