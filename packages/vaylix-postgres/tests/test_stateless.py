@@ -131,7 +131,8 @@ async def test_copy_users_gives_a_stopped_server_exactly_the_shared_ones(sharing
         )
         shared = await (await server.login("app", PASSWORD)).ask_all(LISTINGS)
         assert "has this data directory open" in (await copy_users()).output
-    assert (await copy_users()).exit_code == 0
+    copied = await copy_users()
+    assert (copied.exit_code, "the result reaches up to 20" in copied.stderr) == (0, True)
     (tmp_path / "data/data-engine").unlink()
     async with serve_in_memory(tmp_path) as server:
         assert await (await server.login("app", PASSWORD)).ask_all(LISTINGS) == shared

@@ -1,4 +1,4 @@
-"""Quotes, whitespace and `~` that no shell has dealt with.
+"""Quotes, whitespace and `~` that no shell has dealt with, and URLs in the place of paths.
 
 `docker --env-file` keeps quotes, a file from Windows adds a CR, and a TOML file or `--flag=~/path`
 keeps the tilde. Earlier releases took all of these literally, so whatever they may have created
@@ -8,9 +8,11 @@ under the literal text keeps it.
 from __future__ import annotations
 
 import os.path
+import re
 from typing import Final, NamedTuple
 
 _QUOTES: Final = ("'", '"')
+_URL: Final = re.compile(r"[\s'\"]*([A-Za-z][A-Za-z0-9+.-]+)://")
 
 
 class ReadPath(NamedTuple):
@@ -35,6 +37,18 @@ def has_stray_ends(text: str) -> bool:
 
 def read_path(text: str, source: str) -> ReadPath:
     """Return the path that was meant, or the literal one if that exists."""
+    path = _read_local_path(text, source)
+    if (url := _URL.match(text)) is None:
+        return path
+    # All of a URL but its scheme can hold credentials, so no warning may quote the text.
+    return ReadPath(
+        path.text,
+        f"{source} takes a local path, not a URL, so `{url[1]}://...` means the local folder "
+        f"`{url[1]}:`; give a local path, or use --backup-url for a backup in an object store",
+    )
+
+
+def _read_local_path(text: str, source: str) -> ReadPath:
     bare = unwrapped(text)
     meant = os.path.expanduser(bare)  # noqa: PTH111 - that of Path raises without a home
     if meant != text and os.path.lexists(text):

@@ -160,12 +160,17 @@ def read_configuration(
 
 
 def read_file_settings(
-    config: str, names: Iterable[str], declared: Callable[[str], Mapping[str, Kind]] | None = None
+    config: str,
+    names: Iterable[str],
+    declared: Callable[[str], Mapping[str, Kind]] | None = None,
+    *,
+    warn: Callable[[str, str], None] = lambda _name, _warning: None,
 ) -> dict[str, object]:
     """Return what a TOML file says for these fields. Raises `SettingsError`.
 
     The file need not be enough for a start, and the secrets that it names are not read. Unknown
-    names are refused only with `declared`, which is that of `read_configuration`.
+    names are refused only with `declared`, which is that of `read_configuration`. `warn` gets the
+    name of a field, and a warning about how its value was read.
     """
     table = _read_table(Path(_path_text(config, "--config", [])))
     kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()}
@@ -174,11 +179,14 @@ def read_file_settings(
     elif _has_unknown(table, {}):
         kinds.update(declared(str(table.get("disable-plugins", ""))))
     texts = _texts_of(table, kinds, config)
-    return {
-        name: _parse(_FIELDS[name], texts[name], f"{flag_of(name)[2:]} in {config}", [])
-        for name in names
-        if name in texts
-    }
+    values = {}
+    for name in filter(texts.__contains__, names):
+        notes: list[str] = []
+        source = f"{flag_of(name)[2:]} in {config}"
+        values[name] = _parse(_FIELDS[name], texts[name], source, notes)
+        for note in notes:
+            warn(name, note)
+    return values
 
 
 def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 import click
@@ -13,10 +12,11 @@ import click
 from vaylix_node.internal.system.clock import TimeKeeper
 from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_protocol import ErrorCode
+from vaylix_protocol.reach import describe_reach
 from vaylix_server.access import AccessState, decode_access_state
 from vaylix_server.app.backend_opening import open_backend
 from vaylix_server.app.plugins import Plugins, load_plugins
-from vaylix_server.cli.tools._common import emit
+from vaylix_server.cli.tools._common import PathOption, emit, now_ms
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
 from vaylix_server.errors import ServerError, SettingsError, refusal
 from vaylix_server.interfaces import (
@@ -36,6 +36,7 @@ from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from pathlib import Path
 
     from vaylix_server.interfaces import (
         DataEngine,
@@ -86,6 +87,7 @@ def copy_users() -> None:
         raise SettingsError(
             f"{settings.data_dir} shares no users; pass the --data-dir of a server that does"
         )
+    read_at_ms = now_ms()
     try:
         shared = asyncio.run(_shared_users(_store_of(record, settings, plugins)))
         _replace_users(settings, plugins, shared)
@@ -97,6 +99,7 @@ def copy_users() -> None:
     except (StorageError, OSError) as error:
         raise refusal(error) from error
     emit(f"copied users={len(shared.users)} roles={len(shared.roles)} to {settings.data_dir}")
+    click.echo(describe_reach(read_at_ms), err=True)
 
 
 @engine.command()
@@ -121,7 +124,7 @@ def decrypt() -> None:
 @config_flag
 @click.option(
     "--add",
-    type=click.Path(path_type=Path),
+    type=PathOption(),
     help="Let this key file open the data, too. It is created if it is missing.",
 )
 def rewrap(add: Path | None) -> None:
@@ -182,7 +185,10 @@ async def _rewrap(
 
 
 def _configured_engine() -> tuple[Settings, Plugins, DataEngine]:
-    settings, tool = server_configuration().settings, click.get_current_context().info_name
+    configuration = server_configuration()
+    for note in configuration.notes:
+        click.echo(f"warning: {note}", err=True)
+    settings, tool = configuration.settings, click.get_current_context().info_name
     if settings.data_engine is None or settings.data_engine_url is None:
         raise SettingsError(
             "no data engine is set; pass the server's --config, or run "

@@ -1,0 +1,74 @@
+"""The tools for data directories say up to which time their result reaches."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster
+from vaylix_protocol.reach import describe_reach
+from vaylix_server.cli.command import root_command
+from vaylix_storage import RealVfs
+from vaylix_storage.format3 import read_directory
+from vaylix_storage.offline.testing import NOW_MS, Sample
+
+FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
+
+
+def run(line, directory, *flags):
+    words = [*line.split(), f"--data-dir={directory}", *flags]
+    return CliRunner().invoke(root_command(), words, catch_exceptions=False)
+
+
+@pytest.fixture
+def sample(tmp_path):
+    """A directory whose batch with the first index N has the time `NOW_MS` + N."""
+    sample = Sample(tmp_path / "data", RealVfs())
+    sample.fill(clean=True)
+    return sample
+
+
+@pytest.mark.parametrize("flags", [(), ("--output=json",)])
+def test_a_copy_reaches_up_to_its_last_write(sample, tmp_path, flags):
+    done = run("storage copy", sample.path, f"--target-dir={tmp_path}/copy", *flags)
+    assert (done.exit_code, done.stderr) == (0, describe_reach(NOW_MS + 15) + "\n")
+
+
+def test_a_dump_warns_and_exits_with_8_only_for_a_gap(sample):
+    (sample.wal / "1-4.wal").unlink()
+    whole = run("storage dump", sample.path)
+    assert (whole.exit_code, whole.stderr) == (0, describe_reach(NOW_MS + 15) + "\n")
+    (sample.wal / "7-10.wal").unlink()
+    broken = run("storage dump", sample.path)
+    assert broken.exit_code == 8
+    assert broken.stderr.startswith(f"{whole.stderr}warning: the dump is incomplete")
+    assert "5-6.wal from entry 5" in broken.stdout
+
+
+@pytest.mark.parametrize("flags", [(), ("--yes",)])
+def test_a_repair_that_cuts_the_log_reaches_up_to_the_cut_and_warns(sample, flags):
+    segment = sample.wal / "closed-13-16.wal"
+    content = bytearray(segment.read_bytes())
+    content[500] ^= 1
+    segment.write_bytes(content)
+    said = run("storage repair", sample.path, *flags).stderr
+    assert f"\n{describe_reach(NOW_MS + 13)}\nwarning: the end of the log is damaged" in said
+
+
+def test_a_migration_reaches_up_to_the_last_write_of_the_old_server(tmp_path):
+    shutil.copytree(FORMAT_3, tmp_path / "data")
+    reach = describe_reach(read_directory(FORMAT_3, vfs=RealVfs()).last_timestamp_ms)
+    assert reach in run("storage migrate", tmp_path / "data").stderr.splitlines()
+
+
+@pytest.mark.medium
+async def test_the_recovery_of_a_cluster_reaches_up_to_the_last_entry_of_the_node(tmp_path):
+    async with LocalCluster(tmp_path, count=1) as cluster:
+        (node,) = await cluster.roles()
+        assert await node.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+    records = map(json.loads, run("storage dump --json", tmp_path / "n1").stdout.splitlines())
+    reach = describe_reach(max(record.get("timestamp_ms", 0) for record in records))
+    assert reach in run("cluster recover", tmp_path / "n1").stderr.splitlines()
