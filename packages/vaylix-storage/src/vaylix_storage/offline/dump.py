@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias, Union
 
 import msgspec
 
-from vaylix_storage._names import MANIFEST_NAME, WAL_NAME
+from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import CorruptionError, StorageError
@@ -203,7 +203,11 @@ def _snapshot_end(path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes) -> in
     except StorageError:
         # The log can be read without it.
         return None
-    return 0 if manifest.current is None else manifest.current.meta.index
+    if manifest.current is not None:
+        return manifest.current.meta.index
+    # If only the manifest is lost, a snapshot may still cover the removed segments.
+    snapshots = path / SNAPSHOTS_NAME
+    return None if vfs.exists(snapshots) and vfs.list_directory(snapshots) else 0
 
 
 def _dump_chains(
