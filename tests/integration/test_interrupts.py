@@ -109,7 +109,9 @@ def test_a_copy_that_is_interrupted_leaves_no_target(written: Path, tmp_path: Pa
     assert interrupted(tmp_path, "os.rename", "node.json.tmp", words) == ONE_LINE
     assert not target.exists()
     # This event does not occur, and what is left of the first copy does not stand in the way.
-    assert interrupted(tmp_path, "none", "", words) == (0, "")
+    code, errors = interrupted(tmp_path, "none", "", words)
+    assert code == 0
+    assert errors.startswith("the result reaches up to ")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

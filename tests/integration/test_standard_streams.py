@@ -91,7 +91,8 @@ def test_a_tool_needs_no_standard_streams(tool: Sequence[str], written: Path) ->
 def test_a_tool_escapes_what_its_output_cannot_hold(written: Path) -> None:
     words = ["storage", "dump", "--data-dir", written]
     code, output, errors = shell('"$@"', *words, PYTHONIOENCODING="latin-1")
-    assert (code, errors) == (0, "")
+    assert code == 0
+    assert errors.startswith("the result reaches up to ")
     assert "/dat\\u20ac/wal/" in output
 
 
