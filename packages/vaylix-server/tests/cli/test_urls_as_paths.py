@@ -61,3 +61,11 @@ def test_the_tools_of_an_engine_warn_about_their_flags_and_those_of_the_server()
     said = run(f"--data-engine-key-file={URL}", "engine", "rewrap", f"--add={URL}").stderr
     assert f"warning: --data-engine-key-file {WARNING}" in said
     assert f"warning: --add {WARNING}" in said
+
+
+def test_a_tool_warns_about_the_paths_that_it_takes_from_the_file():
+    Sample(Path("data"), RealVfs()).fill(clean=True)
+    Path("vaylix.toml").write_text(f'data-dir = "data"\nwal-archive-dir = "{URL}"\n')
+    said = run("keys", "status", "--config=vaylix.toml").stderr
+    assert f"warning: wal-archive-dir in vaylix.toml {WARNING}" in said
+    assert WARNING not in run("storage", "verify", "--config=vaylix.toml").stderr
