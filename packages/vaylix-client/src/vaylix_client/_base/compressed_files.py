@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-GZIP_START: Final = b"\x1f\x8b"
+_GZIP_START: Final = b"\x1f\x8b"
 # The first bytes of gzip, Zstandard, xz, zip and bzip2.
 COMPRESSED_PATTERN: Final = rb"\x1f\x8b|\x28\xb5\x2f\xfd|\xfd7zXZ|PK\x03\x04|BZh\d1AY&SY"
 
@@ -25,7 +25,7 @@ def unpacked_blocks(file: BinaryIO, name: str, block_bytes: int) -> Iterator[byt
     if not isinstance(first, bytes):
         raise TypeError(f"{name} must be opened in binary mode")
     whole = _Rewound(first, file)
-    source = gzip.GzipFile(fileobj=whole, mode="rb") if first.startswith(GZIP_START) else whole
+    source = gzip.GzipFile(fileobj=whole, mode="rb") if first.startswith(_GZIP_START) else whole
     try:
         yield from iter(partial(source.read, block_bytes), b"")
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_client._transfer.ignored_fields import IgnoredFields
 from vaylix_client.errors import configuration_error
 from vaylix_protocol import hashes
 
@@ -56,7 +57,10 @@ class Source:
     the keys that are not imported as they are, by reason; it is complete after the last entry.
     `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
     counted, and does not stop the import of the strings, which come first. `read_hashes` then reads
-    those with the given keys again. `damage` is a warning to give before the first write.
+    those with the given keys again.
+
+    `guessed_format` is set if the user has named none. It and the `cautions` are shown on standard
+    error before the first write, and the `warnings` in the summary.
     """
 
     name: str
@@ -67,7 +71,9 @@ class Source:
     hashes_are_optional: bool = False
     read_hashes: Callable[[Container[bytes]], Iterable[Entry]] | None = None
     remarks: Counter[str] = field(default_factory=Counter)
-    damage: str = ""
+    guessed_format: str | None = None
+    ignored: IgnoredFields = field(default_factory=IgnoredFields)
+    cautions: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 

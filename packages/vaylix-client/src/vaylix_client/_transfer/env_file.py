@@ -9,12 +9,14 @@ from __future__ import annotations
 import codecs
 import io
 import re
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._transfer.entries import Entry, FormatError, missing_extra
+from vaylix_client._transfer.lookalikes import CHECK_THE_WRITER, error_reply_warning, is_error_reply
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from vaylix_client._transfer.entries import Source
 
@@ -28,6 +30,8 @@ _STATEMENT: Final = re.compile(
     | [^\n]*+ \n?""",
     re.VERBOSE | re.DOTALL | re.MULTILINE,
 )
+# How a comment or a binding begins.
+_LONG_LINE: Final = re.compile(r"""\s*+(?:\#|(?:export\s++)?(?:'|[^=\s"]++\s*+=))""")
 _ESCAPES: Final = {'"': re.compile(r"""\\[\\'"abfnrtv]"""), "'": re.compile(r"\\[\\']")}
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*")
 _EXPECTED: Final = (
@@ -38,27 +42,50 @@ _EXPECTED: Final = (
 
 def read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
     """Yield the entries. Raise `FormatError`."""
-    for line, name, value in _bindings(text):
-        # The parser takes any line with `=` for a binding, also JSON with padded base64.
-        if '"' in name or (value is None and not _NAME.fullmatch(name)):
-            raise FormatError(line, _EXPECTED)
+    names = []
+    for line, name, value in _bindings(_STATEMENT.finditer(_with_plain_line_ends(text))):
         if value is None:
             source.remarks["left out, since they are a name without ="] += 1
             continue
         if "${" in value:
             source.remarks["values with ${...}, which is not expanded"] += 1
+        names.append(name)
         yield Entry(prefix + name.encode(), value.encode(), 0, line)
+    if not names:
+        source.cautions.append(f"{source.name} has no line NAME=value; {CHECK_THE_WRITER}")
+    # Variables are in upper case, unlike the fields of a reply such as `error=invalid_token`.
+    elif is_error_reply(names) and all(map(str.islower, names)):
+        source.cautions.append(error_reply_warning(source.name, names))
 
 
-def _bindings(text: str) -> Iterator[tuple[int, str, str | None]]:
+def check_env_head(head: str) -> None:
+    """Raise `FormatError` if the beginning of a long text shows that it is no .env file."""
+    lines, _, rest = _with_plain_line_ends(head).rpartition("\n")
+    bindings = list(_bindings(takewhile(_is_complete, _STATEMENT.finditer(lines))))
+    is_word_list = bool(bindings) and "=" not in head
+    if is_word_list or not (lines or _LONG_LINE.match(rest)):
+        raise FormatError(1, _EXPECTED)
+
+
+def _with_plain_line_ends(text: str) -> str:
+    # Files that were joined have a byte order mark each.
+    return re.sub("\r\n?\ufeff?|\n\ufeff", "\n", text)
+
+
+def _is_complete(statement: re.Match[str]) -> bool:
+    """Whether no later text can close a quoted name or value of the statement."""
+    may_go_on = re.match(r"\s*+(?:export\s++)?'|[^=#]*+=\s*+`", statement[0])
+    return bool(statement["quoted"]) or not (statement["unclosed"] or may_go_on)
+
+
+def _bindings(statements: Iterable[re.Match[str]]) -> Iterator[tuple[int, str, str | None]]:
     """Yield the line, the name and the value of each statement that is no comment."""
     try:
         from dotenv.parser import parse_stream  # noqa: PLC0415 - an optional dependency
     except ImportError:
         raise missing_extra("a .env file", "python-dotenv") from None
-    # Files that were joined have a byte order mark each.
-    text, line = re.sub("\r\n?\ufeff?|\n\ufeff", "\n", text), 1
-    for statement in _STATEMENT.finditer(text):
+    line = 1
+    for statement in statements:
         if statement["unclosed"]:
             raise FormatError(line, _EXPECTED)
         quoted = statement["quoted"]
@@ -66,9 +93,14 @@ def _bindings(text: str) -> Iterator[tuple[int, str, str | None]]:
         for binding in parse_stream(io.StringIO(rest)):
             if binding.error:
                 raise FormatError(line, _EXPECTED)
-            if binding.key is not None:
-                yield line, binding.key, _unquoted(quoted) if quoted else binding.value
-        line += text.count("\n", *statement.span())
+            if (name := binding.key) is None:
+                continue
+            value = _unquoted(quoted) if quoted else binding.value
+            # The parser takes any line with `=` for a binding, also JSON with padded base64.
+            if '"' in name or (value is None and not _NAME.fullmatch(name)):
+                raise FormatError(line, _EXPECTED)
+            yield line, name, value
+        line += statement.string.count("\n", *statement.span())
 
 
 def _unquoted(quoted: str) -> str:

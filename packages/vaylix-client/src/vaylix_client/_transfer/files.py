@@ -1,25 +1,27 @@
 """A file or the standard input as a source. It is checked whole before its first entry is used.
 
-JSON lines are read twice instead of being kept, so memory does not grow with their number. Of
-several entries with one key the last counts; a temporary database on disk finds the others.
+JSON lines are read twice instead of being kept, so memory does not grow with their number. Other
+formats are read into memory, but only after their first block has passed a check. Of several
+entries with one key the last counts; a temporary database on disk finds the others.
 """
 
 from __future__ import annotations
 
+import codecs
 import io
 import sqlite3
 import sys
-import tempfile
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import count, islice
+from itertools import chain, count, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
-from vaylix_client._base.compressed_files import GZIP_START, unpacked_blocks
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client._transfer import formats
+from vaylix_client._transfer import formats, recognition
+from vaylix_client._transfer.blocks import BLOCK_BYTES, TEMPORARY_REMEDY, Blocks, as_stream
 from vaylix_client._transfer.entries import Entry, FormatError, Source, largest_of
+from vaylix_client._transfer.lookalikes import CHECK_THE_WRITER, TOML_REMEDY, is_toml
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_protocol.text_files import TextFileError, decode_text, marked_encoding
@@ -28,11 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
 
-_HEAD_BYTES: Final = 65_536
 # JSON needs up to six characters for a byte.
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
 _CHECKED_AT_ONCE: Final = 64
-_TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
 _INSERT: Final = "INSERT INTO keys VALUES (?)"
 _SUPERSEDED: Final = """
     SELECT keys.rowid FROM keys
@@ -52,13 +52,12 @@ def open_file(
     with ExitStack() as stack:
         with _reported(source.name):
             file = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
-            if not file.seekable() or file.tell() or _is_gzip(file):
-                file = stack.enter_context(_spooled(file, source.name))
-            read = _reader(file, format_name, prefix, source)
+            blocks = stack.enter_context(closing(Blocks(file, source.name)))
+            entries, read_again = _read(blocks, format_name, prefix, source)
             # SQLite keeps a database without a name in a private file, which it has unlinked.
             database = stack.enter_context(closing(sqlite3.connect("")))
             database.execute("CREATE TABLE keys (key BLOB)")
-            entries, total = iter(read()), 0
+            total = 0
             while some := list(islice(entries, _CHECKED_AT_ONCE)):
                 # sqlite3 looks for an adapter for each `bytes`, but not for a `bytearray`.
                 keys = [bytearray(each.key) for each in some]
@@ -68,7 +67,8 @@ def open_file(
                 total += len(some)
                 advance(len(some))
             superseded = (number for (number,) in database.execute(_SUPERSEDED))
-        source.count, source.entries = total, _last_of_each_key(read(), superseded, source)
+        source.cautions += source.ignored.warnings(source.name)
+        source.count, source.entries = total, _last_of_each_key(read_again, superseded, source)
         yield source
 
 
@@ -86,56 +86,82 @@ def _reported(name: str) -> Iterator[None]:
         remedy = "split it, or convert it to JSON lines, which are read one at a time"
         raise unusable_file(f"{name} does not fit into memory", remedy) from None
     except sqlite3.Error as error:
-        raise unusable_file(f"a temporary list of the keys: {error}", _TEMPORARY_REMEDY) from error
+        raise unusable_file(f"a temporary list of the keys: {error}", TEMPORARY_REMEDY) from error
 
 
-def _is_gzip(file: BinaryIO) -> bool:
-    start = file.read(len(GZIP_START))
-    file.seek(0)
-    return start == GZIP_START
+def _read(
+    blocks: Blocks, format_name: str | None, prefix: bytes, source: Source
+) -> tuple[Iterator[Entry], Callable[[], Iterable[Entry]]]:
+    """Return the entries, and a function that gives them again once they have all been read."""
+    rest = blocks.read()
+    head = next(rest, b"")
+    text, encoding = _text_of_head(head, source)
+    content, is_guess = chain([head], rest), format_name is None
+    format_name = format_name or recognition.format_of(text)
+    if format_name == "jsonl":
+        source.guessed_format = format_name if is_guess else None
+        return (
+            formats.read_lines(source.ignored.checking(_lines(content, encoding)), prefix),
+            lambda: formats.read_lines(_lines(blocks.read_again(), encoding), prefix),
+        )
+    # A document is read only once, so a pipe needs no copy.
+    blocks.close()
+    seems_toml = is_guess and is_toml(text if len(head) < BLOCK_BYTES else text.rpartition("\n")[0])
+    try:
+        if len(head) == BLOCK_BYTES:
+            _check_head(head, format_name, source)
+        format_name, entries = _read_document(content, format_name, prefix, source)
+    except FormatError as error:
+        if not seems_toml:
+            raise
+        why = f"{source.name} looks like TOML, which is no format of the import; {TOML_REMEDY}"
+        raise invalid_file(why) from error
+    if seems_toml:
+        source.cautions.append(
+            f"{source.name} looks like TOML, but is read as a .env file, so lists and escapes may "
+            f"give other values; {TOML_REMEDY}, or confirm the format with --format env"
+        )
+    source.guessed_format = format_name if is_guess else None
+    return iter(entries), entries.__iter__
 
 
-@contextmanager
-def _spooled(stream: BinaryIO, name: str) -> Iterator[BinaryIO]:
-    """Yield an unpacked copy that can be read twice, in a private file without a name."""
-    with ExitStack() as stack:
-        try:
-            # Unbuffered, so that closing it cannot fail again on a full disk.
-            raw = stack.enter_context(tempfile.TemporaryFile(buffering=0))
-            with open(raw.fileno(), "wb", closefd=False) as writer:
-                writer.writelines(unpacked_blocks(stream, name, _HEAD_BYTES))
-        except OSError as error:
-            why = f"a temporary copy of {name}: {describe_os_error(error)}"
-            raise unusable_file(why, _TEMPORARY_REMEDY) from error
-        raw.seek(0)
-        yield io.BufferedReader(raw)
-
-
-def _reader(
-    file: BinaryIO, format_name: str | None, prefix: bytes, source: Source
-) -> Callable[[], Iterable[Entry]]:
-    """Return a function that gives the entries from the beginning, at each call."""
-    head = file.read(_HEAD_BYTES)
-    if (refusal := formats.refusal_of(head)) is not None:
+def _text_of_head(head: bytes, source: Source) -> tuple[str, str]:
+    """Return the text of the first block, and its encoding. Refuse what is no text."""
+    if (refusal := recognition.refusal_of(head)) is not None:
         raise invalid_file(f"{source.name} {refusal}")
     encoding, mark_bytes = marked_encoding(head)
     text = head[mark_bytes:].decode(encoding, errors="replace")
     if "\0" in text:
         raise invalid_file(f"{source.name} contains NUL characters; save it as UTF-8 text")
-    if len(head) < _HEAD_BYTES and not text.strip():
-        source.warnings.append(f"{source.name} is empty; check the command that wrote it")
-    format_name = format_name or formats.format_of(text)
-    if format_name == "jsonl":
-        return lambda: formats.read_lines(_lines(file, encoding), prefix)
-    file.seek(0)
-    read = formats.DOCUMENT_READERS[format_name] if format_name else formats.read_any_document
-    return list(read(decode_text(file.read(), source.name), prefix, source)).__iter__
+    if len(head) < BLOCK_BYTES and not text.strip():
+        source.warnings.append(f"{source.name} is empty; {CHECK_THE_WRITER}")
+    return text, encoding
 
 
-def _lines(file: BinaryIO, encoding: str) -> Iterator[str]:
+def _check_head(head: bytes, format_name: str | None, source: Source) -> None:
+    # The block may end within a character, whose bytes the decoder holds back.
+    decoder = codecs.getincrementaldecoder(marked_encoding(head)[0])(errors="replace")
+    decoder.decode(head)
+    whole_characters = head.removesuffix(decoder.getstate()[0])
+    recognition.check_head(decode_text(whole_characters, source.name), format_name)
+
+
+def _read_document(
+    content: Iterable[bytes], format_name: str | None, prefix: bytes, source: Source
+) -> tuple[str, list[Entry]]:
+    """Return the format and the entries of a file that is read into memory."""
+    with io.BytesIO() as data:
+        data.writelines(content)
+        text = decode_text(data.getvalue(), source.name)
+    format_name = format_name or recognition.format_of_document(text)
+    if format_name != "env":
+        source.ignored.find_repeated(text)
+    return format_name, list(formats.DOCUMENT_READERS[format_name](text, prefix, source))
+
+
+def _lines(content: Iterator[bytes], encoding: str) -> Iterator[str]:
     errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
-    with open(file.fileno(), encoding=encoding, errors=errors, closefd=False) as text:
-        text.seek(0)
+    with io.TextIOWrapper(as_stream(content), encoding, errors) as text:
         read_line = partial(text.readline, _LINE_CHARACTERS_MAX)
         for number in count(1):
             try:
@@ -150,11 +176,11 @@ def _lines(file: BinaryIO, encoding: str) -> Iterator[str]:
 
 
 def _last_of_each_key(
-    entries: Iterable[Entry], superseded: Iterator[int], source: Source
+    read: Callable[[], Iterable[Entry]], superseded: Iterator[int], source: Source
 ) -> Iterator[Entry]:
     with _reported(source.name):
         number, next_superseded = 0, next(superseded, 0)
-        for number, entry in enumerate(entries, start=1):
+        for number, entry in enumerate(read(), start=1):
             if number == next_superseded:
                 source.remarks["left out, since a later entry has the same key"] += 1
                 next_superseded = next(superseded, 0)

@@ -1,4 +1,4 @@
-"""The formats of files: how each is recognised, and the entries in it.
+"""The formats of files, and the entries in them.
 
 Readers raise `FormatError`. Its message may name a key, and never holds a value.
 """
@@ -11,35 +11,40 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
-from vaylix_client._base.compressed_files import COMPRESSED_PATTERN
 from vaylix_client._transfer.entries import Entry, FormatError, shown_key
 from vaylix_client._transfer.env_file import read_env
+from vaylix_client._transfer.lookalikes import (
+    CHECK_THE_WRITER,
+    ERROR_REPLY,
+    error_reply_warning,
+    is_error_reply,
+)
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import fields_of
 from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 
     from vaylix_client._transfer.entries import Source
 
 
 T = TypeVar("T")
 
-_UNREADABLE: Final = {
-    rb"(REDIS\d{4}|VALKEY\d{3})[\xf0-\xff]": "is an RDB file of Redis or Valkey; load it with "
-    "`valkey-server --port 6390 --dir DIRECTORY --dbfilename FILE`, "
-    "and import redis://127.0.0.1:6390",
-    rb"\*\d+\r\n\$\d+\r\n": "is an append-only file of Redis or Valkey; "
-    "start a server on it, and import its redis:// URL",
-    rb"(?s).{16}\xed\xda\x0c\xed": "is a snapshot of etcd; start an etcd on the result of "
-    "`etcdutl snapshot restore`, and import the output of `etcdctl get --prefix '' -w json`",
-    COMPRESSED_PATTERN
-    + rb"|(?s:.){257}ustar[ ]*\0": "is compressed or an archive; unpack it first. "
-    "For a snapshot of Consul, restore it and import the output of `consul kv export`",
+DESCRIPTIONS: Final = {
+    "jsonl": "JSON lines",
+    "backup": "a dump of Vaylix",
+    "etcd": "an export of etcd",
+    "consul": "an export of Consul",
+    "env": "a .env file",
+    "json": "a JSON object with a key for each field",
 }
+EXPECTED_CONSUL: Final = "expected the output of `consul kv export`, as the file is a JSON list"
+_EXPECTED_BACKUP: Final = "expected a Vaylix backup"
+_EXPECTED_ETCD: Final = "expected the output of `etcdctl get -w json`"
+NESTED_REMEDY: Final = "flatten the file, or store JSON texts with `jq 'map_values(tostring)'`"
 _LINES_REMEDY: Final = "for JSON lines, put each object on one line, as `jq -c` does"
-_OBJECT_REMEDY: Final = "use --format json if each field is a key"
+OBJECT_REMEDY: Final = "use --format json if each field is a key"
 # As milliseconds these times are in 1970, so every such key would be left out as expired.
 _UNIX_SECONDS: Final = range(10**9, 10**10)
 
@@ -132,79 +137,31 @@ class _ConsulPair(msgspec.Struct, gc=False):
     flags: int = 0
 
 
-_EXPECTED: Final[Mapping[type, str]] = {
-    _BackupRecord: "expected a Vaylix backup",
-    _EtcdPair: "expected the output of `etcdctl get -w json`",
-    _ConsulPair: "expected the output of `consul kv export`, as the file is a JSON list",
+# The fields that an import reads, and those of revisions, which never carry over.
+ETCD_FIELDS: Final = frozenset(_EtcdRange.__struct_fields__)
+_BACKUP_FIELDS: Final = {*_Backup.__struct_fields__, "source_revision"}
+_ENTRY_FIELDS: Final[Mapping[type, Container[str]]] = {
+    _BackupRecord: {*_BackupRecord.__struct_fields__},
+    _EtcdPair: {*_EtcdPair.__struct_fields__, "create_revision", "mod_revision", "version"},
+    _ConsulPair: {*_ConsulPair.__struct_fields__},
 }
-
-
-def refusal_of(head: bytes) -> str | None:
-    """Return what a file that begins so is, and the way to import it; None if it may be text."""
-    return next((why for start, why in _UNREADABLE.items() if re.match(start, head)), None)
-
-
-def format_of(head: str) -> str | None:
-    """Return the format of a text that begins so; None for JSON that must be read whole."""
-    text = head.lstrip()
-    if not text.startswith(("[", "{")):
-        return "env" if text else "jsonl"
-    first_field = re.match(r'\{[ \t]*("(?:\w|\\u00[0-9a-fA-F]{2})+")', text)
-    if first_field and msgspec.json.decode(first_field[1]) in Line.__struct_fields__:
-        return "jsonl"
-    return "jsonl" if re.match(r"\{.*\}[ \t\r]*\n\s*\{", text) else None
-
-
-def read_any_document(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    """Return the entries of a JSON document. Its fields tell its format, in any order."""
-    if text.lstrip().startswith("["):
-        _require_consul_flags(text)
-        return _read_consul(text, prefix, source)
-    return DOCUMENT_READERS[_format_of_object(text)](text, prefix, source)
-
-
-def _require_consul_flags(text: str) -> None:
-    """Refuse a list without any `flags`, since a value such as "blue" is valid base64, too."""
-    pairs = _decode(text, list[dict[str, msgspec.Raw]], _EXPECTED[_ConsulPair])
-    if pairs and not any("flags" in pair for pair in pairs):
-        raise FormatError(
-            _line_of("{", text),
-            "entry 1: Object missing field `flags`, so the values may be base64 or text; "
-            "use --format consul for base64, or make JSON lines of text with `jq -c '.[]'`",
-        )
-
-
-def _format_of_object(text: str) -> str:
-    fields = _decode(text, dict[str, msgspec.Raw], "expected one JSON object")
-    starts = {(name, chr(memoryview(value)[0])) for name, value in fields.items()}
-    if ("entries", "[") in starts or fields.keys() >= {"version", "created_at_ms"}:
-        return "backup"
-    if starts & {("header", "{"), ("kvs", "[")}:
-        return "etcd"
-    if fields.keys() >= {"backup_version", "sha256"}:
-        raise FormatError(1, "this is the sidecar of a dump; import the dump beside it")
-    if names := [name for name in fields if name.lower() in {"key", "value"}]:
-        why = f"with its field `{names[0]}`, the object may be one entry or several keys"
-        entry = 'write an entry on one line, as {"key": "a", "value": "1"}'
-        raise FormatError(1, f"{why}; {entry}, or {_OBJECT_REMEDY}")
-    return "json"
 
 
 def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
     """Yield the entries of JSON lines. Surrogates stand for bytes that could not be decoded."""
-    decode = msgspec.json.Decoder(Line).decode
+    decode_line = msgspec.json.Decoder(Line).decode
     for number, line in enumerate(lines, start=1):
         # Files that were joined have a byte order mark each.
         if not (text := line.lstrip("\ufeff").strip()):
             continue
         try:
-            record = decode(text)
+            record = decode_line(text)
         except UnicodeError:
             raise FormatError(number, "the text is not valid UTF-8; save it as UTF-8") from None
         except (msgspec.DecodeError, RecursionError) as error:
             expected = 'each line must be one object, such as {"key": "a", "value": "1"}'
             if number == 1:
-                expected += f"; {_OBJECT_REMEDY}"
+                expected += f"; {OBJECT_REMEDY}"
             raise FormatError(number, f"{error}; {expected}") from None
         if (
             record.value is not None
@@ -231,49 +188,57 @@ def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
 
 
 def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    backup = _decode(text, _Backup, _EXPECTED[_BackupRecord])
+    backup = decode(text, _Backup, _EXPECTED_BACKUP)
+    source.ignored.find_unknown(fields_in(text), _BACKUP_FIELDS)
     if backup.version not in {1, 2}:
         raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
     if backup.warning:
         source.warnings.append(f"the backup says: {backup.warning}")
     checksum = sha256(backup.checksum_text())
-    for line, record in _decode_each(text, backup.entries, _BackupRecord):
+    for line, record in _decode_each(text, backup.entries, _BackupRecord, _EXPECTED_BACKUP, source):
         entry = _entry_of(record, prefix, line)
+        for name in ["value"] if entry.kind else ["kind", "typed_value_base64"]:
+            if getattr(record, name):
+                source.ignored.add(name)
         checksum.update(record.checksum_text(entry))
         yield entry
     if backup.content_sha256 not in (None, checksum.hexdigest()):
-        source.damage = (
+        source.cautions.append(
             f"{source.name} does not match its checksum, so keys or values may be wrong; unless "
             "you have edited the dump, import another copy with --on-conflict replace"
         )
 
 
 def _read_object(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    fields = _decode(text, dict[str, msgspec.Raw], "expected one JSON object")
+    fields = fields_in(text)
     if not fields:
-        source.warnings.append(f"{source.name} has no keys; check the command that wrote it")
+        source.warnings.append(f"{source.name} has no keys; {CHECK_THE_WRITER}")
+    if is_reply := is_error_reply(fields):
+        source.cautions.append(error_reply_warning(source.name, fields))
     for name, raw in fields.items():
         key, value = name.encode(), bytes(raw)
         if value.startswith((b"{", b"[", b"null")):
             why = f"the value of {shown_key(key)} is an object, a list or null"
-            remedy = "flatten the file, or store JSON texts with `jq 'map_values(tostring)'`"
-            raise FormatError(_line_of(f'"{name}"', text), f"{why}; {remedy}")
+            remedy = f"the file {ERROR_REPLY}, so {CHECK_THE_WRITER}" if is_reply else NESTED_REMEDY
+            raise FormatError(line_of(f'"{name}"', text), f"{why}; {remedy}")
         if value.startswith(b'"'):
             value = msgspec.json.decode(value, type=str).encode()
         yield Entry(prefix + key, value)
 
 
-def _line_of(part: str, text: str) -> int:
+def line_of(part: str, text: str) -> int:
+    """Return the line on which a part first appears; 1 if it does not."""
     return text.count("\n", 0, max(0, text.find(part))) + 1
 
 
 def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    found = _decode(text, _EtcdRange, _EXPECTED[_EtcdPair])
+    found = decode(text, _EtcdRange, _EXPECTED_ETCD)
+    source.ignored.find_unknown(fields_in(text), ETCD_FIELDS)
     if found.more or found.count > len(found.kvs):
         why = f"the file has {len(found.kvs)} of {found.count} keys"
         raise FormatError(1, f"{why}; run etcdctl without --limit and --count-only")
     has_values = False
-    for line, pair in _decode_each(text, found.kvs, _EtcdPair):
+    for line, pair in _decode_each(text, found.kvs, _EtcdPair, _EXPECTED_ETCD, source):
         key = pair.key
         if key.decode(errors="ignore").encode() != key:
             key = escaped(key)
@@ -287,8 +252,8 @@ def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
 
 
 def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    pairs = _decode(text, list[msgspec.Raw], _EXPECTED[_ConsulPair])
-    for line, pair in _decode_each(text, pairs, _ConsulPair):
+    pairs = decode(text, list[msgspec.Raw], EXPECTED_CONSUL)
+    for line, pair in _decode_each(text, pairs, _ConsulPair, EXPECTED_CONSUL, source):
         if not 0 <= pair.flags < 2**64:
             raise FormatError(line, "`flags` must be from 0 to 2^64 - 1")
         if pair.key.endswith("/") and not pair.value:
@@ -296,30 +261,50 @@ def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line, flags=pair.flags)
 
 
-def _decode(text: str, kind: type[T], expected: str) -> T:
+def fields_in(text: str) -> dict[str, msgspec.Raw]:
+    """Return the fields of a JSON object, undecoded."""
+    return decode(text, dict[str, msgspec.Raw], "expected one JSON object")
+
+
+def decode(text: str, kind: type[T], expected: str) -> T:
+    """Return a JSON text as this type; `expected` is a part of the error."""
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, RecursionError) as error:
-        offset = re.search(r"\(byte (\d+)\)", str(error))
-        end = int(offset[1]) if offset else -1 if "truncated" in str(error) else 0
-        line = text.encode().count(b"\n", 0, end) + 1
-        has_several = "trailing characters" in str(error)
-        remedy = _LINES_REMEDY if has_several else "--format names another format"
-        raise FormatError(line, f"{error}; {expected}; {remedy}") from None
+        raise syntax_error(text, error, expected) from None
 
 
-def _decode_each(text: str, parts: list[msgspec.Raw], kind: type[T]) -> Iterator[tuple[int, T]]:
+def syntax_error(text: str, error: Exception, expected: str) -> FormatError:
+    """Return an error of msgspec with its line and a remedy."""
+    end = offset_of(error) or (-1 if "truncated" in str(error) else 0)
+    line = text.encode().count(b"\n", 0, end) + 1
+    has_several = "trailing characters" in str(error)
+    remedy = _LINES_REMEDY if has_several else "--format names another format"
+    return FormatError(line, f"{error}; {expected}; {remedy}")
+
+
+def offset_of(error: Exception) -> int | None:
+    """Return the byte at which msgspec has found invalid syntax; None for other errors."""
+    offset = re.search(r"\(byte (\d+)\)", str(error))
+    return int(offset[1]) if offset else None
+
+
+def _decode_each(
+    text: str, parts: list[msgspec.Raw], kind: type[T], expected: str, source: Source
+) -> Iterator[tuple[int, T]]:
     """Yield each part of a document, with the line on which it begins."""
     data, line, end = text.encode(), 1, 0
-    decode = msgspec.json.Decoder(kind).decode
+    decode_record = msgspec.json.Decoder(kind).decode
+    decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     for number, part in enumerate(parts, start=1):
         start = data.index(part, end)
         line += data.count(b"\n", end, start)
         end = start + len(part)
         try:
-            record = decode(part)
+            record = decode_record(part)
         except msgspec.DecodeError as error:
-            raise FormatError(line, f"entry {number}: {error}; {_EXPECTED[kind]}") from None
+            raise FormatError(line, f"entry {number}: {error}; {expected}") from None
+        source.ignored.find_unknown(decode_fields(part), _ENTRY_FIELDS[kind])
         yield line, record
         line += data.count(b"\n", start, end)
 

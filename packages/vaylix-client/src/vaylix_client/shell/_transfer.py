@@ -14,6 +14,7 @@ from vaylix_client._base.output_file import replacing
 from vaylix_client._base.secret_files import secret_in
 from vaylix_client._transfer.exporter import export
 from vaylix_client._transfer.files import open_file
+from vaylix_client._transfer.formats import DESCRIPTIONS
 from vaylix_client._transfer.importer import Importer
 from vaylix_client._transfer.server import Server
 from vaylix_client.errors import ServerError, configuration_error, unusable_file
@@ -93,8 +94,10 @@ def _export(client: Client, request: ExportRequest) -> None:
 def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
     with ExitStack() as stack:
         source = _open_source(request, stack)
-        if source.damage:
-            complain(f"warning: {source.damage}")
+        if (name := source.guessed_format) is not None:
+            complain(f"Reading {source.name} as {DESCRIPTIONS[name]} (guessed: --format {name}).")
+        for text in source.cautions:
+            complain(f"warning: {text}")
         importer = Importer(
             Server(client),
             source,
