@@ -19,6 +19,7 @@ from support.client_kinds import call, kinds, opened
 from vaylix_client.blocking import connect
 from vaylix_client.errors import BackupError, ClientError, NotLeaderError
 from vaylix_client.testing import toy_server_thread
+from vaylix_protocol.reach import describe_reach
 from vaylix_server.testing import ClusterProcesses, ServerProcess
 from vaylix_storage.logical_backup import BackupHeader, DocumentWriter
 
@@ -79,7 +80,8 @@ def test_the_shell_moves_a_large_dump_with_a_bar_only_on_a_terminal(url, client,
     cut = shell(url, "restore", input=dump[:-100])
     assert (cut.returncode, b"no proper end" in cut.stderr, client.dbsize()) == (1, True, 0)
     done = shell(url, "restore", input=dump)
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"36\n", b"")
+    assert (done.returncode, done.stdout) == (0, b"36\n")
+    assert done.stderr.decode() == describe_reach(json.loads(dump)["created_at_ms"]) + "\n"
     assert entries(fetched(client)) == entries(dump)
 
 

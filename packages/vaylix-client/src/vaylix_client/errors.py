@@ -18,6 +18,7 @@ import re
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
+from vaylix_client._url_paths import without_credentials
 from vaylix_client.hints import remedy_for
 from vaylix_protocol import ErrorCode, LocalProtocolError
 from vaylix_protocol.error_text import describe_error
@@ -380,7 +381,7 @@ def url_error(why: str) -> ConfigurationError:
 
 def unusable_file(what: str, remedy: str | None = None) -> ConfigurationError:
     """CLI-003 for a file that the caller named: what is wrong with it, and what would help."""
-    why = what if remedy is None else f"{what}; {remedy}"
+    why = without_credentials(what if remedy is None else f"{what}; {remedy}")
     return ConfigurationError.of(
         ErrorCode.CLIENT_IO_FAILED, ErrorCode.CLIENT_IO_FAILED.message(err=why)
     )

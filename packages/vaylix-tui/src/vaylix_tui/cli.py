@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import sys
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -14,6 +15,7 @@ import click
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
 from vaylix_client.flags import tls_flags
+from vaylix_client.internal.url_paths import check_paths
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_tui.platform import on_signal
 from vaylix_tui.settings import is_ascii_terminal, resolve
@@ -109,7 +111,19 @@ def main(  # noqa: PLR0913 - one for each flag
         "client_cert": tls_client_cert,
         "client_key": tls_client_key,
     }
+    paths = {
+        "--data-dir": data_dir,
+        "--password-file": password_file,
+        "--token-file": token_file,
+        "--tls-ca-cert": tls_ca_cert,
+        "--tls-client-cert": tls_client_cert,
+        "--tls-client-key": tls_client_key,
+    }
     try:
+        warnings = check_paths(paths, os.environ)
+        # Also here, since an error about such a file ends the program before it has a screen.
+        for text in warnings:
+            click.echo(f"warning: {text}", err=True)
         settings = resolve(
             (*servers, *(url if "://" in url else f"vaylix://{url}" for url in urls)),
             os.environ,
@@ -133,7 +147,7 @@ def main(  # noqa: PLR0913 - one for each flag
     from vaylix_tui.app import Console  # noqa: PLC0415
     from vaylix_tui.panels import load_panels  # noqa: PLC0415
 
-    console = Console(settings, load_panels())
+    console = Console(replace(settings, warnings=(*warnings, *settings.warnings)), load_panels())
 
     async def run() -> None:
         # Exit through Textual, which restores the terminal.

@@ -13,6 +13,7 @@ from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceededError
 from vaylix_client.hints import remedy_for
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
+from vaylix_client.internal.reach import name_warning, shown_safely
 from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol.grammar import (
     OutputMode,
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
     from vaylix_tui.context import ConsoleContext
     from vaylix_tui.facts.node import NodeFacts
+    from vaylix_tui.nodes.runner import CheckedReply
 
 
 _PROMOTION_SECONDS: Final = 15.0
@@ -108,40 +110,48 @@ class Operations:
 
     async def run(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply | None:
         """Run a command without asking for confirmation."""
+        checked = await self.run_checked(node, command, title)
+        return None if checked is None else checked.reply
+
+    async def run_checked(
+        self, node: NodeFacts, command: vtp.Command, title: str
+    ) -> CheckedReply | None:
+        """Do as `run`. A warning has been reported, and no message of success may replace it."""
         try:
-            return await self.attempt(node, command, title)
+            return await self._attempt(node, command, title)
         except InputError:
             return None
 
     async def attempt(self, node: NodeFacts | None, command: vtp.Command, title: str) -> vtp.Reply:
         """Run a command without asking. A failure is reported, and raised as `InputError`."""
-        reply, _ = await self._attempt(node, command, title)
-        return reply
+        return (await self._attempt(node, command, title)).reply
 
     async def _attempt(
         self, node: NodeFacts | None, command: vtp.Command, title: str
-    ) -> tuple[vtp.Reply, str]:
+    ) -> CheckedReply:
         """Do as `attempt`, and also return any warning, which is reported in place of "done"."""
         console = self._console
         if node is None:
             raise InputError("No node is known.")
+        title = shown_safely(title, command)
         if not reads_only(command):
             console.say(f"{title} …")
         try:
-            reply, warning = await console.runner.run_checked(node.address, command)
+            checked = await console.runner.run_checked(node.address, command)
         except OutcomeUnknownError as error:
             failure = f"outcome unknown: {error.message}"
         except ClientError as error:
             failure = _with_remedy(error)
         else:
-            if not isinstance(reply, vtp.ErrorReply):
+            if not isinstance(reply := checked.reply, vtp.ErrorReply):
                 if not reads_only(command):
                     console.ask_anew()
-                if warning:
-                    console.report(f"{title}, by {console.user}: {warning}", Grade.WARNING)
-                return reply, warning
+                if checked.warning:
+                    console.report(f"{title}, by {console.user}: {checked.remarks}", Grade.WARNING)
+                return checked
             hint = quota_hint(command, node.info) if reply == UNNAMED_QUOTA else ""
             failure = f"{reply.code}, {hint or _with_remedy(reply)}"
+            failure = checked.with_remarks(shown_safely(failure, command))
         console.report(f"{title}: {failure}")
         raise InputError(failure)
 
@@ -172,10 +182,10 @@ class Operations:
 
     async def _apply(self, node: NodeFacts, command: vtp.Command, title: str) -> None:
         """Run a confirmed change, and report its outcome; raise `InputError`."""
-        reply, warning = await self._attempt(self.target(node, command), command, title)
-        if isinstance(reply, vtp.Bool | vtp.CountReply) and not reply.value:
+        checked = await self._attempt(self.target(node, command), command, title)
+        if isinstance(checked.reply, vtp.Bool | vtp.CountReply) and not checked.reply.value:
             self._console.say(f"{title}: there was nothing to change")
-        elif not warning:
+        elif not checked.warning:
             self.report_done(title)
 
     def report_done(self, title: str) -> None:
@@ -315,12 +325,15 @@ class Operations:
         title = f"Back up to {file} at {node.name}"
         lines = ["All keys are written to this file in the backup directory.", ""]
         lines.append("Then the server reads it back and verifies it.")
-        if await self.carry_out(node, vtp.BackupTo(file), title, lines) is None:
+        command = vtp.BackupTo(file)
+        if not await self.consented(node, command, title, lines):
             return
-        if await self.run(node, vtp.BackupVerifyFrom(file), f"Verify {file}") is None:
+        if (written := await self.run_checked(self.target(node, command), command, title)) is None:
             return
-        text = f"backup {file} written at {node.name} and verified, by {console.user}"
-        console.report(text, Grade.GOOD)
+        read = await self.run_checked(node, vtp.BackupVerifyFrom(file), f"Verify {file}")
+        if read is not None and not (written.warning or read.warning):
+            text = f"backup {file} written at {node.name} and verified, by {console.user}"
+            console.report(read.with_remarks(text), Grade.GOOD)
 
     def delete_prefix(self, prefix: str) -> None:
         """Count the keys that begin with a literal prefix, ask, and delete them."""
@@ -430,37 +443,38 @@ class Operations:
         def question() -> str:
             return f"{_title(line, command)} at {self.target(node, command).name}"
 
-        cautions = [f"{Grade.WARNING.sign} {each}" for each in line_warnings(line)]
+        warnings = filter(None, (*line_warnings(line), name_warning(command)))
+        cautions = [f"{Grade.WARNING.sign} {each}" for each in warnings]
 
         def lines() -> list[str]:
-            return [*cautions, *self._effects(self.target(node, command), command)]
+            found = self._effects(self.target(node, command), command)
+            return [*cautions, *(shown_safely(each, command) for each in found)]
 
         if not await self.consented(node, command, question, lines):
             return
         title = question()
         with suppress(InputError):
-            reply, warning = await self._attempt(self.target(node, command), command, title)
-            if not warning:
-                self._show_reply(command, reply, title, cautions)
+            checked = await self._attempt(self.target(node, command), command, title)
+            if not (checked.warning and isinstance(checked.reply, vtp.Ok)):
+                self._show_reply(command, checked, title, cautions)
 
     def _show_reply(
-        self, command: vtp.Command, reply: vtp.Reply, title: str, cautions: Sequence[str]
+        self, command: vtp.Command, checked: CheckedReply, title: str, cautions: Sequence[str]
     ) -> None:
-        text, done = (
-            format_reply(reply, OutputMode.TABLE),
-            f"{title}: done, by {self._console.user}",
-        )
+        reply, done = checked.reply, f"{title}: done, by {self._console.user}"
+        text = format_reply(reply, OutputMode.TABLE)
         if isinstance(command, vtp.ShowLocks):
             text += "\n\nThese are lockouts after failed logins; :holder lists held locks."
         if reads_only(command):
-            self._console.read(title, "\n\n".join((*cautions, text)))
+            remarks = [f"{checked.grade.sign} {checked.remarks}"] if checked.remarks else []
+            self._console.read(title, "\n\n".join((*cautions, *remarks, text)))
         elif isinstance(reply, vtp.Ok):
-            self._console.report(done, Grade.GOOD)
+            self._console.report(checked.with_remarks(done), checked.grade)
         elif isinstance(reply, vtp.Bool | vtp.Integer | vtp.CountReply):
-            self._console.report(f"{done}; reply: {text}", Grade.GOOD)
+            self._console.report(checked.with_remarks(f"{done}; reply: {text}"), checked.grade)
         else:
             # Values stay out of the journal.
-            self._console.report(done, Grade.GOOD)
+            self._console.report(checked.with_remarks(done), checked.grade)
             self._console.read(title, text)
 
     def _effects_of_all(self, node: NodeFacts, commands: Sequence[vtp.Command]) -> list[str]:
@@ -500,7 +514,7 @@ def _title(line: str, command: vtp.Command) -> str:
     """Return the line for titles and the journal, without passwords and long values."""
     if isinstance(command, vtp.CreateUser | vtp.AlterUserPassword):
         return f"{command_phrase(line)} {command.username}"
-    return fit(line, 48)
+    return fit(shown_safely(line, command), 48)
 
 
 def _with_remedy(error: ClientError | vtp.ErrorReply) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, BinaryIO
 
 from vaylix_client._transfer.entries import shown_key
@@ -14,14 +15,21 @@ if TYPE_CHECKING:
     from vaylix_client._transfer.server import Server
 
 
-def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int], None]) -> int:
-    """Write the keys below a literal prefix, and return their number.
+def export(
+    server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int], None]
+) -> tuple[int, int]:
+    """Write the keys below a literal prefix. Return their number, and when the export began.
+
+    That is Unix time in milliseconds by the clock of the server, or without any key by this one.
 
     `advance` gets the size of each page. Raise `ClientError`, and `OSError` for the output.
     """
-    total = 0
+    total, began = 0, time.monotonic()
+    local_ms, server_ms = time.time_ns() // 1_000_000, None
     for keys in server.scan(prefix):
         for item in server.read(keys):
+            if server_ms is None:
+                server_ms = server.now_ms - round((time.monotonic() - began) * 1000)
             if item.value is None:
                 continue
             try:
@@ -31,4 +39,4 @@ def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int]
             out.write(line + b"\n")
             total += 1
         advance(len(keys))
-    return total
+    return total, server_ms or local_ms

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import vaylix_protocol as vtp
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._call import call_of, unexpected
+from vaylix_client._call import call_of, text_entries, unexpected
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client._connection.steps import is_transient
 from vaylix_client._transfer.entries import shown_key, sizes_of
@@ -54,6 +54,7 @@ class Server:
     def __init__(self, client: Client) -> None:
         self._client = client
         health = client.health()
+        self.first_health = health
         self.has_engine = "data_engine" in health
         extensions = health.get("extensions", "").lower().split(",")
         self.has_atomic, self.has_kinds = "atomic" in extensions, "set_typed" in extensions
@@ -70,6 +71,10 @@ class Server:
         self._batch_keys = min(vtp.GUARDS_MAX, self._limits.get("keys_per_batch", vtp.GUARDS_MAX))
         self.now_ms = 0
         """The time of the server at the last read."""
+
+    def health(self) -> dict[str, str]:
+        """Return the present reply to HEALTH; `first_health` has that of the start."""
+        return text_entries(self._send(vtp.Health()))
 
     def memory_bytes(self) -> tuple[int, float]:
         """Return the memory in use, and its limit. HEALTH tells them only when a tenth is left."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from difflib import get_close_matches
 from typing import Final
 
+from vaylix_client.internal.reach import names_credentials
 from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
 
@@ -43,7 +44,7 @@ def _has_password(line: str) -> bool | None:
         return None
     if isinstance(command, CreateUser | AlterUserPassword):
         return command.password not in _LOGIN_METHODS
-    return isinstance(command, Auth)
+    return isinstance(command, Auth) or names_credentials(command)
 
 
 def _is_harmless_typo(line: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 import time
 from contextlib import ExitStack, closing, suppress
@@ -24,25 +23,24 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from vaylix_client._connection.steps import Poll, Steps
+    from vaylix_client.internal.reach import DumpCheck
     from vaylix_client.shell._screen import Screen
     from vaylix_protocol import BackupVerify, Command, Reply, Restore, RestoreCheck
 
 
 T = TypeVar("T")
 _RUNTIME: Final = Runtime(time.monotonic, time.monotonic, random_fraction, lambda: False, None)
-# A field of the header, behind numbers only.
-_WARNING: Final = re.compile(rb'\{(?:"\w+":\d+,)*"warning":"([ !#-~]*)"')
 
 
-def download(exchange: Callable[[Command], Reply], screen: Screen) -> ErrorReply | None:
+def download(
+    exchange: Callable[[Command], Reply], screen: Screen, check: DumpCheck
+) -> ErrorReply | None:
     """Write a dump to the output, or return the refusal. Raise what `exchange` raises."""
     advance: Callable[[int], None] | None = None
     shown = 0
-    head = b""
 
     def write_part(data: bytes) -> None:
-        nonlocal head
-        head = head or data
+        check.see(data)
         write(data)
 
     def progress(keys: int, keys_expected: int | None) -> None:
@@ -56,11 +54,9 @@ def download(exchange: Callable[[Command], Reply], screen: Screen) -> ErrorReply
 
     try:
         with exit_on_termination(), screen.long_value() as write, ExitStack() as bar:
-            _run(dumps.download(_RUNTIME, write_part, progress), exchange)
+            run_on_session(dumps.download(_RUNTIME, write_part, progress), exchange)
     except ServerError as error:
         return as_reply(error)
-    if warning := _WARNING.match(head):
-        complain(f"warning: {warning[1].decode()}; take another on the leader")
     return None
 
 
@@ -68,16 +64,19 @@ def upload(
     exchange: Callable[[Command], Reply],
     kind: type[Restore | RestoreCheck | BackupVerify],
     blocks: Iterator[bytes],
+    check: DumpCheck,
 ) -> Reply:
     """Send the dump of the standard input, and return the reply. Raise what `exchange` raises."""
     try:
-        with closing(_with_progress(blocks)) as shown:
-            return _run(dumps.upload(_RUNTIME, shown, kind, _unless_rate_limited), exchange)
+        with closing(_with_progress(blocks, check)) as shown:
+            return run_on_session(
+                dumps.upload(_RUNTIME, shown, kind, _unless_rate_limited), exchange
+            )
     except ServerError as error:
         return as_reply(error)
 
 
-def _with_progress(blocks: Iterator[bytes]) -> Generator[bytes, None, None]:
+def _with_progress(blocks: Iterator[bytes], check: DumpCheck) -> Generator[bytes, None, None]:
     size = None
     with suppress(OSError):
         size = os.fstat(sys.stdin.fileno()).st_size or None
@@ -85,6 +84,7 @@ def _with_progress(blocks: Iterator[bytes]) -> Generator[bytes, None, None]:
     with progress_bar("Sending bytes", size, is_hidden=is_small) as advance:
         sent = 0
         for block in blocks:
+            check.see(block)
             yield block
             advance(len(block))
             sent += len(block)
@@ -100,7 +100,9 @@ def _unless_rate_limited(reply: Reply) -> Reply:
     return reply
 
 
-def _run(steps: Steps[T], exchange: Callable[[Command], Reply]) -> T:
+def run_on_session(steps: Steps[T], exchange: Callable[[Command], Reply]) -> T:
+    """Return the result of an operation whose calls go through `exchange`."""
+
     def perform(step: Send | Poll) -> object:
         assert isinstance(step, Send)
         return step.call.result(exchange(step.call.command))

@@ -167,6 +167,12 @@ class Screen:
         if self._output is OutputMode.JSONL:
             self.show(reply)
 
+    def remark(self, text: str) -> None:
+        """Write a line about a result, if there is one, to standard error."""
+        # Scripts for 0.9, which pipe lines into the shell, may expect an empty standard error.
+        if text and (self.is_strict or self._is_quiet or self._out.isatty()):
+            complain(text)
+
     def hint(self, text: str) -> None:
         """Write advice, if there is any, to standard error: scripts parse the standard output."""
         if text:

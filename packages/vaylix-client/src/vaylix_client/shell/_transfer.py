@@ -17,7 +17,8 @@ from vaylix_client._transfer.files import open_file
 from vaylix_client._transfer.formats import DESCRIPTIONS
 from vaylix_client._transfer.importer import Importer
 from vaylix_client._transfer.server import Server
-from vaylix_client.errors import ServerError, configuration_error, unusable_file
+from vaylix_client.errors import ClientError, ServerError, configuration_error, unusable_file
+from vaylix_client.internal.reach import outdated_cause, outdated_warning
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._own_commands import ExportRequest
@@ -25,6 +26,7 @@ from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import exit_on_termination
 from vaylix_client.shell._streams import check_standard_streams, unwritable_output
+from vaylix_protocol.reach import describe_reach
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,7 +81,7 @@ def _export(client: Client, request: ExportRequest) -> None:
             else replacing(Path(request.file)) as out,
             progress_bar("Exporting", expected, is_hidden=out.isatty()) as advance,
         ):
-            total = export(server, request.prefix, out, advance)
+            total, began_ms = export(server, request.prefix, out, advance)
     except OSError as error:
         if is_piped:
             raise unwritable_output(error) from error
@@ -89,6 +91,20 @@ def _export(client: Client, request: ExportRequest) -> None:
         # As after `export --prefix $UNSET keys.jsonl`. No error, since such a prefix is valid.
         complain("No file was written: its name was taken as the value of --prefix.")
     complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
+    cause = _outdated_cause(server)
+    complain(describe_reach(None if cause else began_ms))
+    if cause:
+        complain(f"warning: {outdated_warning('export', cause)}")
+
+
+def _outdated_cause(server: Server) -> str:
+    """Consider both ends of an export: its node may have caught up meanwhile, or been cut off."""
+    if server.first_health.get("role", "standalone") == "standalone":
+        return ""
+    try:
+        return outdated_cause(server.first_health) or outdated_cause(server.health())
+    except ClientError:
+        return "no reply to HEALTH after the export"
 
 
 def _import(client: Client, request: ImportRequest, screen: Screen) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client import Call
@@ -16,8 +18,10 @@ from vaylix_client.internal.preflight import (
     preflight,
     unchecked_warning,
 )
+from vaylix_client.internal.reach import DumpCheck, name_warning
 from vaylix_client.tools import run
 from vaylix_protocol import ErrorReply, Ok, Wait
+from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -46,6 +50,29 @@ def expecting(command: Command, kind: type[T]) -> Call[T]:
     return Call(command, decode, reads_only=reads_only(command))
 
 
+@dataclass(frozen=True, slots=True)
+class CheckedReply:
+    """A reply, and what the shell would write about it to standard error; empty for nothing."""
+
+    reply: Reply
+    warning: str
+    reach: str
+
+    @property
+    def remarks(self) -> str:
+        """The warning and the reach."""
+        return "; ".join(filter(None, (self.warning, self.reach)))
+
+    @property
+    def grade(self) -> Grade:
+        """The grade of a message that the command has succeeded."""
+        return Grade.WARNING if self.warning else Grade.GOOD
+
+    def with_remarks(self, text: str) -> str:
+        """Return a message, followed by the remarks."""
+        return f"{text}; {self.remarks}" if self.remarks else text
+
+
 class Runner:
     """Executes commands on nodes, and retries none of them."""
 
@@ -62,13 +89,17 @@ class Runner:
         call: Call[Reply] = Call(command, lambda reply: reply, reads_only=reads_only(command))
         return await self.ask(address, call)
 
-    async def run_checked(self, address: str, command: Command) -> tuple[Reply, str]:
-        """Do as `run`, and also return the warning for a misleading OK; empty if there is none."""
+    async def run_checked(self, address: str, command: Command) -> CheckedReply:
+        """Do as `run`, with the checks that the shell makes."""
         # The command connects first, so that the check cannot take the last connection slot.
         async with self._client((address, False)):
             warning = await self._warning(address, command)
+        check, execute = DumpCheck(command), partial(self.ask, address)
+        await run(check.before(), execute)
         reply = await self.run(address, command)
-        return reply, warning if isinstance(reply, Ok) else ""
+        await run(check.after(reply), execute)
+        warnings = (name_warning(command), warning if isinstance(reply, Ok) else "", check.warning)
+        return CheckedReply(reply, "; ".join(filter(None, warnings)), check.reach)
 
     async def _warning(self, address: str, command: Command) -> str:
         if (steps := preflight(command)) is None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
+from vaylix_client.internal.url_paths import without_credentials
 from vaylix_client.reports import DumpRow, backups_report, dump_rows
 from vaylix_tui.context import subject
 from vaylix_tui.facts.effects import shared_effects
@@ -112,11 +113,12 @@ class BackupsScreen(TableScreen):
             self.console.work(self._verify(*self._chosen))
 
     async def _verify(self, node: NodeFacts, name: str) -> None:
-        title = f"verify {name} at {node.name}"
+        place = f"{without_credentials(name)} at {node.name}"
+        title = f"verify {place}"
         self.console.say(f"{title} …")
-        reply = await self.console.operations.run(node, vtp.BackupVerifyFrom(name), title)
-        if reply is not None:
-            self.console.report(f"backup {name} at {node.name} is valid", Grade.GOOD)
+        checked = await self.console.operations.run_checked(node, vtp.BackupVerifyFrom(name), title)
+        if checked is not None and not checked.warning:
+            self.console.report(checked.with_remarks(f"backup {place} is valid"), Grade.GOOD)
 
     def do_other(self) -> None:
         """Verify a file that is not in the list."""
@@ -162,19 +164,22 @@ class BackupsScreen(TableScreen):
                 return now.leader
             return now.find(node.name) or node
 
-        checked = await operations.run(target(), vtp.RestoreCheckFrom(name), f"check {name}")
-        if not isinstance(checked, vtp.CountReply):
+        shown = without_credentials(name)
+        check = await operations.run_checked(target(), vtp.RestoreCheckFrom(name), f"check {shown}")
+        if check is None or not isinstance(check.reply, vtp.CountReply):
             return
-        command, count = vtp.RestoreFrom(name), number(checked.value)
+        command, count = vtp.RestoreFrom(name), check.reply.value
+        remarks = f"{check.grade.sign} {check.remarks}"
 
         def title() -> str:
-            return f"Restore {name} at {target().name}"
+            return f"Restore {shown} at {target().name}"
 
         def lines() -> list[str]:
             at = target()
             handover = f"Only the leader can restore, so {at.name} becomes the leader first."
             return [
-                f"ALL KEYS OF {context} ARE REPLACED by the {count} of this backup.",
+                f"ALL KEYS OF {context} ARE REPLACED by the {number(count)} of this backup.",
+                remarks,
                 *shared_effects(at),
                 "Later writes are lost. Users and roles are kept.",
                 *[handover] * (at.role == "follower"),
@@ -185,9 +190,9 @@ class BackupsScreen(TableScreen):
         chosen = target()
         if chosen.role == "follower" and not await operations.transfer_leadership(chosen):
             return
-        if await operations.run(chosen, command, title()) is not None:
-            text = f"{counted(checked.value, 'key')} restored from {name}, by {console.user}"
-            console.report(text, Grade.WARNING)
+        if (restored := await operations.run_checked(chosen, command, title())) is not None:
+            text = f"{counted(count, 'key')} restored from {shown}, by {console.user}"
+            console.report(restored.with_remarks(text), Grade.WARNING)
 
 
 def _row(address: str, dump: DumpRow) -> Row:
@@ -197,7 +202,7 @@ def _row(address: str, dump: DumpRow) -> Row:
     if written is not None:
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(written / 1000))
     cells = (
-        dump.file,
+        without_credentials(dump.file),
         dump.node,
         when,
         number(dump.keys),
