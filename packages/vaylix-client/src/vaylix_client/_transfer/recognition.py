@@ -29,6 +29,7 @@ _UNREADABLE: Final = {
     + rb"|(?s:.){257}ustar[ ]*\0": "is compressed or an archive; unpack it first. "
     "For a snapshot of Consul, restore it and import the output of `consul kv export`",
 }
+_ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
 _ETCD_HEADER: Final = frozenset({"cluster_id", "member_id", "revision", "raft_term"})
 _FIELD_NAME: Final = re.compile(r'\s*+[{,]\s*+"((?:[^"\\]|\\.)*+)"\s*+:\s*+')
 # The end of a head can cut a token, such as a number or a pair of escapes, and so make it invalid.
@@ -61,7 +62,7 @@ def check_head(head: str, format_name: str | None) -> None:
         return
     data = head.encode()
     try:
-        msgspec.json.decode(data, type=msgspec.Raw)
+        _ANY_JSON.decode(data)
     except (msgspec.DecodeError, RecursionError) as error:
         offset = formats.offset_of(error)
         if offset is not None and offset < len(data) - _TOKEN_BYTES_MAX:
