@@ -34,6 +34,7 @@ JOB = OBJECTS["CronJob vaylix-backup"]["spec"]["jobTemplate"]["spec"]["template"
 VERIFY = OBJECTS["CronJob vaylix-verify"]["spec"]["jobTemplate"]["spec"]["template"]
 RESTORE = OBJECTS["Job vaylix-restore"]["spec"]["template"]
 JOBS = {"backup": JOB, "verify": VERIFY, "restore": RESTORE}
+ONLY_THE_REACH = re.compile(r"(the result reaches up to \S+Z\n)+")
 RELEASED = load(Path(__file__).parent / "data/kubernetes-097d748.yaml")["StatefulSet vaylix"][
     "spec"
 ]
@@ -195,7 +196,7 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
         (dumps / name).touch()
         os.utime(dumps / name, (100 - age, 100 - age))
     before = set(dumps.iterdir())
-    assert back_up().stderr == ""
+    assert ONLY_THE_REACH.fullmatch(back_up().stderr)
     kept = set(dumps.iterdir())
     assert before - kept == {dumps / "nightly-6.json"}
 
@@ -207,7 +208,7 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
     authority = turn_on_tls(pods)
     start(pods, NODE)
     assert "certificate_remaining_days" in fetch(pods, "vaylix-2", "/metrics")
-    assert back_up().stderr == ""
+    assert ONLY_THE_REACH.fullmatch(back_up().stderr)
     (newest,) = set(dumps.iterdir()) - kept
     assert "greeting" in newest.read_text()
     assert not (pods.home / "job/tls/tls.key").exists()
@@ -224,7 +225,7 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
         "tls.crt": own.cert_chain_pems[0].bytes(),
         "tls.key": own.private_key_pem.bytes(),
     }
-    assert back_up().stderr == ""
+    assert ONLY_THE_REACH.fullmatch(back_up().stderr)
     (latest,) = set(dumps.iterdir()) - kept - {newest}
     assert "greeting" in latest.read_text()
 
