@@ -153,6 +153,7 @@ def test_a_url_in_place_of_a_path_gets_a_warning_without_its_credentials(toy, li
 def test_a_url_is_no_data_directory(toy):
     result = run(toy, f"--data-dir {URL} ping")
     assert "takes a local directory, not a URL" in result.stderr
+    assert result.exit_code == 3
     assert "hunter2" not in result.output
 
 
