@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+# Lists the backends of plugins that have kept data for the directory.
+BACKEND_MARKER_NAME: Final = "storage-backend"
 CLOCK_OFFSET_NAME: Final = "clock-offset"
 IDENTITY_NAME: Final = "node.json"
 INTERIM_NAME: Final = "interim.json"

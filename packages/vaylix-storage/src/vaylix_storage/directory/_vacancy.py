@@ -12,6 +12,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import (
+    BACKEND_MARKER_NAME,
     IDENTITY_NAME,
     INTERIM_NAME,
     KEY_NAME,
@@ -40,7 +41,7 @@ _PLACEHOLDERS: Final = frozenset({".gitignore", ".gitkeep", ".keep"})
 # All that a copy or a restore writes. Other files of its target are somebody else's.
 _BUILT_NAMES: Final = frozenset(
     {IDENTITY_NAME, KEYRING_NAME, KEY_NAME, LOG_BEGUN_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME}
-    | {INTERIM_NAME, UNFINISHED_NAME, "LOCK", "migration.json", "restore.json"}
+    | {BACKEND_MARKER_NAME, INTERIM_NAME, UNFINISHED_NAME, "LOCK", "migration.json", "restore.json"}
 )
 _SHOWN_NAMES: Final = 3
 

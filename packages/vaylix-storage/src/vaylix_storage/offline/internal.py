@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_storage._names import IDENTITY_NAME, SERVER_LOCK_NAME, WAL_NAME
+from vaylix_storage._names import BACKEND_MARKER_NAME, IDENTITY_NAME, SERVER_LOCK_NAME, WAL_NAME
 from vaylix_storage.directory._archive import files_in, list_periods, read_segment_header
 from vaylix_storage.directory._builder import NewHistory, Section
 from vaylix_storage.directory._directory import read_identity
+from vaylix_storage.directory._staging import (
+    begin_building,
+    hand_over,
+    is_unfinished,
+    refuse_unfinished,
+)
+from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names
 from vaylix_storage.log._catalog import parse_segment_name
 from vaylix_storage.offline.pitr._restore import restore_history
-from vaylix_storage.offline.pitr._restored_target import RestoreTarget
+from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
 from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
 from vaylix_storage.snapshot._transfer import SnapshotReceiver, SnapshotSender
 
@@ -21,7 +28,10 @@ if TYPE_CHECKING:
 
 
 __all__ = [
+    "BACKEND_MARKER_NAME",
     "IDENTITY_NAME",
+    "LOST_AND_FOUND",
+    "REPORT_NAME",
     "SERVER_LOCK_NAME",
     "NewHistory",
     "RestoreTarget",
@@ -30,8 +40,13 @@ __all__ = [
     "SnapshotReceiver",
     "SnapshotSender",
     "SnapshotWriter",
+    "begin_building",
+    "content_names",
+    "hand_over",
     "is_behind_archive",
+    "is_unfinished",
     "read_identity",
+    "refuse_unfinished",
     "restore_history",
 ]
 
