@@ -8,7 +8,14 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from vaylix_node.internal.members.state import STATE_NAME, read_state
-from vaylix_server.app.backend_marker import adopt_backend, has_wal_files, reads_cluster_state
+from vaylix_server.app.backend_filling import ends_with_placeholder
+from vaylix_server.app.backend_marker import (
+    adopt_backend,
+    has_wal_files,
+    reads_cluster_state,
+    refuse_unfinished_restore,
+    unfinished_restore,
+)
 from vaylix_server.app.backend_opening import open_backend
 from vaylix_server.app.engine_marker import adopt_engine, refuse_shared_directory
 from vaylix_server.app.upgrade_notes import upgrade_notes
@@ -123,6 +130,7 @@ class DirectoryRecovery:
         `start_clock` makes the clock of a standalone server from the time of its last entry in ms.
         """
         settings, started = self.settings, time.perf_counter()
+        refuse_unfinished_restore(settings.data_dir, self.backend)
         has_state = reads_cluster_state(settings, self.backend)
         stored = read_state(settings.data_dir, RealVfs()) if has_state else None
         is_member = stored is not None or settings.forms_cluster
@@ -154,11 +162,7 @@ class DirectoryRecovery:
             stored, is_member = None, settings.forms_cluster
         check_storage(storage, self.backend, self.log, is_member=is_member)
         opened.callback(storage.abandon)
-        if files is not None and None in (storage.group_log, storage.group_snapshots):
-            raise SettingsError(
-                f"--backup-url cannot be used with --storage-backend {self.backend.name}; "
-                "choose `wal`, or another backend that supports clusters"
-            )
+        self._check_backup_use(storage, files)
         if self.backend.is_durable or settings.backup_dir is not None:
             _make_backup_directory(settings.backup_directory)
         if is_member:
@@ -186,6 +190,18 @@ class DirectoryRecovery:
             is_password_current=is_password_current,
             engine_store=store,
         )
+
+    def _check_backup_use(self, storage: Storage, files: BackupFiles | None) -> None:
+        """Refuse a storage that cannot be backed up as asked, or that is partly restored."""
+        name = self.backend.name
+        if storage.group_log is None or storage.group_snapshots is None:
+            if files is not None:
+                raise SettingsError(
+                    f"--backup-url cannot be used with --storage-backend {name}; "
+                    "choose `wal`, or another backend that supports clusters"
+                )
+        elif name != "wal" and ends_with_placeholder(storage):
+            raise unfinished_restore(self.settings.data_dir, name)
 
     def _recover_member(
         self,

@@ -47,7 +47,7 @@ def check_members(
 
 
 def check_storage(
-    storage: ports.Storage, backend: StorageBackend, log: EventLog, *, is_member: bool
+    storage: ports.Storage, backend: StorageBackend, log: EventLog | None, *, is_member: bool
 ) -> None:
     """Do the same for the parts of a storage that this server will use; abandon a refused one."""
     choice = f"--storage-backend {backend.name}"

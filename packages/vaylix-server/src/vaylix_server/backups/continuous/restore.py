@@ -6,7 +6,7 @@ members is in it, and nothing that was written after the point.
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
@@ -165,13 +165,25 @@ def install(
     progress: Progress,
 ) -> Path | None:
     """Build the data directory; return where an old one is kept. Raises StorageError."""
-    machine = restored.machine
-    report = RestoreReport(
+    with new_history(restored, now_ms, progress) as history:
+        report = report_of(restored)
+        return restore_history(target, history, report, provider, now_ms=now_ms, force=force)
+
+
+def report_of(restored: Restored) -> RestoreReport:
+    """Return what the new data directory records about its origin."""
+    return RestoreReport(
         backup_version=restored.database.version,
         chain=restored.chain,
-        sequence=machine.last_applied,
+        sequence=restored.machine.last_applied,
         time=time_text(restored.time_ms),
     )
+
+
+@contextmanager
+def new_history(restored: Restored, now_ms: int, progress: Progress) -> Iterator[NewHistory]:
+    """Yield the state as a snapshot, whose chunks are encoded only when they are taken."""
+    machine = restored.machine
     with closing(StateSnapshot(machine, created_at_ms=now_ms)) as state:
 
         def chunks() -> Iterator[tuple[str, bytes, int]]:
@@ -187,8 +199,7 @@ def install(
             Section(name, (chunk[1:] for chunk in group))
             for name, group in groupby(chunks(), key=itemgetter(0))
         )
-        history = NewHistory(state.meta, sections)
-        return restore_history(target, history, report, provider, now_ms=now_ms, force=force)
+        yield NewHistory(state.meta, sections)
 
 
 def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], None]:

@@ -9,7 +9,11 @@ import click
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.choice import candidates
 from vaylix_server.backups.continuous.deletions import Deletions
-from vaylix_server.backups.continuous.restore import install
+from vaylix_server.cli.tools._backup_backend import (
+    backend_option,
+    choose_destination,
+    warn_if_other_backend,
+)
 from vaylix_server.cli.tools._backup_output import (
     note_damage,
     say,
@@ -33,10 +37,7 @@ from vaylix_server.cli.tools._common import (
     now_ms,
     parse_time,
     progress,
-    provider_for,
 )
-from vaylix_storage import RealVfs
-from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 )
 @store_options
 @click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
+@backend_option
 @time_option
 @database_option
 @chain_option
@@ -70,6 +72,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     backup_url: str | None,
     backup_key_file: Path | None,
     target_dir: Path,
+    storage_backend: str | None,
     to_time: str | None,
     database: str | None,
     chain: str | None,
@@ -84,19 +87,19 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     directories, and add them with `cluster join`.
     """
     time_ms = None if to_time is None else parse_time(to_time)
-    provider = provider_for(key_provider, key_file, flag="--target-key-file")
     with errors_reported():
+        target = choose_destination(
+            storage_backend, target_dir, key_provider, key_file, force=force
+        )
         files = open_backup(backup_url, backup_key_file)
-        target = RestoreTarget(target_dir, RealVfs())
-        target.check((), force=force)
+        target.check()
         deletions = Deletions(b"", until_ms=time_ms)
         restored = read_state(
             files, database, candidates, chain, time_ms, deletions.apply, strict=strict
         )
-        replaced = install(
-            restored, target, provider, now_ms=now_ms(), force=force, progress=progress()
-        )
+        replaced = target.install(restored, now_ms=now_ms(), progress=progress())
     note_damage(restored)
+    warn_if_other_backend(storage_backend)
     if replaced is not None:
         say(f"the old target is kept in {replaced}")
     show_state(restored)

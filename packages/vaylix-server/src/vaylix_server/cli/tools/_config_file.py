@@ -26,6 +26,7 @@ from vaylix_server.settings.reading import (
     flag_of,
     read_file_settings,
     settings_from_text,
+    variable_of,
 )
 from vaylix_storage import FileKeyProvider, Keyring, RealVfs
 from vaylix_storage.errors import StorageError
@@ -91,11 +92,17 @@ def server_configuration() -> Configuration:
 
 def disabled_plugins() -> list[str]:
     """Return the plugins that a server would not load. Raises `SettingsError`."""
-    text = os.environ.get("VAYLIX_DISABLE_PLUGINS")
+    text = configured_text("disable_plugins")
+    return list(settings_from_text({"disable_plugins": text}, {}).disabled_plugins)
+
+
+def configured_text(name: str) -> str:
+    """Return a setting from its variable or else the file, or ""; raises `SettingsError`."""
+    text = os.environ.get(variable_of(name))
     path = config_path(click.get_current_context()) or os.environ.get(CONFIG_VARIABLE)
     if text is None and path:
-        text = str(read_file_settings(path, ["disable_plugins"]).get("disable_plugins", ""))
-    return list(settings_from_text({"disable_plugins": text or ""}, {}).disabled_plugins)
+        text = str(read_file_settings(path, [name]).get(name, ""))
+    return text or ""
 
 
 def opens_keyring(provider: KeyProvider, data_dir: Path) -> bool:
