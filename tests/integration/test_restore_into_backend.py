@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import tempfile
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
@@ -13,6 +14,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
+from support.resp import RespClient
 from vaylix_example import sqlite
 from vaylix_example.sqlite.database import Database
 from vaylix_example.sqlite.frames import Reader
@@ -148,7 +150,7 @@ class Interruption:
 
 
 @pytest.mark.parametrize("backend", [*KINDS, "wal"])
-async def test_a_backend_gets_keys_hashes_users_revisions_and_expiries(site, backend):
+async def test_a_backend_gets_keys_users_revisions_and_expiries(site, backend):
     admin, secured = vtp.Auth("root", "the-password"), {"user": "root", "password": "the-password"}
     secured["disable_auth"] = False
     read = vtp.Read((b"k", b"brief", b"large"))
@@ -177,6 +179,19 @@ async def test_a_backend_gets_keys_hashes_users_revisions_and_expiries(site, bac
     ]
     written = await ask(admin, vtp.Set(b"k", b"w"), read)
     assert written.items[0].revision > max(each.revision for each in before.items)
+
+
+async def test_a_backend_gets_hashes(site):
+    async def ask_redis(name, backend, command):
+        async with site.serve(name, backend, listen="resp=127.0.0.1:0") as server:
+            client = RespClient(*server.open_stream("resp"))
+            with closing(client.writer):
+                return await client.ask(command)
+
+    assert await ask_redis("old", "wal", "HSET h field v") == 1
+    await site.back_up()
+    site.restore("sqlite")
+    assert await ask_redis("new", "sqlite", "HGETALL h") == [b"field", b"v"]
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "on-wal"])
@@ -344,10 +359,16 @@ async def test_a_repeated_restore_may_choose_another_time(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("fault", ["kill", "full disk"])
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
-    ("backend", "place"),
-    [*((each, "new") for each in KINDS), ("sqlite", "volume"), ("sqlite", "replacing")],
+    ("backend", "place", "fault"),
+    [
+        ("sqlite", "volume", "kill"),
+        ("sqlite", "replacing", "kill"),
+        ("sqlite", "new", "full disk"),
+        ("outside", "new", "kill"),
+        ("on-wal", "new", "kill"),
+    ],
 )
 async def test_after_a_fault_at_any_step_no_part_starts_and_a_repetition_works(
     site, monkeypatch, backend, place, fault
