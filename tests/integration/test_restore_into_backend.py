@@ -287,6 +287,7 @@ async def test_only_force_replaces_a_plugins_directory_and_never_a_running_one(s
         assert await (await server.handshake()).ask(vtp.Set(b"k", b"own")) == vtp.Ok()
         assert "has the target open" in site.restore(backend, "--force", code=1).err
     assert "--force" in site.restore(backend, code=1).err
+    assert "is not replaced" in site.restore(None, "--force", code=1).err
     site.restore(backend, "--force")
     assert await site.ask("new", backend, GET) == VALUE
     (kept,) = site.target.parent.glob("data.replaced-*")
@@ -304,6 +305,17 @@ async def test_data_outside_of_the_target_are_never_overwritten(site, backend):
         site.target.rename(site.path / "away")
         kept.rename(site.target)
     assert await site.ask("new", backend, GET) == vtp.Value(b"own")
+
+
+@pytest.mark.parametrize("backend", ["sqlite", "on-wal"])
+async def test_a_prepared_volume_is_filled_and_keeps_its_files(site, backend):
+    await site.back_up()
+    prepared = [site.target / name for name in ("lost+found", "wal/lost+found")]
+    for path in prepared:
+        path.mkdir(parents=True)
+    site.restore(backend)
+    assert all(path.exists() for path in prepared)
+    assert await site.ask("new", backend, GET) == VALUE
 
 
 async def test_a_restore_needs_no_folder_for_temporary_files(site, monkeypatch):

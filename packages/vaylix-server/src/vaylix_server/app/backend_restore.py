@@ -35,6 +35,7 @@ from vaylix_storage import RealVfs
 from vaylix_storage.errors import DirectoryLockedError, RestoreTargetError
 from vaylix_storage.offline.internal import (
     BACKEND_MARKER_NAME,
+    LOST_AND_FOUND,
     REPORT_NAME,
     SERVER_LOCK_NAME,
     RestoreTarget,
@@ -59,7 +60,7 @@ if TYPE_CHECKING:
 # Holds the files of step 2. It has the suffix `.tmp` until the backend has created all of them.
 _FIRST_FILES_NAME: Final = ".first-open"
 # All that a target holds after step 1.
-_CLAIM_NAMES: Final = frozenset((BACKEND_MARKER_NAME, REPORT_NAME, "lost+found"))
+_CLAIM_NAMES: Final = frozenset((BACKEND_MARKER_NAME, REPORT_NAME, LOST_AND_FOUND))
 _EMPTY_REMEDY: Final = "empty that storage or configure another one, and repeat the restore"
 
 
@@ -81,7 +82,7 @@ class BackendRestore:
         if self._is_begun():
             self._lock()()
             return
-        RestoreTarget(self._path, RealVfs()).check((), force=self.force)
+        self._checked_target()
         # Only an open storage shows its ports, and the target must not change yet.
         try:
             scratch = tempfile.TemporaryDirectory(prefix="vaylix-restore-")
@@ -130,10 +131,13 @@ class BackendRestore:
                 remedy="wait until it has ended, or choose another target",
             ) from error
 
-    def _claim_target(self, report: RestoreReport, now_ms: int) -> Path | None:
-        target = RestoreTarget(self._path, RealVfs())
-        # Again, since much time may have passed.
+    def _checked_target(self) -> RestoreTarget:
+        target = RestoreTarget(self._path, RealVfs(), replaces_plugins=True)
         target.check((), force=self.force)
+        return target
+
+    def _claim_target(self, report: RestoreReport, now_ms: int) -> Path | None:
+        target = self._checked_target()
         with target.building():
             begin_building(target.staging, target.vfs)
             target.write_report(report)

@@ -81,7 +81,8 @@ def choose_destination(
             return BackendRestore(
                 backend=backend, settings=settings, key_source=key_source, force=force, note=note
             )
-    return WalRestore(target=RestoreTarget(path, RealVfs()), provider=provider, force=force)
+    target = RestoreTarget(path, RealVfs(), replaces_plugins=name is not None)
+    return WalRestore(target=target, provider=provider, force=force)
 
 
 def warn_if_other_backend(name: str | None) -> None:
