@@ -195,11 +195,18 @@ async def test_a_backend_gets_hashes(site):
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "on-wal"])
-async def test_the_restored_node_begins_a_cluster(site, backend):
-    await site.back_up()
-    cluster = LocalCluster(
-        site.path, 3, site.plugins, storage_backend=backend, follower_mode="serve"
-    )
+async def test_a_cluster_changes_its_backend_with_the_restored_node_as_the_first(site, backend):
+    async def have_uploaded():
+        return len({piece.parent for piece in site.path.glob("store/**/*.log")}) == 3
+
+    cluster = LocalCluster(site.path, 3, site.plugins, follower_mode="serve", **site.backup)
+    async with cluster:
+        leader, *_ = await cluster.roles()
+        await until(have_uploaded)
+        assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+    for node in cluster.nodes:
+        node.settings.data_dir.rename(site.path / f"{node.name}.old")
+        node.settings = replace(node.settings, storage_backend=backend)
     first, *others = cluster.nodes
     site.target = first.settings.data_dir
     site.restore(backend)
