@@ -34,7 +34,7 @@ def ends_with_placeholder(storage: Storage) -> bool:
     log = storage.log
     # An entry that cannot be read is reported by whatever needs it.
     with suppress(StorageError):
-        if log.last_index:
+        if log.first_index <= log.last_index:
             return any(
                 (batch.kind, batch.payload) == (_PLACEHOLDER_KIND, _PLACEHOLDER_PAYLOAD)
                 for batch in log.read(log.last_index)
