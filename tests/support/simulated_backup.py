@@ -72,13 +72,13 @@ class Store:
         # The history of the calling node, and that of each file.
         self.caller, self.histories = None, {}
         self.failure_rate = self.damage_rate = self.offset_ms = 0
-        self.capacity = math.inf
+        self.capacity, self.uncounted = math.inf, set()
         # A plugin's store need not say that it is full.
         self.full_errno, self.refused_at = errno.ENOSPC, -math.inf
         self.backfill_seconds = self.backfill_failure_rate = 0
 
     def used(self) -> int:
-        return sum(len(content) for content, _ in self.files.values())
+        return sum(len(self.files[name][0]) for name in self.files.keys() - self.uncounted)
 
     def _may_fail(self) -> None:
         if self.failure_rate and self._world.rng.random() < self.failure_rate:
@@ -348,6 +348,7 @@ class World:
         self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
         self.store.backfill_seconds = self.store.backfill_failure_rate = 0
         self.store.capacity, self.store.full_errno = math.inf, errno.ENOSPC
+        self.store.uncounted = set()
         for node in self.nodes:
             node.cut_off_at = None
 
@@ -417,7 +418,8 @@ class World:
         """The store has room for new writes, but not for the entries that it lacks."""
         store = self.store
         await self._write_without_backup()
-        store.capacity = store.used() + 9000 * len(self.nodes)
+        # The pruning of older files makes no room.
+        store.capacity, store.uncounted = 9000 * len(self.nodes), set(store.files)
         store.full_errno = self.rng.choice((errno.ENOSPC, errno.EDQUOT, errno.EIO))
         self._start_all()
         await asyncio.sleep(INTERVAL)

@@ -13,18 +13,23 @@ from simulation.rules import eventually, require
 from simulation.world import threads
 from simulation.world.disk_faults import disk_faults, os_error
 
-# Longer than the wait for the new write.
-_FAULT_SECONDS = restores.UPLOAD_SECONDS + 8
+# A fault lasts this much longer than the wait for the new write.
+_EXTRA_SECONDS = 8
+# The backfill has closed its gap, so it keeps its space for a minute.
+_FULL_SECONDS = 60 + restores.UPLOAD_SECONDS
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_slow_store(site, _node):
-    await _backfill(site, lambda: threads.sleep(_FAULT_SECONDS))
+    await _backfill(site, lambda: threads.sleep(restores.UPLOAD_SECONDS + _EXTRA_SECONDS))
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_full_store(site, _node):
-    await _backfill(site, lambda: disk_faults.fill("backup", _FAULT_SECONDS, free_bytes=0))
+    def fill():
+        disk_faults.fill("backup", _FULL_SECONDS + _EXTRA_SECONDS, free_bytes=0)
+
+    await _backfill(site, fill, _FULL_SECONDS)
 
 
 @action(weight=0.3, needs_writes=True)
@@ -35,7 +40,7 @@ async def backfill_to_failing_store(site, _node):
     await _backfill(site, fail)
 
 
-async def _backfill(site, fault):
+async def _backfill(site, fault, upload_seconds=restores.UPLOAD_SECONDS):
     def disturb():
         reach(State.FAULT_IN_BACKFILL)
         fault()
@@ -49,7 +54,7 @@ async def _backfill(site, fault):
         disk_faults.before_backfill = disturb
         await site.start(*nodes)
         await asyncio.sleep(1)
-        await _new_write_is_backed_up(site)
+        await _new_write_is_backed_up(site, upload_seconds)
         # The restart interrupts the backfill. It is also the remedy after a full store.
         site.kill(*nodes)
         disk_faults.before_backfill = None
@@ -72,10 +77,10 @@ async def _run_job_without_backup(site, nodes):
     site.flags |= backup
 
 
-async def _new_write_is_backed_up(site):
+async def _new_write_is_backed_up(site, seconds):
     value = str(next(site.numbers))
     await site.tell_leader(f"set probe {value}")
-    await asyncio.sleep(restores.UPLOAD_SECONDS)
+    await asyncio.sleep(seconds)
     export = tool("backup", "export", *site.backup_flags, "--prefix", "probe")
     found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
     require(found.get("probe") == value, "a backfill delays no new write", found, "not", value)

@@ -13,7 +13,7 @@ import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.backup_site import wait_for_reason
 from support.local_cluster import LocalCluster, until
-from vaylix_server.backups.continuous import backfill, source, writer
+from vaylix_server.backups.continuous import full_store, source, writer
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
@@ -175,7 +175,7 @@ async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code)
         for _ in range(15):
             assert await client.ask(vtp.Set(b"k", os.urandom(200_000))) == vtp.Ok()
         assert await client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
-    monkeypatch.setattr(backfill, "REFUSED_SECONDS", 0.1)
+    monkeypatch.setattr(full_store, "REFUSED_SECONDS", 0.1)
     before_each_put(monkeypatch, refuse_beyond_the_capacity)
     async with site.server() as client:
         if code == errno.EIO:
@@ -193,8 +193,14 @@ async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code)
     assert_no_gap(site, time)
 
 
-@pytest.mark.parametrize("large_bytes", [1, backfill.LARGE_GAP_BYTES])
-async def test_a_full_store_costs_only_large_backfills(site, monkeypatch, large_bytes) -> None:
+@pytest.mark.parametrize(
+    ("large_bytes", "seconds", "is_deleted"),
+    [(1, 0, True), (1, 60, False), (full_store.LARGE_GAP_BYTES, 0, False)],
+    ids=["large", "briefly full", "small"],
+)
+async def test_a_closed_gap_yields_only_if_it_is_large_and_the_store_stays_full(
+    site, monkeypatch, large_bytes, seconds, is_deleted
+) -> None:
     def refuse(_name, _size) -> None:
         refused.append(None)
         raise OSError(errno.ENOSPC, "no room")
@@ -205,11 +211,55 @@ async def test_a_full_store_costs_only_large_backfills(site, monkeypatch, large_
     await miss_entries(site)
     await run_once(site)
     refused = []
-    monkeypatch.setattr(backfill, "LARGE_GAP_BYTES", large_bytes)
+    monkeypatch.setattr(full_store, "LARGE_GAP_BYTES", large_bytes)
+    monkeypatch.setattr(full_store, "REFUSED_SECONDS", seconds)
     before_each_put(monkeypatch, refuse)
     async with site.server():
-        await (until_logged(site, "made room") if large_bytes == 1 else until(has_tried_often))
-    assert periods(site) == (2 if large_bytes == 1 else 1)
+        await (until_logged(site, "made room") if is_deleted else until(has_tried_often))
+    assert periods(site) == (2 if is_deleted else 1)
+
+
+async def test_a_backfill_that_hangs_keeps_neither_space_nor_log(site, monkeypatch) -> None:
+    def hang_after_the_first(name, _size) -> None:
+        if name.endswith(".backfill") and backfills(site):
+            may_arrive.wait()
+        elif is_full and backfills(site):
+            raise OSError(errno.ENOSPC, "no room")
+
+    await miss_entries(site)
+    is_full, may_arrive = False, threading.Event()
+    monkeypatch.setattr(full_store, "LARGE_GAP_BYTES", 1)
+    monkeypatch.setattr(writer, "RETENTION_WAIT_SECONDS", 3600)
+    before_each_put(monkeypatch, hang_after_the_first)
+    async with site.server(wal_retain_segments=0, snapshot_retain=1) as client:
+        try:
+            await wait_for_reason(client, "does not answer")
+            await site.write(client, b"new")
+            assert await client.ask(vtp.Save()) == vtp.Ok()
+            is_full = True
+            await site.write(client, b"newer")
+        finally:
+            may_arrive.set()
+    assert site.exported() == {"k": "newer"}
+
+
+async def test_a_directory_does_not_fill_the_gap_of_its_copy(site, monkeypatch) -> None:
+    def deny_backfills(name, _size) -> None:
+        if name.endswith(".backfill") and is_denied:
+            raise PermissionError("denied")
+
+    await run_once(site)
+    shutil.copytree(site.path / "a", site.path / "copy", symlinks=True)
+    for name, count in (("a", 3), ("copy", 1)):
+        async with site.server(name, **NO_BACKUP) as client:
+            for _ in range(count):
+                time = await set_and_delete(site.running.server, client)
+    is_denied = True
+    before_each_put(monkeypatch, deny_backfills)
+    await run_once(site, "copy")
+    is_denied = False
+    await run_once(site)
+    assert "does not reach" in site.tool("export", "--to-time", time).stderr
 
 
 async def test_verify_counts_backfills(site) -> None:

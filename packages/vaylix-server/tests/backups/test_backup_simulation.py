@@ -8,9 +8,9 @@ import pytest
 
 from support.simulated_backup import World
 from vaylix_server.backups.continuous import (
-    backfill,
     catalog,
     fetching,
+    full_store,
     gaps,
     history,
     restore,
@@ -28,7 +28,7 @@ def simulate(seed: int, monkeypatch, steps: int = STEPS) -> None:
     monkeypatch.setattr(source, "wall_ms", world.wall_ms)
     monkeypatch.setattr(writer, "PIECE_BYTES", 500)
     monkeypatch.setattr(writer, "BASE_AFTER_BYTES", 3000)
-    monkeypatch.setattr(backfill, "LARGE_GAP_BYTES", 2000)
+    monkeypatch.setattr(full_store, "LARGE_GAP_BYTES", 2000)
     monkeypatch.setattr(writer, "_POLL_SECONDS", 10)
     monkeypatch.setattr(writer, "token_hex", lambda size: world.rng.randbytes(size).hex())
     monkeypatch.setattr(fetching, "_PAUSE_SECONDS_MIN", 0)
@@ -92,7 +92,7 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
         (history.StoredHistory, "note_broken_chain", lambda *_: None, "not reported"),
         (writer, "REPLACEMENTS_MAX", 0, "pile up"),
         (gaps, "GAPS_MAX", 1, "not resumed"),
-        (backfill.Backfiller, "_note_shortage", lambda *_: None, "delays new writes"),
+        (full_store, "_by_chain", lambda _: (), "delays new writes"),
     ],
 )
 def test_an_incident_finds_a_planted_bug(owner, name, replacement, rule, monkeypatch) -> None:

@@ -269,6 +269,11 @@ class BackupFiles:
             for _ in reader.chunks():
                 pass
 
+    def meta(self, file: FileName, size_bytes: int) -> SnapshotMeta:
+        """Return the header of a base, without reading the rest."""
+        with self.open(file, size_bytes) as reader:
+            return reader.meta
+
     def head(self, file: FileName, size_bytes: int) -> PieceHead:
         """Return the head of a piece."""
         with self.open(file, size_bytes) as reader:

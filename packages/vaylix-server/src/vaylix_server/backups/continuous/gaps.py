@@ -34,23 +34,29 @@ class Gap:
 
     end: FileName
     base: FileName
-    # The last piece of that chain; None if it is the chain of this process.
-    last_piece: FileName | None
-    # The last of the backfills that follow `end` so far.
-    last_backfill: FileName | None
+    # Those that follow `end` so far, in order.
+    backfills: list[FileName]
+    # Only for the base of another process: its size, and the time of its last entry.
+    base_bytes: int | None = None
+    last_entry_ms: int | None = None
+
+    @property
+    def last_file(self) -> FileName:
+        """The file that the next backfill follows."""
+        return self.backfills[-1] if self.backfills else self.end
 
     @property
     def next_index(self) -> int:
         """The first entry that the backup lacks."""
-        return (self.last_backfill or self.end).last_index + 1
+        return self.last_file.last_index + 1
 
 
 def open_gaps(found: Survey, own_base: FileName) -> list[Gap]:
     """Return the gaps before a new chain and before the chains of a survey, the newest first."""
     earlier = {
-        base: chain.last_piece
+        base: stored.size_bytes
         for chain in found.chains.values()
-        for base in chain.bases
+        for base, stored in chain.bases.items()
         if base.serial == 1 and chain.last_piece and base.last_index <= own_base.last_index
     }
     newest = sorted(earlier, key=lambda base: base.time_ms, reverse=True)
@@ -58,7 +64,7 @@ def open_gaps(found: Survey, own_base: FileName) -> list[Gap]:
     return [gap for gap in gaps if gap is not None]
 
 
-def _gap_before(found: Survey, base: FileName, last_piece: FileName | None) -> Gap | None:
+def _gap_before(found: Survey, base: FileName, base_bytes: int | None) -> Gap | None:
     is_one_history = is_cluster(base.database)
     ends = (
         chain.last_piece
@@ -81,10 +87,7 @@ def _gap_before(found: Survey, base: FileName, last_piece: FileName | None) -> G
     covering = backfills_after(end, usable if is_one_history else own)
     if covering and covering[-1].time_ms >= base.time_ms - 1:
         return None
-    filled = backfills_after(end, own)
-    return Gap(
-        end=end, base=base, last_piece=last_piece, last_backfill=filled[-1] if filled else None
-    )
+    return Gap(end=end, base=base, backfills=backfills_after(end, own), base_bytes=base_bytes)
 
 
 async def is_in_log(source: NodeSource, gap: Gap) -> bool:
@@ -93,15 +96,14 @@ async def is_in_log(source: NodeSource, gap: Gap) -> bool:
     After a start from a copy, the log can have other entries at the same indexes. Their times then
     disagree with those of the files.
     """
-    base, last = gap.base, gap.last_backfill or gap.end
-    if not await _ends_by(source, last) or not await _ends_by(source, base):
+    base, last = gap.base, gap.last_file
+    if gap.base_bytes is not None and await _time_of(source, base.last_index) != gap.last_entry_ms:
         return False
-    # A member that lagged may have named too late a time, or more entries than this node has.
-    if is_cluster(base.database):
-        return True
-    if gap.last_piece is not None and not await _ends_by(source, gap.last_piece):
+    last_ms = await _time_of(source, last.last_index)
+    if last_ms is not None and last_ms > last.time_ms + 1:
         return False
-    if last.last_index == base.last_index:
+    # A member that lagged may have named too late a time.
+    if is_cluster(base.database) or last.last_index == base.last_index:
         return True
     next_ms = await _time_of(source, gap.next_index)
     return next_ms is not None and next_ms > last.time_ms
@@ -113,14 +115,6 @@ async def read_entries(source: NodeSource, gap: Gap, bytes_max: int) -> Entries 
     if entries is None or (entries.groups and entries.groups[0][0].first_index != gap.next_index):
         return None
     return entries
-
-
-async def _ends_by(source: NodeSource, file: FileName) -> bool:
-    """Return whether the last entry of a file can be the entry that the log has at that index."""
-    if file.last_index > source.position().last_index:
-        return False
-    time_ms = await _time_of(source, file.last_index)
-    return time_ms is None or time_ms <= file.time_ms + 1
 
 
 async def _time_of(source: NodeSource, index: int) -> int | None:

@@ -26,15 +26,14 @@ Listings are streamed, since a week can have millions of pieces.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import chain_number, database_of, is_cluster
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable
 
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import FileName
@@ -129,28 +128,6 @@ def survey(files: BackupFiles, database: str, old_until_ms: int = -1) -> Survey:
                 found.chains[file.chain] = ChainSummary(file, file)
             found.chains[file.chain].add(file, stored, old_until_ms)
     return found
-
-
-class ChainBackfills(NamedTuple):
-    """The backfills of one chain, in order."""
-
-    chain: str
-    files: list[FileName]
-    size_bytes: int
-    # Whether the last one reaches the first base of a chain that a restore can use.
-    is_closed: bool
-
-
-def backfills_by_chain(found: Survey) -> Iterator[ChainBackfills]:
-    """Yield the backfills of each chain that has some."""
-    by_chain: defaultdict[str, list[FileName]] = defaultdict(list)
-    for file in sorted(found.backfills):
-        by_chain[file.chain].append(file)
-    for name, files in by_chain.items():
-        bases = found.chains[name].usable_bases() if name in found.chains else []
-        is_closed = any(base.time_ms - 1 == file.time_ms for base in bases[:1] for file in files)
-        size_bytes = sum(found.backfills[file].size_bytes for file in files)
-        yield ChainBackfills(name, files, size_bytes, is_closed)
 
 
 def prune(
