@@ -282,6 +282,35 @@ def test_an_unfit_backend_is_refused_before_the_backup_is_read(site, backend, ca
     assert not site.target.parent.exists()
 
 
+@pytest.mark.parametrize("backend", ["sqlite", "by-path"])
+async def test_the_target_may_be_a_symbolic_link(site, backend):
+    await site.back_up()
+    (site.path / "new/real").mkdir(parents=True)
+    site.target.symlink_to("real")
+    site.restore(backend)
+    assert await site.ask("new", backend, GET) == VALUE
+
+
+async def test_the_target_may_be_the_working_directory(site, monkeypatch):
+    await site.back_up()
+    site.target.mkdir(parents=True)
+    with monkeypatch.context() as patch:
+        patch.chdir(site.target)
+        site.target = "."
+        site.restore("sqlite")
+    assert await site.ask("new", "sqlite", GET) == VALUE
+
+
+async def test_a_restore_needs_no_password_file(site):
+    await site.back_up()
+    config = site.path / "vaylix.toml"
+    config.write_text(
+        f'password-file = "{site.path}/absent"\nreplication-password-file = "{site.path}/absent"\n'
+    )
+    site.restore("sqlite", f"--config={config}")
+    assert await site.ask("new", "sqlite", GET) == VALUE
+
+
 def test_a_configured_data_engine_is_refused(site, monkeypatch):
     monkeypatch.setenv("VAYLIX_DATA_ENGINE", "an-engine")
     assert "names the data engine an-engine" in site.restore("sqlite", code=2).err
@@ -294,7 +323,7 @@ async def test_only_force_replaces_a_plugins_directory_and_never_a_running_one(s
         assert await (await server.handshake()).ask(vtp.Set(b"k", b"own")) == vtp.Ok()
         assert "has the target open" in site.restore(backend, "--force", code=1).err
     assert "--force" in site.restore(backend, code=1).err
-    assert "is not replaced" in site.restore(None, "--force", code=1).err
+    assert "add --storage-backend" in site.restore(None, "--force", code=1).err
     site.restore(backend, "--force")
     assert await site.ask("new", backend, GET) == VALUE
     (kept,) = site.target.parent.glob("data.replaced-*")

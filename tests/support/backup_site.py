@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from itertools import groupby
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -126,7 +127,7 @@ async def wait_for_reason(client, text: str) -> None:
     await until(has_it)
 
 
-async def back_up(site, keys, *events) -> int:
+async def back_up(site, keys, *events, is_lost: bool = False) -> int:
     """Back up a log that stores keys, and then has pairs of time and command; return its time 0."""
     async with site.server():
         await site.uploaded(0)
@@ -144,5 +145,6 @@ async def back_up(site, keys, *events) -> int:
         batches.append(Batch.create(first_index=index + 1, timestamp_ms=zero_ms + at, **fields))
         index += count
     piece = last._replace(serial=last.serial + 1, last_index=index, time_ms=zero_ms + 10**7)
-    files.put(piece, files.seal_piece(piece, database.heads[name], [batches]))
+    head = msgspec.structs.replace(database.heads[name], next_within_ms=1000 if is_lost else 0)
+    files.put(piece, files.seal_piece(piece, head, [batches]))
     return zero_ms

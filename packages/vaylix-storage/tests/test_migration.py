@@ -342,6 +342,14 @@ def check_mounted(vfs: MemoryVfs, before: dict[str, bytes]) -> None:
     assert (entries, last_index) == (expected.entries, expected.last_sequence)
 
 
+def test_a_directory_with_a_volume_at_wal_is_migrated_within() -> None:
+    vfs = load("b_snapshot_and_wal", disk=ContainerDisk)
+    vfs.mount_points.add(DATA / "wal")
+    before = files_of(DATA, vfs)
+    run(DATA, vfs)
+    check_mounted(vfs, before)
+
+
 def test_a_mount_point_is_migrated_within() -> None:
     vfs = mounted()
     before = files_of(DATA, vfs)

@@ -117,6 +117,33 @@ def test_a_link_at_wal_counts_as_empty_only_without_a_log(fill: Fill, tmp_path: 
     assert len(sample.contents(tmp_path / "first")) == 9
 
 
+@pytest.mark.parametrize("fill", [copy_to, restore_to])
+def test_a_target_with_only_a_link_is_filled_and_keeps_it(fill: Fill, tmp_path: Path) -> None:
+    sample, target = Sample(tmp_path / "data", RealVfs()), tmp_path / "target"
+    sample.fill(clean=True)
+    target.mkdir()
+    (target / "dumps").symlink_to(tmp_path / "elsewhere")
+    fill(sample, target)
+    assert len(sample.contents(target)) == 9
+    assert (target / "dumps").is_symlink()
+
+
+@pytest.mark.parametrize("fill", [copy_to, restore_to])
+def test_a_dangling_link_at_wal_is_refused_until_its_directory_exists(
+    fill: Fill, tmp_path: Path
+) -> None:
+    sample, target = Sample(tmp_path / "data", RealVfs()), tmp_path / "target"
+    sample.fill(clean=True)
+    target.mkdir()
+    (target / "wal").symlink_to(tmp_path / "disk")
+    with pytest.raises(FileSystemError, match="disk, which does not exist"):
+        fill(sample, target)
+    assert {*tmp_path.iterdir(), *target.iterdir()} == {sample.path, target, target / "wal"}
+    (tmp_path / "disk").mkdir()
+    fill(sample, target)
+    assert len(sample.contents(target)) == 9
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("fill", [copy_to, restore_to])
 @pytest.mark.parametrize("arm", [MemoryVfs.crash_at, MemoryVfs.fail_at])

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 
+import msgspec
 import pytest
 
 import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
 from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from support.local_cluster import LocalCluster, until
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.backups.continuous import files, source
 from vaylix_server.backups.continuous.catalog import time_text
@@ -94,6 +96,52 @@ async def test_a_backup_that_broke_off_days_ago_warns_and_names_a_time_that_pass
     point = re.search(r"--to-time [^\s;]+", assert_warns(site, "over a day old"))[0].split()
     assert_passes(site, *point)
     assert await site.restored_value("--strict", *point) == b"1"
+
+
+async def test_no_remedy_leaves_out_writes_that_are_later_than_the_last_restorable_time(
+    site, monkeypatch
+) -> None:
+    last_ms = 10**7 + 1
+    last_ms += await back_up(site, [b"a"], (last_ms, c.MSet(((b"k", b"last"),))), is_lost=True)
+    pass_time(monkeypatch, 25)
+    refusal = assert_warns(site, "over a day old")
+    assert "--to-time" not in refusal
+    assert "without --strict" in refusal
+    assert "give no time for the newest" in site.restore("--to-time", time_text(last_ms)).stderr
+    assert await site.restored_value() == b"last"
+
+
+async def test_a_cluster_whose_last_node_stopped_without_a_majority_gets_no_warning(
+    site, monkeypatch
+) -> None:
+    async with LocalCluster(site.path / "cluster", 3, **site.settings) as cluster:
+        await write(site, cluster, b"1")
+        leader, *followers = await cluster.roles()
+        for node in followers:
+            await node.stop()
+
+        async def has_stepped_down() -> bool:
+            return (await leader.health())["role"] != "leader"
+
+        await until(has_stepped_down)
+    pass_time(monkeypatch, 25)
+    assert_passes(site)
+
+
+async def test_a_stop_long_before_the_last_upload_does_not_end_the_warning(
+    site, monkeypatch
+) -> None:
+    async with cluster_of_one(site, "a") as cluster:
+        await write(site, cluster, b"1")
+    store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
+    (database,) = read_databases(store).values()
+    ((chain, head),) = database.heads.items()
+    piece = database.chains[chain].last_piece._replace(chain=f"000002-{'0' * 16}")
+    origin = msgspec.structs.replace(head.origin, node_id="another")
+    later = files.PieceHead(origin, head.created_at_ms + HOUR_MS, head.source_revision, 1000)
+    store.put(piece, store.seal_piece(piece, later, []))
+    pass_time(monkeypatch, 26)
+    assert_warns(site, "over a day old")
 
 
 async def test_a_newer_snapshot_that_cannot_be_restored_warns_until_its_node_uploads(site) -> None:

@@ -104,6 +104,7 @@ def test_a_time_after_the_end_warns_and_names_one_that_passes(
     archive = [f"--wal-archive-dir={tmp_path / 'archive'}"] if has_archive else []
     warning = warning_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
     assert cause in warning
+    assert "up to entry 3 " in restore(tmp_path, *flag_in(warning), target="same").stderr
     assert_covers(tmp_path, ZERO + 3000, *flag_in(warning))
 
 
@@ -139,6 +140,24 @@ def test_a_later_snapshot_shows_that_a_standalone_server_was_idle(tmp_path: Path
     write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
     assert_covers(tmp_path, ZERO + 8000, f"--to-timestamp-ms={ZERO + 8000}")
     assert "the source ends at" in warning_for(tmp_path, ZERO + 9001, reached_ms=ZERO + 9000)
+
+
+def test_a_time_that_only_a_later_snapshot_covers_gets_a_note_on_the_last_write(
+    tmp_path: Path,
+) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    idle, written = (
+        restore(tmp_path, "--dry-run", f"--to-timestamp-ms={ZERO + at}") for at in (8000, 3000)
+    )
+    assert re.search(r"^note: the last write .*T22:13:23.000Z.* a copy", idle.stderr, re.MULTILINE)
+    assert "note" not in written.stderr
+
+
+def test_the_warning_for_an_idle_server_does_not_call_its_directory_a_copy(tmp_path: Path) -> None:
+    write_log(tmp_path)
+    warning = warning_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
+    assert "either the server was idle" in warning
+    assert "if the source is a copy, give the server's own" in warning
 
 
 def test_a_later_snapshot_of_a_cluster_node_shows_nothing(tmp_path: Path) -> None:

@@ -102,6 +102,11 @@ class RealVfs:
         with os.scandir(path) as entries:
             return sorted(entry.name for entry in entries if entry.is_dir(follow_symlinks=False))
 
+    def list_special(self, path: Path) -> list[str]:
+        """Return the names that the other two listings omit, such as symbolic links, sorted."""
+        listed = {*self.list_directory(path), *self.list_subdirectories(path)}
+        return sorted(entry.name for entry in path.iterdir() if entry.name not in listed)
+
     def make_directory(self, path: Path) -> None:
         """Create a directory with its parents, unless it exists, and sync its directory entry."""
         missing = [parent for parent in (path, *path.parents) if not self.exists(parent)]

@@ -15,10 +15,11 @@ tell the files of the backend from those of the operator.
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -64,7 +65,7 @@ _CLAIM_NAMES: Final = frozenset((BACKEND_MARKER_NAME, REPORT_NAME, LOST_AND_FOUN
 _EMPTY_REMEDY: Final = "empty that storage or configure another one, and repeat the restore"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class BackendRestore:
     """One restore into `settings.data_dir`. Raises StorageError, ServerError and OSError."""
 
@@ -74,6 +75,14 @@ class BackendRestore:
     force: bool
     # Shows a remark to the operator.
     note: Callable[[str], None]
+    # The target without symbolic links, and the last name of the path that a server is given.
+    _path: Path = field(init=False)
+    _name: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        # The restore may replace the working directory, after which no relative path resolves.
+        self._path = RealVfs().resolve(self.settings.data_dir)
+        self._name = Path(os.path.abspath(self.settings.data_dir)).name  # noqa: PTH100 - keeps links
 
     def check(self) -> None:
         """Raise unless the target and the backend can take a restore; changes no data."""
@@ -89,7 +98,7 @@ class BackendRestore:
         except OSError:
             # A container may have no writable folder for that. `install` makes the same checks.
             return
-        with scratch, self._opened(Path(scratch.name) / self._path.name) as storage:
+        with scratch, self._opened(Path(scratch.name) / self._name) as storage:
             if filling.holds_data(storage, None):
                 raise self._occupied(_EMPTY_REMEDY)
 
@@ -111,9 +120,10 @@ class BackendRestore:
             raise
         return replaced
 
-    @property
-    def _path(self) -> Path:
-        return self.settings.data_dir
+    def _server_path(self) -> Path:
+        """Return the target as it was given, like a server, unless that no longer leads to it."""
+        given = self.settings.data_dir
+        return given if given.exists() and given.samefile(self._path) else self._path
 
     def _is_begun(self) -> bool:
         """Return whether an earlier attempt has completed step 1."""
@@ -132,7 +142,7 @@ class BackendRestore:
             ) from error
 
     def _checked_target(self) -> RestoreTarget:
-        target = RestoreTarget(self._path, RealVfs(), replaces_plugins=True)
+        target = RestoreTarget(self.settings.data_dir, RealVfs(), replaces_plugins=True)
         target.check((), force=self.force)
         return target
 
@@ -152,18 +162,18 @@ class BackendRestore:
         if content_names(self._path, vfs) <= _CLAIM_NAMES:
             vfs.make_directory(unready)
             # The same last name, in case the backend finds its data by that.
-            with self._opened(unready / self._path.name):
+            with self._opened(unready / self._name):
                 pass
             vfs.rename(unready, ready)
             vfs.sync_directory(self._path)
         if ready.exists():
-            _move_contents(ready / self._path.name, self._path)
+            _move_contents(ready / self._name, self._path)
             shutil.rmtree(ready)
             vfs.sync_directory(self._path)
 
     def _fill(self, history: NewHistory, report: RestoreReport) -> str:
         """Write and verify the state; return the id of the storage."""
-        with self._opened(self._path) as storage:
+        with self._opened(self._server_path()) as storage:
             if filling.holds_data(storage, read_restore_report(self._path)):
                 raise self._occupied(
                     f"{_EMPTY_REMEDY}; to use those data instead, move {self._path} away, and give "
@@ -179,7 +189,7 @@ class BackendRestore:
             report = msgspec.structs.replace(report, node_id=storage.node_id)
             write_restore_report(self._path, report)
             checksum = filling.replace_placeholders(storage, history)
-        with self._opened(self._path) as storage:
+        with self._opened(self._server_path()) as storage:
             filling.read_back(storage, history.meta, checksum)
             if storage.encryption_key_id is None:
                 self.note(f"--storage-backend {self.backend.name} does not encrypt the data")

@@ -99,6 +99,7 @@ def read_configuration(
     config: str | None = None,
     *,
     declared: Callable[[str], Mapping[str, Kind]] | None = None,
+    needs_passwords: bool = True,
 ) -> Configuration:
     """Build the settings from texts: `flags` by field name, `environ` by variable.
 
@@ -107,6 +108,8 @@ def read_configuration(
 
     `declared` gets the value of `--disable-plugins`, and returns the settings of wire protocols,
     named like fields. It loads plugins, so it is called only if some name is no field.
+
+    Without `needs_passwords`, the password files are not read, and both passwords are placeholders.
     """
     notes: list[str] = []
     port = environ.get("VAYLIX_PORT", "")
@@ -144,8 +147,11 @@ def read_configuration(
                 break
     _gather_protocol_options(given, choices)
     _refuse_disk_settings_in_memory(given)
-    _read_secret_file(given, notes, "password", "password")
-    _read_secret_file(given, notes, "replication_password", "replication password")
+    if needs_passwords:
+        _read_secret_file(given, notes, "password", "password")
+        _read_secret_file(given, notes, "replication_password", "replication password")
+    else:
+        given["password"] = given["replication_password"] = _Given("-", "a placeholder", 0)
     _read_secret_file(given, notes, "data_engine_url", "URL")
     settings = Settings(
         **{name: one.value for name, one in given.items()}  # type: ignore[arg-type]  # As parsed.

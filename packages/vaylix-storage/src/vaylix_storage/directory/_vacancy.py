@@ -1,9 +1,9 @@
 """The one rule for an empty directory, and for where a copy or a restore builds its result.
 
 A directory is *empty* if it holds only what an operator, a file system or a repair leaves in a
-directory without data: placeholders, `lost+found`, locks, the files that a repair has set aside,
-and a `wal/` without a log. A server starts in an empty directory, and each tool accepts one as its
-target. A server also accepts a few files that were prepared for it (`_directory`).
+directory without data: placeholders, `lost+found`, locks, links, the files that a repair has set
+aside, and a `wal/` without a log. A server starts in an empty directory, and each tool accepts one
+as its target. A server also accepts a few files that were prepared for it (`_directory`).
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from vaylix_storage._names import (
     STAGING_SUFFIX,
     WAL_NAME,
 )
-from vaylix_storage._vfs import Vfs, is_writable
+from vaylix_storage._vfs import Vfs, is_writable, list_special
+from vaylix_storage.errors import FileSystemError
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -116,8 +117,21 @@ def is_filled_in_place(path: Path, vfs: Vfs) -> bool:
     """
     if not is_vacant(path, vfs):
         return False
-    has_entries = bool(names_in(path, vfs)) or vfs.exists(path / WAL_NAME)
+    has_entries = bool(names_in(path, vfs) or list_special(vfs, path)) or vfs.exists(
+        path / WAL_NAME
+    )
     return has_entries or vfs.is_mount_point(path) or not is_writable(vfs, path.parent)
+
+
+def refuse_dangling_wal(path: Path, vfs: Vfs) -> None:
+    """Raise FileSystemError if `wal` of a directory is a symbolic link that leads nowhere."""
+    wal = path / WAL_NAME
+    if WAL_NAME in list_special(vfs, path) and not vfs.exists(wal):
+        raise FileSystemError(
+            f"this is a symbolic link to {vfs.resolve(wal)}, which does not exist",
+            path=wal,
+            remedy="mount or create that directory, or remove the link",
+        )
 
 
 def is_separate_wal(path: Path, vfs: Vfs) -> bool:
@@ -126,3 +140,9 @@ def is_separate_wal(path: Path, vfs: Vfs) -> bool:
     return vfs.is_directory(wal) and (
         vfs.is_mount_point(wal) or WAL_NAME not in vfs.list_subdirectories(path)
     )
+
+
+def has_outside_wal(path: Path, vfs: Vfs) -> bool:
+    """Return whether `wal/` of a resolved path is a volume, or a link that leads out of it."""
+    wal = vfs.resolve(path / WAL_NAME)
+    return is_separate_wal(path, vfs) and (vfs.is_mount_point(wal) or not wal.is_relative_to(path))

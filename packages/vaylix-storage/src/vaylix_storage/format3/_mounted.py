@@ -6,7 +6,8 @@ The old and the new directory lie in it instead of beside it:
     <path>/.migrating   is built from it. When it is whole, all of it moves to
     <path>              with the identity last, without which no node starts.
 
-A volume at `wal/` stays where it is, and its files are moved one by one.
+A volume or a link at `wal/` stays where it is, and its files are moved one by one. A rename would
+take it away from the new log, so a directory that has one is also migrated like this.
 
 An interruption at any moment leaves a state from which the next call resumes.
 """
@@ -16,7 +17,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
-from vaylix_storage._vfs import is_writable
+from vaylix_storage._vfs import is_writable, list_special
 from vaylix_storage.directory._staging import (
     MIGRATING_SUFFIX,
     ORIGINAL_SUFFIX,
@@ -25,7 +26,12 @@ from vaylix_storage.directory._staging import (
     is_unfinished,
     move_file,
 )
-from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names, is_separate_wal
+from vaylix_storage.directory._vacancy import (
+    LOST_AND_FOUND,
+    content_names,
+    has_outside_wal,
+    is_separate_wal,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -40,7 +46,11 @@ def is_migrated_within(path: Path, vfs: Vfs) -> bool:
     """Return whether the migration of a resolved path works within it. Raises OSError."""
     if not vfs.is_directory(path):
         return False
-    return vfs.is_mount_point(path) or not is_writable(vfs, path.parent) or _is_begun(path, vfs)
+    if vfs.is_mount_point(path) or not is_writable(vfs, path.parent) or _is_begun(path, vfs):
+        return True
+    # Other links are not moved down, so the original would lack their files.
+    links = {name for name in list_special(vfs, path) if vfs.resolve(path / name) != path / name}
+    return has_outside_wal(path, vfs) and links <= {WAL_NAME}
 
 
 def _is_begun(path: Path, vfs: Vfs) -> bool:

@@ -28,7 +28,12 @@ from vaylix_storage.directory._staging import (
     remove_built,
     sibling,
 )
-from vaylix_storage.directory._vacancy import describe_contents, is_filled_in_place, is_vacant
+from vaylix_storage.directory._vacancy import (
+    describe_contents,
+    is_filled_in_place,
+    is_vacant,
+    refuse_dangling_wal,
+)
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, file_errors
 from vaylix_storage.offline._consistent_view import SMALL_NAMES, ConsistentViewVfs, Part
 from vaylix_storage.offline._examination import missing_snapshot
@@ -129,6 +134,7 @@ def _prepare_staging(source: Path, target: Path, vfs: Vfs) -> Path:
             remedy="choose another target",
         )
     if is_filled_in_place(to_path, vfs):
+        refuse_dangling_wal(to_path, vfs)
         if is_unfinished(to_path, vfs):
             clear_built(to_path, vfs)
         return to_path

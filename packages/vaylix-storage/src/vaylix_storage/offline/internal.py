@@ -14,7 +14,7 @@ from vaylix_storage.directory._staging import (
     is_unfinished,
     refuse_unfinished,
 )
-from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names
+from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names, has_outside_wal
 from vaylix_storage.log._catalog import parse_segment_name
 from vaylix_storage.offline.pitr._restore import restore_history
 from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
@@ -33,6 +33,7 @@ __all__ = [
     "LOST_AND_FOUND",
     "REPORT_NAME",
     "SERVER_LOCK_NAME",
+    "WAL_NAME",
     "NewHistory",
     "RestoreTarget",
     "Section",
@@ -43,6 +44,7 @@ __all__ = [
     "begin_building",
     "content_names",
     "hand_over",
+    "has_outside_wal",
     "is_behind_archive",
     "is_unfinished",
     "read_identity",

@@ -356,6 +356,9 @@ def _out_of_reach(
         return CorruptionError(reason, path=damage[0].path, remedy=remedy)
     if time_ms is None and database.chains:
         return CorruptionError(f"a file is missing, so {what} cannot be restored", remedy=remedy)
+    if before and len(before) == len(spans):
+        # The last entries can be a millisecond after the end of the last span.
+        remedy = f"give no time for the newest state, which can have later writes; {remedy}"
     return RestorePointError(f"the backup does not reach {what}", remedy=remedy)
 
 

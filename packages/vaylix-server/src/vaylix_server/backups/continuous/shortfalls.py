@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.choice import Lifetime
 from vaylix_server.backups.continuous.names import is_cluster
-from vaylix_server.backups.continuous.waiting import end_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,6 +26,8 @@ if TYPE_CHECKING:
 _RECOVERY_MS: Final = 86_400_000
 # Log time can be behind a node's wall clock for five minutes.
 _UPLOAD_LAG_MS: Final = 600_000
+# A member notices within this time that it has lost its majority.
+_LEADERLESS_MS: Final = 60_000
 _FROM_DIRECTORY: Final = (
     "if a node or its data directory is left, let the node upload and repeat the command, or "
     "recover from that directory"
@@ -67,7 +68,7 @@ def newest_shortfall(
     return (
         _later_base(restored, bases)
         or _upload_lag(restored, database)
-        or _old_end(database, now_ms)
+        or _old_end(restored, database, now_ms)
     )
 
 
@@ -104,15 +105,28 @@ def _upload_lag(restored: Restored, database: Database) -> Shortfall | None:
     )
 
 
-def _old_end(database: Database, now_ms: int) -> Shortfall | None:
+def _old_end(restored: Restored, database: Database, now_ms: int) -> Shortfall | None:
     if not database.heads:
         return None
     life = Lifetime(database)
-    if life.is_stopped or now_ms - life.uploaded_ms < _RECOVERY_MS:
+    if _ends_with_stop(life) or now_ms - life.uploaded_ms < _RECOVERY_MS:
         return None
+    if_lost = "if the servers were lost at that time, the backup has no newer state"
+    # `--to-time` needs a complete millisecond, which that of the last entries may not be.
+    if database.route_to(restored.time_ms, restored.machine.last_applied) is not None:
+        if_lost += f", so pass --to-time {time_text(restored.time_ms)}"
     return Shortfall(
         f"later writes may be missing: the last upload, at {time_text(life.uploaded_ms)}, is over "
         "a day old and was not that of a stop, so the backup may have failed while the servers ran",
-        f"{_FROM_DIRECTORY}; if the servers were lost at that time, pass --to-time "
-        f"{time_text(end_ms(database))}",
+        f"{_FROM_DIRECTORY}; {if_lost}",
     )
+
+
+def _ends_with_stop(life: Lifetime) -> bool:
+    """Return whether a node has stopped around the last upload.
+
+    One node is enough, since a member that has lost its majority uploads nothing at its stop.
+    """
+    heads = life.database.heads.values()
+    since_ms = life.uploaded_ms - max(head.next_within_ms for head in heads) - _LEADERLESS_MS
+    return any(not head.next_within_ms and head.created_at_ms >= since_ms for head in heads)

@@ -72,7 +72,7 @@ def choose_destination(
         if (backend := _choose_backend(plugins, unwrapped(name))).name != "wal":
             key_source = plugins.key_source(key_provider)
             settings = replace(
-                plugins.with_registered_names(server_configuration().settings),
+                plugins.with_registered_names(server_configuration(needs_passwords=False).settings),
                 data_dir=path,
                 storage_backend=backend.name,
                 key_provider=key_source.name,

@@ -38,6 +38,7 @@ from vaylix_server.cli.tools._common import (
     parse_time,
     progress,
 )
+from vaylix_server.cli.tools._moved_wal import warn_if_wal_moved
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -102,6 +103,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     warn_if_other_backend(storage_backend)
     if replaced is not None:
         say(f"the old target is kept in {replaced}")
+        warn_if_wal_moved(replaced, target_dir)
     show_state(restored)
     warn_if_within(deletions.interrupted(files, restored))
     say(f"restored the state of {time_text(restored.time_ms)} into {target_dir}")

@@ -83,11 +83,11 @@ def taken_from_file() -> Taken:
     return taken
 
 
-def server_configuration() -> Configuration:
+def server_configuration(*, needs_passwords: bool = True) -> Configuration:
     """Return all that a server would start with. Raises `SettingsError`."""
     ctx = click.get_current_context()
-    configuration: Configuration = ctx.find_root().obj(config_path(ctx))
-    return configuration
+    read: Callable[..., Configuration] = ctx.find_root().obj
+    return read(config_path(ctx), needs_passwords=needs_passwords)
 
 
 def disabled_plugins() -> list[str]:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 # As seconds, these are the years 2001 to 2286. As milliseconds, they are days of 1970.
 _PLAUSIBLE_SECONDS: Final = range(10**9, 10**10)
+_IDLE_OR_OLD: Final = "either the server was idle, or the source is an older copy"
 
 
 class Shortfall(NamedTuple):
@@ -30,6 +31,7 @@ class Coverage(NamedTuple):
 
     reached_ms: int | None
     shortfall: Shortfall | None = None
+    notes: tuple[str, ...] = ()
 
 
 def coverage_of(history: History, index: int, point: Point, options: RestoreOptions) -> Coverage:
@@ -47,7 +49,7 @@ def coverage_of(history: History, index: int, point: Point, options: RestoreOpti
     if index < history.last_index and history.index_at(requested_ms, history.last_index) != index:
         return Coverage(entry_ms or None, _unconfirmed(history.last_index - index))
     if reached_ms == requested_ms:
-        return Coverage(reached_ms)
+        return Coverage(reached_ms, notes=(_idle_note(entry_ms),) if entry_ms < reached_ms else ())
     return Coverage(
         reached_ms or None, _too_late(history, index, reached_ms, requested_ms, options)
     )
@@ -83,6 +85,14 @@ def _idle_until(history: History, index: int) -> int:
     )
 
 
+def _idle_note(entry_ms: int) -> str:
+    return (
+        f"the last write of the source is at {_time_text(entry_ms)}, and only a later snapshot "
+        "shows that none followed; if the source is a copy on which a server has run, it lacks the "
+        "later writes of the original"
+    )
+
+
 def _too_early(history: History, index: int, requested_ms: int) -> Shortfall:
     first = _time_text(_time_of(history, index + 1))
     return Shortfall(
@@ -112,19 +122,20 @@ def _too_late(
             f"the requested time is in the future, and {end}",
             f"check the time, its unit and this machine's clock; {point} restores the whole source",
         )
-    remedy = "pass the server's own data directory, or a newer copy of it, as --source-dir"
     if history.problems:
         cause = f"a file is unusable ({history.problems[-1]})"
     elif options.archive is None:
-        cause = "the source may be an older copy, and no --wal-archive-dir was given"
+        cause = f"{_IDLE_OR_OLD} and no --wal-archive-dir was given"
     else:
         cause = (
-            "the source may be an older copy, and an archive gets a file only when the server "
-            "removes it from its data directory"
+            f"{_IDLE_OR_OLD} and an archive gets a file only when the server removes it from its "
+            "data directory"
         )
     return Shortfall(
         f"{end}, before the requested time, so later writes may be missing: {cause}",
-        f"{remedy}; if the server took no later write, pass {point} instead",
+        "if the source is a copy, give the server's own data directory, or a newer copy, as "
+        "--source-dir; if the server took no later write, nothing is missing, and you can "
+        f"pass {point} for the same data",
     )
 
 
