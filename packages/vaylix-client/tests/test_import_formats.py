@@ -64,6 +64,8 @@ def test_a_guessed_format_is_named_on_standard_error(run, name, text):
         '{"error":"invalid auth token","code":16,"message":"invalid auth token"}',
         '{"message":"Bad credentials","documentation_url":"x","status":"401"}',
         '{"errorCode":7}',
+        '{"kind":"Status","apiVersion":"v1","status":"Failure","message":"no","code":401}',
+        '{"title":"Not Found","status":404,"detail":"no such file"}',
         "error=invalid_token",
     ],
 )
@@ -77,6 +79,7 @@ def test_an_error_reply_is_imported_with_a_warning(run, toy, text):
     "text",
     [
         '{"message":"Welcome","color":"blue"}',
+        '{"message":"Welcome","title":"Shop"}',
         json.dumps(dict.fromkeys(["error", *"abcdefghij"], "text")),
         "ERROR=log",
         "A = plain text\n",
@@ -125,6 +128,8 @@ def test_a_file_that_only_resembles_a_format_is_refused(run, toy, text, cause):
         ('{"a":1,"b":2,"a":3}', "last value of each is imported: 'a';"),
         ('{"key":"a","value":"1","key":"b"}', "last value of each is imported: 'key';"),
         ('{"version":1,"entries":[{"key":"a","value":""}],"entries":[]}', "imported: 'entries';"),
+        ('{"header":{}}', "warning: file has no keys"),
+        ("[]", "warning: file has no keys"),
         ("Unauthorized", "has no line NAME=value"),
         ("# a=1", "has no line NAME=value"),
     ],
@@ -133,6 +138,12 @@ def test_input_that_is_not_stored_gets_a_warning(run, text, warning):
     result = run(text)
     assert result.exit_code == 0
     assert warning in result.stderr
+
+
+def test_a_dump_that_may_be_old_gets_a_warning(run):
+    result = run('{"version":2,"warning":"may be old","entries":[{"key":"a","value":""}]}')
+    assert "warning: may be old; prefer a dump" in result.stderr
+    assert "note: the backup says: may be old" in result.stdout
 
 
 def test_a_warning_names_only_the_first_few_fields(run):
@@ -148,8 +159,13 @@ UNKNOWN = {
     "latin-1": (b"", b"a=\xe9\n", "not valid UTF-8"),
     "log": (b"", b"[info] started\n", "line 1: JSON is malformed"),
     "other lines": (b"", b'{"id":1}\n', "line 1: Object contains unknown field `id`"),
-    "other list": (b"[", b'{"id":1},', "entry 1 has no field `key`"),
-    "other object": (b'{"page":1,"rows":[', b"1,", "the value of 'rows' is an object or a list"),
+    "other list": (b"[", b'{"id":1},', "entry 1: Object missing field"),
+    "texts": (b"[", b'{"key":"a","value":"some text"},', "make JSON lines of text"),
+    "later entry": (b'[{"key":"a","flags":0,"value":""},', b'{"key":"a"},', "entry 2: "),
+    "other entries": (b'{"entries":[', b'{"key":"a"},', "needs either `value`"),
+    "other kvs": (b'{"kvs":[', b'{"id":1},', "entry 1: Object missing required field `key`"),
+    "other object": (b'{"page":1,"rows":[', b"1,", "the value of 'rows' is an object, a list"),
+    "first field": (b'{"meta":{},', b'"a":"' + b"x" * 999 + b'",', "the value of 'meta' is an"),
 }
 
 
@@ -177,6 +193,34 @@ def test_a_gzip_of_no_known_format_is_refused_before_its_end_is_unpacked(run, st
 def test_the_end_of_the_first_block_may_lie_anywhere(run, toy, text, value):
     assert run(gzip.compress(text.encode(), 1)).exit_code == 0
     assert toy.store.values[b"a"] == value.encode()
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        (("N" * 99 + "\n") * 700 + "a=1", "env"),
+        ('{"by":["' + "x" * LONG + '"],"version":1,"entries":[{"key":"a","value":"1"}]}', "backup"),
+    ],
+    ids=["names", "fields"],
+)
+def test_a_file_whose_keys_begin_late_is_imported_with_its_format(run, toy, text, name):
+    refused = run(text)
+    assert (refused.exit_code, "--format" in refused.stderr) == (2, True)
+    assert run(text, "--format", name).exit_code == 0
+    assert toy.store.values == {b"a": b"1"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"version":1,"by":["' + "x" * LONG + '"],"entries":[{"key":"a","value":"1"}]}',
+        "[" + '{"key":"a","value":"MQ=="},' * 3000 + '{"key":"a","flags":0,"value":"MQ=="}]',
+    ],
+    ids=["entries", "flags"],
+)
+def test_the_field_that_proves_a_format_may_follow_the_first_block(run, toy, text):
+    assert run(text).exit_code == 0
+    assert toy.store.values == {b"a": b"1"}
 
 
 def through_a_pipe(toy, monkeypatch, data):

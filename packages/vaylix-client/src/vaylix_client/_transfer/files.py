@@ -21,6 +21,7 @@ from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import formats, recognition
 from vaylix_client._transfer.blocks import BLOCK_BYTES, TEMPORARY_REMEDY, Blocks, as_stream
 from vaylix_client._transfer.entries import Entry, FormatError, Source, largest_of
+from vaylix_client._transfer.env_file import check_env_head
 from vaylix_client._transfer.lookalikes import CHECK_THE_WRITER, TOML_REMEDY, is_toml
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
@@ -109,7 +110,7 @@ def _read(
     seems_toml = is_guess and is_toml(text if len(head) < BLOCK_BYTES else text.rpartition("\n")[0])
     try:
         if len(head) == BLOCK_BYTES:
-            _check_head(head, format_name, source)
+            _check_head(head, format_name, source, is_guess=is_guess)
         format_name, entries = _read_document(content, format_name, prefix, source)
     except FormatError as error:
         if not seems_toml:
@@ -121,6 +122,8 @@ def _read(
             f"{source.name} looks like TOML, but is read as a .env file, so lists and escapes may "
             f"give other values; {TOML_REMEDY}, or confirm the format with --format env"
         )
+    if not (entries or source.cautions):
+        source.cautions.append(f"{source.name} has no keys; {CHECK_THE_WRITER}")
     source.guessed_format = format_name if is_guess else None
     return iter(entries), entries.__iter__
 
@@ -138,12 +141,16 @@ def _text_of_head(head: bytes, source: Source) -> tuple[str, str]:
     return text, encoding
 
 
-def _check_head(head: bytes, format_name: str | None, source: Source) -> None:
+def _check_head(head: bytes, format_name: str | None, source: Source, *, is_guess: bool) -> None:
     # The block may end within a character, whose bytes the decoder holds back.
     decoder = codecs.getincrementaldecoder(marked_encoding(head)[0])(errors="replace")
     decoder.decode(head)
     whole_characters = head.removesuffix(decoder.getstate()[0])
-    recognition.check_head(decode_text(whole_characters, source.name), format_name)
+    text = decode_text(whole_characters, source.name)
+    if format_name == "env":
+        check_env_head(text, is_guess=is_guess)
+    else:
+        recognition.check_head(text, format_name)
 
 
 def _read_document(

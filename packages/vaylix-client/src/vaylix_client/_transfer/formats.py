@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
-from vaylix_client._transfer.entries import Entry, FormatError, shown_key
+from vaylix_client._transfer.entries import Entry, FormatError, Source, shown_key
 from vaylix_client._transfer.env_file import read_env
 from vaylix_client._transfer.lookalikes import (
     CHECK_THE_WRITER,
@@ -25,8 +25,6 @@ from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-
-    from vaylix_client._transfer.entries import Source
 
 
 T = TypeVar("T")
@@ -194,6 +192,7 @@ def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
     if backup.warning:
         source.warnings.append(f"the backup says: {backup.warning}")
+        source.cautions.append(f"{backup.warning}; prefer a dump that was taken on the leader")
     checksum = sha256(backup.checksum_text())
     for line, record in _decode_each(text, backup.entries, _BackupRecord, _EXPECTED_BACKUP, source):
         entry = _entry_of(record, prefix, line)
@@ -259,6 +258,19 @@ def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         if pair.key.endswith("/") and not pair.value:
             source.remarks["folders, stored as keys with an empty value"] += 1
         yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line, flags=pair.flags)
+
+
+def check_entries(text: str, parts: list[msgspec.Raw], format_name: str) -> None:
+    """Raise `FormatError` if a part of a text is no entry of a dump, of etcd or of Consul."""
+    kinds: dict[str, tuple[type[object], str]] = {
+        "backup": (_BackupRecord, _EXPECTED_BACKUP),
+        "etcd": (_EtcdPair, _EXPECTED_ETCD),
+        "consul": (_ConsulPair, EXPECTED_CONSUL),
+    }
+    kind, expected = kinds[format_name]
+    for line, record in _decode_each(text, parts, kind, expected, Source(name="")):
+        if isinstance(record, _Record):
+            _entry_of(record, b"", line)
 
 
 def fields_in(text: str) -> dict[str, msgspec.Raw]:

@@ -20,9 +20,12 @@ TOML_REMEDY: Final = "convert it to a flat JSON object"
 _ERROR_NAME: Final = re.compile(r"err(ors?)?(code|description|message|msg|type)?|exception|fault")
 _MESSAGE_NAMES: Final = frozenset({"message", "msg", "detail", "reason"})
 _STATUS_NAMES: Final = frozenset(
-    {"code", "status", "statuscode", "success", "ok", "type", "title", "details", "instance"}
+    {"code", "status", "statuscode", "success", "ok", "type", "details", "instance"}
     | {"documentationurl", "requestid", "traceid", "timestamp", "path"}
 )
+# Settings have such fields too, so they count only beside a `status` or a `detail`: as in the
+# problem details of HTTP, and in the replies of Kubernetes.
+_FURTHER_NAMES: Final = frozenset({"title", "kind", "apiversion", "metadata"})
 # A larger object with a field `error` is more likely to hold the texts of an application.
 _REPLY_FIELDS_MAX: Final = 10
 _TOML_CHARACTERS_MAX: Final = 1024 * 1024
@@ -35,7 +38,9 @@ def is_error_reply(names: Collection[str]) -> bool:
     plain = {re.sub("[^a-z]", "", name.lower()) for name in names}
     if any(map(_ERROR_NAME.fullmatch, plain)):
         return True
-    return bool(plain & _MESSAGE_NAMES) and plain <= _MESSAGE_NAMES | _STATUS_NAMES
+    further = _FURTHER_NAMES if plain & {"status", "detail"} else frozenset()
+    has_message = bool(plain & _MESSAGE_NAMES) or plain >= {"kind", "apiversion", "status"}
+    return has_message and plain <= _MESSAGE_NAMES | _STATUS_NAMES | further
 
 
 def error_reply_warning(file: str, names: Collection[str]) -> str:

@@ -8,14 +8,17 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_client._base.compressed_files import COMPRESSED_PATTERN
 from vaylix_client._transfer import formats
 from vaylix_client._transfer.entries import FormatError, shown_key
-from vaylix_client._transfer.env_file import check_env_head
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 _UNREADABLE: Final = {
     rb"(REDIS\d{4}|VALKEY\d{3})[\xf0-\xff]": "is an RDB file of Redis or Valkey; load it with "
@@ -30,8 +33,17 @@ _UNREADABLE: Final = {
     "For a snapshot of Consul, restore it and import the output of `consul kv export`",
 }
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
+_VALUES: Final = json.JSONDecoder()
 _ETCD_HEADER: Final = frozenset({"cluster_id", "member_id", "revision", "raft_term"})
 _FIELD_NAME: Final = re.compile(r'\s*+[{,]\s*+"((?:[^"\\]|\\.)*+)"\s*+:\s*+')
+_SEPARATOR: Final = re.compile(r"\s*+[\[,]\s*+(?=[^\]])")
+_LISTS: Final = {"entries": "backup", "kvs": "etcd"}
+# How the fields begin that only a dump or an export of etcd is likely to have.
+_OWN_FIELD: Final = re.compile(
+    r'"(?:version"\s*+:\s*+[12]\s*+,|header"\s*+:\s*+\{|(?:entries|kvs)"\s*+:\s*+\['
+    r'|(?:created_at_ms|content_sha256|source_(?:engine_version|sequence|revision))")'
+)
+_OWN_REMEDY: Final = "if a dump or an export of etcd follows, name it with --format"
 # The end of a head can cut a token, such as a number or a pair of escapes, and so make it invalid.
 _TOKEN_BYTES_MAX: Final = 16
 
@@ -55,11 +67,8 @@ def format_of(head: str) -> str | None:
 def check_head(head: str, format_name: str | None) -> None:
     """Raise `FormatError` if no document that begins so can be imported.
 
-    `format_name` is None for JSON of any format.
+    `format_name` is that of a JSON document, or None for any of them.
     """
-    if format_name == "env":
-        check_env_head(head)
-        return
     data = head.encode()
     try:
         _ANY_JSON.decode(data)
@@ -68,35 +77,65 @@ def check_head(head: str, format_name: str | None) -> None:
         if offset is not None and offset < len(data) - _TOKEN_BYTES_MAX:
             raise formats.syntax_error(head, error, "expected JSON") from None
     if head.lstrip().startswith("["):
-        _check_first_entry(head)
-    elif format_name in {None, "json"}:
-        _check_last_field(head)
+        _check_list(head, format_name)
+    else:
+        _check_fields(head, format_name)
 
 
-def _check_first_entry(head: str) -> None:
-    """Refuse a list whose first entry has no key."""
-    rest = head.lstrip()[1:].lstrip()
+def _check_list(head: str, format_name: str | None) -> None:
+    entries = _entries_from(head, 0)
     try:
-        first, _ = json.JSONDecoder().raw_decode(rest)
+        formats.check_entries(head, entries, "consul")
+    except FormatError:
+        if format_name is None:
+            # A list without `flags` has a better remedy. Only the whole can prove that it has none.
+            format_of_document(f"[{b','.join(entries).decode()}]")
+        raise
+
+
+def _check_fields(head: str, format_name: str | None) -> None:
+    """Refuse invalid entries of a dump or of etcd, or the nested values of any other object.
+
+    A dump and an export of etcd may have further fields with any value. So these are refused only
+    if the head has no field of those formats, and the user has named neither.
+    """
+    may_nest, nested = format_name in _LISTS.values(), None
+    for field in _fields_of(head):
+        owner = _LISTS.get(field[1])
+        if owner and format_name in {None, owner} and head.startswith("[", field.end()):
+            formats.check_entries(head, _entries_from(head, field.end()), owner)
+        if format_name is None and _OWN_FIELD.match(head, field.start(1) - 1):
+            may_nest = True
+        if nested is None and head.startswith(("[", "{", "null"), field.end()):
+            nested = field
+    if nested is not None and not may_nest:
+        why = f"the value of {shown_key(nested[1].encode())} is an object, a list or null"
+        remedy = formats.NESTED_REMEDY + ("" if format_name else f"; {_OWN_REMEDY}")
+        raise FormatError(head.count("\n", 0, nested.end()) + 1, f"{why}; {remedy}")
+
+
+def _fields_of(head: str) -> Iterator[re.Match[str]]:
+    """Yield the names in an object, up to that of the value within which the head ends."""
+    end: int | None = 0
+    while end is not None and (field := _FIELD_NAME.match(head, end)):
+        yield field
+        end = _end_of_value(head, field.end())
+
+
+def _entries_from(head: str, start: int) -> list[msgspec.Raw]:
+    """Return the complete entries of the list that begins at `start`."""
+    entries = []
+    while (gap := _SEPARATOR.match(head, start)) and (end := _end_of_value(head, gap.end())):
+        entries.append(msgspec.Raw(head[gap.end() : end].encode()))
+        start = end
+    return entries
+
+
+def _end_of_value(head: str, start: int) -> int | None:
+    try:
+        return _VALUES.raw_decode(head, start)[1]
     except (ValueError, RecursionError):
-        return
-    if not (isinstance(first, dict) and "key" in first):
-        why = f"entry 1 has no field `key`; {formats.EXPECTED_CONSUL}"
-        raise FormatError(head.count("\n", 0, len(head) - len(rest)) + 1, why)
-
-
-def _check_last_field(head: str) -> None:
-    """Refuse an object whose head ends within a nested value that no format has."""
-    decode, end = json.JSONDecoder().raw_decode, 0
-    while (field := _FIELD_NAME.match(head, end)) and field[1] not in {"entries", "kvs"}:
-        try:
-            _, end = decode(head, field.end())
-        except (ValueError, RecursionError):
-            if head.startswith(("[", "{"), field.end()):
-                why = f"the value of {shown_key(field[1].encode())} is an object or a list"
-                line = head.count("\n", 0, field.end()) + 1
-                raise FormatError(line, f"{why}; {formats.NESTED_REMEDY}") from None
-            return
+        return None
 
 
 def format_of_document(text: str) -> str:
