@@ -57,7 +57,7 @@ async def test_the_console_shows_each_warning_of_the_shell(tmp_path) -> None:
             await driver.press("b")
             await driver.see("y  confirm")
             await driver.press("y")
-            await driver.see(f".json, by vaylix: this backup {OLD}")
+            await driver.see(f".json written at {paused.name}, by vaylix; this backup {OLD}")
             assert "verified" not in driver.screen
             for line in LINES:
                 remarks = await remarks_of_shell(paused, line)

@@ -126,6 +126,12 @@ async def test_checks_do_not_use_up_the_rate_limit_of_a_script(tmp_path):
     assert warnings.count("nothing was revoked") == 6
 
 
+async def test_checks_of_dumps_do_not_use_up_the_rate_limit_of_a_script(tmp_path):
+    lines = [f"backup to {number}.json" for number in range(6)]
+    async with shop(tmp_path, requests_per_second=1, request_burst=8) as settings:
+        assert await warnings_of(settings, *lines) == ""
+
+
 async def test_the_console_has_the_same_warnings_and_recalls_no_password(tmp_path):
     async with shop(tmp_path) as settings, console_of(settings) as driver:
         await driver.see("One node, ready")

@@ -1,8 +1,12 @@
 """Each dump, restore and export says up to which time it reaches. A URL is no path."""
 
 import json
+import signal
+import sys
+import threading
 import time
 from datetime import datetime
+from functools import partial
 
 import pytest
 from click.testing import CliRunner
@@ -54,7 +58,6 @@ def run(toy, line, dump=DUMP):
     [
         "backup",
         "--output jsonl backup",
-        "backup to day/a.json",
         "backup verify",
         "backup verify from ./day//a.json",
         "restore",
@@ -95,9 +98,10 @@ def test_a_node_that_is_not_up_to_date_causes_a_warning(toy, line, health, cause
     assert f"({cause}); take another on the leader" in result.stderr
 
 
-def test_an_export_reaches_up_to_its_start(toy):
+@pytest.mark.parametrize("line", ["export keys", "backup to a.json"])
+def test_an_export_and_a_new_file_reach_up_to_their_start(toy, line):
     before = time.time()
-    reach = datetime.fromisoformat(run(toy, "export keys").stderr.split()[-1]).timestamp()
+    reach = datetime.fromisoformat(run(toy, line).stderr.split()[-1]).timestamp()
     assert before - 0.001 <= reach <= time.time()
 
 
@@ -106,6 +110,8 @@ def test_an_export_reaches_up_to_its_start(toy):
     [
         ({vtp.WhoAmI: entries({"permissions": "restore"})}, {}, "lacks the permission backup"),
         ({vtp.ShowBackups: entries({"a.json": "manifest=missing"})}, {}, "has no sidecar"),
+        ({vtp.ShowBackups: entries({})}, {}, "does not list this name"),
+        ({vtp.ShowBackups: entries({"a.json": "manifest=fits"})}, {}, "states no valid time"),
         ({}, {vtp.ShowBackups: Fault.DROP}, "its check failed"),
     ],
 )
@@ -120,7 +126,86 @@ def test_a_restore_that_cannot_be_checked_succeeds_and_says_why(toy, replies, fa
 
 def test_a_server_that_lists_no_dumps_gives_an_unknown_time(toy):
     toy.replies[vtp.ShowBackups] = vtp.error_reply(vtp.ErrorCode.UNSUPPORTED_COMMAND)
-    assert run(toy, "backup to a.json").stderr == UNKNOWN
+    assert run(toy, "backup verify from a.json").stderr == UNKNOWN
+
+
+def script(toy, *lines):
+    words, text = ["--port", str(toy.port), "--fail", "--quiet"], "\n".join(lines)
+    return CliRunner().invoke(main, words, input=text, catch_exceptions=False)
+
+
+def count(toy, *kinds):
+    return [sum(isinstance(each, kind) for each in toy.received) for kind in kinds]
+
+
+def on_request(toy, monkeypatch, kind, act):
+    """Call `act` in the server's thread, before each request of this kind is answered."""
+    note = toy.note
+
+    def note_and_act(command):
+        note(command)
+        if isinstance(command, kind):
+            act()
+
+    monkeypatch.setattr(toy, "note", note_and_act)
+
+
+def test_a_dump_that_was_just_written_is_not_listed(toy):
+    result = script(toy, "backup to a.json", "backup verify from a.json")
+    written, verified = result.stderr.splitlines()
+    assert (written, count(toy, vtp.ShowBackups, vtp.WhoAmI)) == (verified, [0, 0])
+
+
+@pytest.mark.parametrize(("between", "checks"), [("", 1), ("ping", 2)])
+def test_a_restore_right_after_its_check_needs_no_further_request(toy, between, checks):
+    result = script(toy, "restore check from day/a.json", between, "restore from day/a.json")
+    assert result.stderr == 2 * REACH
+    assert count(toy, vtp.WhoAmI, vtp.ShowBackups, vtp.BackupVerifyFrom) == 3 * [checks]
+
+
+@pytest.mark.parametrize(("listed", "readings"), [(LISTED, 1), ("created_at_ms=2", 2)])
+def test_after_a_pause_only_a_changed_dump_is_read_again(toy, monkeypatch, listed, readings):
+    monkeypatch.setattr("vaylix_client.internal.reach._UNCHANGED_SECONDS", 0)
+    listing = {vtp.ShowBackups: entries({"day/a.json": listed})}
+    on_request(toy, monkeypatch, vtp.RestoreFrom, lambda: toy.replies.update(listing))
+    script(toy, "restore check from day/a.json", "restore from day/a.json")
+    assert count(toy, vtp.ShowBackups, vtp.BackupVerifyFrom) == [2, readings]
+
+
+def test_the_time_of_one_dump_is_not_taken_for_another(toy):
+    result = script(toy, "restore check from day/a.json", "restore from a.json")
+    assert result.stderr == f"{REACH}{describe_reach(1)}\n"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs pthread_kill")
+def test_an_interrupt_during_a_check_ends_the_script(toy, monkeypatch):
+    toy.faults[vtp.BackupVerifyFrom] = Fault.HOLD
+    interrupt = partial(signal.pthread_kill, threading.get_ident(), signal.SIGINT)
+    on_request(toy, monkeypatch, vtp.BackupVerifyFrom, interrupt)
+    # A process in the background inherits SIGINT as ignored.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        result = script(toy, "restore check from a.json", "restore from a.json")
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    assert (result.exit_code, count(toy, vtp.RestoreFrom)) == (130, [0])
+
+
+def test_a_script_goes_on_after_a_check_during_which_all_connections_are_lost(toy, monkeypatch):
+    on_request(toy, monkeypatch, vtp.ShowBackups, toy.disconnect)
+    result = script(toy, "restore from a.json", "ping")
+    assert (result.exit_code, result.stdout) == (0, "1\nPONG\n")
+
+
+def test_a_check_repeats_a_probe_that_the_rate_limit_has_refused(toy, monkeypatch):
+    replies = iter([vtp.error_reply(vtp.ErrorCode.RATE_LIMITED)])
+    health = toy.replies[vtp.Health]
+
+    def choose():
+        toy.replies[vtp.Health] = next(replies, health)
+
+    on_request(toy, monkeypatch, vtp.Health, choose)
+    assert run(toy, "backup verify from day/a.json").stderr == REACH
 
 
 def test_a_refused_command_has_no_reach(toy):

@@ -331,9 +331,12 @@ class Operations:
         if (written := await self.run_checked(self.target(node, command), command, title)) is None:
             return
         read = await self.run_checked(node, vtp.BackupVerifyFrom(file), f"Verify {file}")
-        if read is not None and not (written.warning or read.warning):
-            text = f"backup {file} written at {node.name} and verified, by {console.user}"
-            console.report(read.with_remarks(text), Grade.GOOD)
+        if read is None:
+            return
+        shown = written if written.warning and not read.warning else read
+        verified = "" if shown.warning else " and verified"
+        text = f"backup {file} written at {node.name}{verified}, by {console.user}"
+        console.report(shown.with_remarks(text), shown.grade)
 
     def delete_prefix(self, prefix: str) -> None:
         """Count the keys that begin with a literal prefix, ask, and delete them."""

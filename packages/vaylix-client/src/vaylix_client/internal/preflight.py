@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_client._call import call_of, text_entries
 from vaylix_client._connection.steps import send
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import ServerError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,10 +26,6 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS: Final = 2.0
 _LISTED_MAX: Final = 10
 _KEY_PERMISSIONS: Final = ("read", "write")
-_UNSUPPORTED: Final = (
-    vtp.ErrorCode.UNSUPPORTED_COMMAND.code,
-    vtp.ErrorCode.UNSUPPORTED_BY_TRANSPORT.code,
-)
 
 
 def preflight(command: vtp.Command) -> Steps[str] | None:
@@ -86,7 +82,7 @@ def _kept_quotes(operand: str, name: str) -> str:
 
 
 def _revoke_permission(permission: str, pattern: str, role: str) -> Steps[str]:
-    fields = yield from read_fields(vtp.ShowGrantsForRole(role))
+    fields = yield from _read(vtp.ShowGrantsForRole(role))
     if fields is None:
         return ""
     revoked = f"{permission} on {pattern}"
@@ -115,11 +111,11 @@ def _still_applies(grant: str, permission: str, pattern: str) -> bool:
 
 
 def _revoke_role(role: str, user: str) -> Steps[str]:
-    fields = yield from read_fields(vtp.ShowGrantsForUser(user))
+    fields = yield from _read(vtp.ShowGrantsForUser(user))
     held = None if fields is None else fields.get(f"user.{user}.roles")
     if held is None:
         # `role_admin` alone may list the roles, but not their users.
-        roles = yield from read_fields(vtp.ShowRoles())
+        roles = yield from _read(vtp.ShowRoles())
         if roles is None or role in roles:
             return ""
         return _joined(f"nothing was revoked: there is no role {role}", _nearest(role, list(roles)))
@@ -135,7 +131,7 @@ def _revoke_role(role: str, user: str) -> Steps[str]:
 
 
 def _remove_member(name: str) -> Steps[str]:
-    fields = yield from read_fields(vtp.ShowCluster())
+    fields = yield from _read(vtp.ShowCluster())
     members = {
         key.removeprefix("member.").removesuffix(".advertise_addr"): address
         for key, address in (fields or {}).items()
@@ -149,7 +145,7 @@ def _remove_member(name: str) -> Steps[str]:
 
 
 def _pause_or_resume(*, is_pause: bool) -> Steps[str]:
-    fields = (yield from read_fields(vtp.ShowReplication())) or {}
+    fields = (yield from _read(vtp.ShowReplication())) or {}
     node, role = fields.get("node_id"), fields.get("role")
     if role == "standalone":
         return f"nothing was {'paused' if is_pause else 'resumed'}: this server is standalone"
@@ -161,32 +157,25 @@ def _pause_or_resume(*, is_pause: bool) -> Steps[str]:
 
 
 def _other_maintenance(scope: str, remedy: str) -> Steps[str]:
-    fields = (yield from read_fields(vtp.MaintenanceStatus())) or {}
+    fields = (yield from _read(vtp.MaintenanceStatus())) or {}
     if scope not in fields.get("scope", "").split(","):
         return ""
     return f'the maintenance of the {scope} is still on, and refuses writes; "{remedy}" ends it'
 
 
-def read_fields(query: vtp.Command) -> Steps[dict[str, str] | None]:
+def _read(query: vtp.Command) -> Steps[dict[str, str] | None]:
     """Return the fields of a reply, or None if this user or server can never run the query."""
-    # A denied request would appear in the audit log as an attempt of the user.
-    if not (yield from is_permitted(query)):
-        return None
     try:
+        if (needed := query.spec.permission) is not None:
+            # A denied request would appear in the audit log as an attempt of the user.
+            user = yield from send(call_of(vtp.WhoAmI(), text_entries))
+            if {"admin", needed}.isdisjoint(user.get("permissions", "").split(",")):
+                return None
         return (yield from send(call_of(query, text_entries)))
-    except ClientError as error:
-        if error.code not in _UNSUPPORTED:
+    except ServerError as error:
+        if error.code != vtp.ErrorCode.UNSUPPORTED_COMMAND.code:
             raise
         return None
-
-
-def is_permitted(query: vtp.Command) -> Steps[bool | None]:
-    """Return whether this user may run a query; None if the server does not tell."""
-    if (needed := query.spec.permission) is None:
-        return True
-    if (user := (yield from read_fields(vtp.WhoAmI()))) is None:
-        return None
-    return not {"admin", needed}.isdisjoint(user.get("permissions", "").split(","))
 
 
 def _nearest(name: str, names: Sequence[str]) -> str:

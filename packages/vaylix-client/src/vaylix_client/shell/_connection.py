@@ -94,7 +94,7 @@ class ShellConnection:
         self._timeouts = 0
         # After a command about one node, no failover may hide a change of the node.
         self._is_pinned = False
-        # Whether a failover has closed the connection, and ended with an ordinary error.
+        # Whether the connection has ended without a failed command: in a failover, or a check.
         self._is_left = False
         self._login: Login = None
         # The commands of the open transaction, which a failover queues again.
@@ -113,6 +113,15 @@ class ShellConnection:
         assert self._link is not None, "never connected"
         self._link.poll()
         return not self._link.is_usable
+
+    def allow_reconnect(self) -> None:
+        """After a check, let the next command replace a connection that was lost meanwhile.
+
+        The server may have closed it as idle. A transaction, or the stay at one of several nodes,
+        cannot move to a new connection.
+        """
+        is_bound = self._queued is not None or (self._is_pinned and not self._route.is_single)
+        self._is_left |= not is_bound and self.is_lost()
 
     def open(self) -> None:
         """Connect to the first server that accepts. Raise the error that tells most."""

@@ -54,7 +54,7 @@ def download(
 
     try:
         with exit_on_termination(), screen.long_value() as write, ExitStack() as bar:
-            run_on_session(dumps.download(_RUNTIME, write_part, progress), exchange)
+            _run(dumps.download(_RUNTIME, write_part, progress), exchange)
     except ServerError as error:
         return as_reply(error)
     return None
@@ -69,9 +69,7 @@ def upload(
     """Send the dump of the standard input, and return the reply. Raise what `exchange` raises."""
     try:
         with closing(_with_progress(blocks, check)) as shown:
-            return run_on_session(
-                dumps.upload(_RUNTIME, shown, kind, _unless_rate_limited), exchange
-            )
+            return _run(dumps.upload(_RUNTIME, shown, kind, _unless_rate_limited), exchange)
     except ServerError as error:
         return as_reply(error)
 
@@ -100,9 +98,7 @@ def _unless_rate_limited(reply: Reply) -> Reply:
     return reply
 
 
-def run_on_session(steps: Steps[T], exchange: Callable[[Command], Reply]) -> T:
-    """Return the result of an operation whose calls go through `exchange`."""
-
+def _run(steps: Steps[T], exchange: Callable[[Command], Reply]) -> T:
     def perform(step: Send | Poll) -> object:
         assert isinstance(step, Send)
         return step.call.result(exchange(step.call.command))

@@ -1,16 +1,16 @@
-"""Runs the checks of `internal.preflight` for the shell, each on a new connection."""
+"""Runs the checks of `internal.preflight` and `internal.reach`, each on a new connection."""
 
 from __future__ import annotations
 
 import time
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from vaylix_client._connection.session import Cause
 from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._driver import run_steps
-from vaylix_client.errors import AuthenticationError, ClientError, ServerError
+from vaylix_client.errors import AuthenticationError, ClientError, InvalidCallError, ServerError
 from vaylix_client.internal.preflight import (
     TIMEOUT_SECONDS,
     operand_warning,
@@ -20,12 +20,13 @@ from vaylix_client.internal.preflight import (
 from vaylix_protocol import AlterUserPassword, Auth, Ok
 
 if TYPE_CHECKING:
-    from vaylix_client._base.settings import Settings
     from vaylix_client._connection.steps import Poll, Send, Steps
+    from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._connection import ShellConnection
     from vaylix_protocol import Command, Reply
 
 
+T = TypeVar("T")
 # After a check without a reply, so that a script does not wait again at each line.
 _BACKOFF_SECONDS: Final = 60.0
 
@@ -36,7 +37,7 @@ class Preflight:
     def __init__(self, connection: ShellConnection) -> None:
         self._connection = connection
         self._suspended_until = 0.0
-        self._last_failure = ""
+        self._last_failure: ClientError | None = None
         # The password that the user has set for itself since the login.
         self._new_password: str | None = None
 
@@ -44,19 +45,58 @@ class Preflight:
         """Before a command is sent, return the warning for its OK; empty if there is none."""
         if (steps := preflight(command)) is None:
             return operand_warning(command)
-        if time.monotonic() < self._suspended_until:
-            return unchecked_warning(self._last_failure)
-        settings = self._connection.client_settings()
         try:
-            return _run(steps, replace(settings, password=self._new_password or settings.password))
+            return self.run(steps, TIMEOUT_SECONDS)
         except ClientError as error:
-            if isinstance(error, AuthenticationError):
-                # Repeated failures would lock the user out.
-                self._suspended_until = inf
-            elif not isinstance(error, ServerError):
-                self._suspended_until = time.monotonic() + _BACKOFF_SECONDS
-            self._last_failure = error.message
-            return unchecked_warning(self._last_failure)
+            return unchecked_warning(error.message)
+
+    def run(self, steps: Steps[T], seconds: float = inf) -> T:
+        """Run steps at the server of the session; a `Client` would move to the leader.
+
+        The first request connects, so steps without any cost nothing.
+        """
+        deadline = time.monotonic() + seconds
+        link: SocketLink | None = None
+
+        def perform(step: Send | Poll) -> object:
+            nonlocal link
+            if self._last_failure is not None and time.monotonic() < self._suspended_until:
+                raise self._last_failure
+            call = cast("Send", step).call
+            try:
+                link = link or self._dial(seconds)
+                (outcome,) = link.exchange_all([call], None, deadline)
+                if isinstance(outcome, ClientError):
+                    raise outcome
+                return call.decode(outcome)
+            except ClientError as error:
+                self._on_failure(error)
+                raise
+            finally:
+                self._connection.allow_reconnect()
+
+        try:
+            return run_steps(steps, perform)
+        finally:
+            if link is not None:
+                link.abort(Cause.io_error("the check has ended"))
+
+    def _dial(self, seconds: float) -> SocketLink:
+        settings = self._connection.client_settings()
+        settings = replace(
+            settings,
+            password=self._new_password or settings.password,
+            connect_timeout_seconds=min(seconds, settings.connect_timeout_seconds),
+        )
+        return dial(settings, settings.login)
+
+    def _on_failure(self, error: ClientError) -> None:
+        self._last_failure = error
+        if isinstance(error, AuthenticationError):
+            # Repeated failures would lock the user out.
+            self._suspended_until = inf
+        elif not isinstance(error, ServerError | InvalidCallError):
+            self._suspended_until = time.monotonic() + _BACKOFF_SECONDS
 
     def on_reply(self, command: Command, reply: Reply) -> None:
         """Follow the changes of the session's login."""
@@ -67,21 +107,3 @@ class Preflight:
                 login = self._connection.client_settings().login
                 if login is not None and login[0] == user:
                     self._new_password = password
-
-
-def _run(steps: Steps[str], settings: Settings) -> str:
-    """Run the steps at the first server of the settings; a `Client` would move to the leader."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    link = dial(replace(settings, connect_timeout_seconds=TIMEOUT_SECONDS), settings.login)
-
-    def perform(step: Send | Poll) -> object:
-        call = cast("Send", step).call
-        (outcome,) = link.exchange_all([call], None, deadline)
-        if isinstance(outcome, ClientError):
-            raise outcome
-        return call.decode(outcome)
-
-    try:
-        return run_steps(steps, perform)
-    finally:
-        link.abort(Cause.io_error("the check has ended"))

@@ -6,8 +6,7 @@ import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
@@ -24,9 +23,10 @@ from vaylix_protocol import ErrorReply, Ok, Wait
 from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncIterator, Callable, Generator, Sequence
 
     from vaylix_client import Client
+    from vaylix_client.internal.reach import KnownDump
     from vaylix_protocol import Command, Reply
     from vaylix_tui.nodes.access import Access
 
@@ -83,6 +83,7 @@ class Runner:
         self._idle_timers: dict[_Lane, asyncio.TimerHandle] = {}
         self._connect_locks: defaultdict[_Lane, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing: set[asyncio.Task[None]] = set()
+        self._known_dump: KnownDump | None = None
 
     async def run(self, address: str, command: Command) -> Reply:
         """Return the reply to a command, errors of the server too; raise other `ClientError`."""
@@ -94,10 +95,11 @@ class Runner:
         # The command connects first, so that the check cannot take the last connection slot.
         async with self._client((address, False)):
             warning = await self._warning(address, command)
-        check, execute = DumpCheck(command), partial(self.ask, address)
-        await run(check.before(), execute)
+        check, self._known_dump = DumpCheck(command, self._known_dump), None
+        await self._run_check(address, check.before())
         reply = await self.run(address, command)
-        await run(check.after(reply), execute)
+        await self._run_check(address, check.after(reply, address))
+        self._known_dump = check.known
         warnings = (name_warning(command), warning if isinstance(reply, Ok) else "", check.warning)
         return CheckedReply(reply, "; ".join(filter(None, warnings)), check.reach)
 
@@ -105,15 +107,28 @@ class Runner:
         if (steps := preflight(command)) is None:
             return operand_warning(command)
         try:
-            async with (
-                asyncio.timeout(TIMEOUT_SECONDS),
-                await self._access().connect(address, call_timeout_seconds=None) as client,
-            ):
-                return await run(steps, client.execute)
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                return await self._run_check(address, steps)
         except ClientError as error:
             return unchecked_warning(error.message)
         except TimeoutError:
             return unchecked_warning(f"no reply within {TIMEOUT_SECONDS:g} s")
+
+    async def _run_check(self, address: str, steps: Generator[Any, Any, T]) -> T:
+        """Run steps on a connection of their own, which their first request opens."""
+        client: Client | None = None
+
+        async def execute(call: Call[object]) -> object:
+            nonlocal client
+            if client is None:
+                client = await self._access().connect(address, call_timeout_seconds=None)
+            return await client.execute(call)
+
+        try:
+            return await run(steps, execute)
+        finally:
+            if client is not None:
+                await client.close()
 
     async def ask(self, address: str, call: Call[T]) -> T:
         """Return the result of a call, without a timeout."""
