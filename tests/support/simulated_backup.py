@@ -599,6 +599,14 @@ class World:
         finally:
             store.failure_rate = rate
 
+    def _backfilled_history(self, restored, time_ms: int) -> History | None:
+        """Return the history whose backfill has a time. It may be that of a copy, begun later."""
+        database = restored.database
+        route = database.serving(time_ms).route_to(time_ms, 0)
+        if route is None or time_ms <= database.chains[route.base.chain].last_piece.time_ms:
+            return None
+        return self.store.histories[KEY.path(route.last)]
+
     def check_restores(self) -> None:
         """Restore times that are offered, and hold the nodes to the lag that they report."""
         spans = self._offered_spans()
@@ -613,6 +621,7 @@ class World:
                         each.state_at(time_ms)
                         for each in self.histories
                         if each.first_ms - 1000 * STALE <= time_ms <= each.last_ms
+                        or each is self._backfilled_history(restored, time_ms)
                     ]
                     assert state_of(restored.machine) in then, "a restore differs from the model"
         uploading = [
