@@ -154,7 +154,6 @@ def test_a_warning_names_only_the_first_few_fields(run):
 UNKNOWN = {
     "zeros": (b"\0", b"\0", "NUL characters"),
     "csv": (b"id,name\n", b"1,shop\n", "line 1: expected NAME=value"),
-    "words": (b"", b"yes" * 9 + b"\n", "line 1: expected NAME=value"),
     "one word": (b"", b"a", "line 1: expected NAME=value"),
     "latin-1": (b"", b"a=\xe9\n", "not valid UTF-8"),
     "log": (b"", b"[info] started\n", "line 1: JSON is malformed"),
@@ -164,8 +163,6 @@ UNKNOWN = {
     "later entry": (b'[{"key":"a","flags":0,"value":""},', b'{"key":"a"},', "entry 2: "),
     "other entries": (b'{"entries":[', b'{"key":"a"},', "needs either `value`"),
     "other kvs": (b'{"kvs":[', b'{"id":1},', "entry 1: Object missing required field `key`"),
-    "other object": (b'{"page":1,"rows":[', b"1,", "the value of 'rows' is an object, a list"),
-    "first field": (b'{"meta":{},', b'"a":"' + b"x" * 999 + b'",', "the value of 'meta' is an"),
 }
 
 
@@ -175,6 +172,13 @@ def test_a_gzip_of_no_known_format_is_refused_before_its_end_is_unpacked(run, st
     result = run(without_end)
     assert result.exit_code == 2
     assert cause in result.stderr
+
+
+def test_a_nested_object_is_refused_early_if_its_format_is_named(run):
+    without_end = gzip.compress(b'{"page":1,"rows":[' + b"1," * 2 * LONG, 1)[:-8]
+    result = run(without_end, "--format", "json")
+    assert result.exit_code == 2
+    assert "the value of 'rows' is an object, a list" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -196,27 +200,14 @@ def test_the_end_of_the_first_block_may_lie_anywhere(run, toy, text, value):
 
 
 @pytest.mark.parametrize(
-    ("text", "name"),
-    [
-        (("N" * 99 + "\n") * 700 + "a=1", "env"),
-        ('{"by":["' + "x" * LONG + '"],"version":1,"entries":[{"key":"a","value":"1"}]}', "backup"),
-    ],
-    ids=["names", "fields"],
-)
-def test_a_file_whose_keys_begin_late_is_imported_with_its_format(run, toy, text, name):
-    refused = run(text)
-    assert (refused.exit_code, "--format" in refused.stderr) == (2, True)
-    assert run(text, "--format", name).exit_code == 0
-    assert toy.store.values == {b"a": b"1"}
-
-
-@pytest.mark.parametrize(
     "text",
     [
         '{"version":1,"by":["' + "x" * LONG + '"],"entries":[{"key":"a","value":"1"}]}',
         "[" + '{"key":"a","value":"MQ=="},' * 3000 + '{"key":"a","flags":0,"value":"MQ=="}]',
+        ("N" * 99 + "\n") * 700 + "a=1",
+        '{"by":["' + "x" * LONG + '"],"version":1,"entries":[{"key":"a","value":"1"}]}',
     ],
-    ids=["entries", "flags"],
+    ids=["entries", "flags", "names", "foreign fields"],
 )
 def test_the_field_that_proves_a_format_may_follow_the_first_block(run, toy, text):
     assert run(text).exit_code == 0

@@ -61,12 +61,12 @@ def read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
 def check_env_head(head: str, *, is_guess: bool) -> None:
     """Raise `FormatError` if the beginning of a long text shows that it is no .env file.
 
-    Names without `=` are valid, but they are no reason to guess the format.
+    Names without `=` are valid, but one that fills the whole head is no reason to guess the format.
     """
     lines, _, rest = _with_plain_line_ends(head).rpartition("\n")
-    bindings = list(_bindings(takewhile(_is_complete, _STATEMENT.finditer(lines))))
-    is_word_list = bool(bindings) and "=" not in head
-    if is_guess and (is_word_list or not (lines or _LONG_LINE.match(rest))):
+    # Parsing raises for the first invalid line.
+    list(_bindings(takewhile(_is_complete, _STATEMENT.finditer(lines))))
+    if is_guess and not (lines or _LONG_LINE.match(rest)):
         raise FormatError(1, f"{_EXPECTED}; if such lines come later, use --format env")
 
 

@@ -38,12 +38,6 @@ _ETCD_HEADER: Final = frozenset({"cluster_id", "member_id", "revision", "raft_te
 _FIELD_NAME: Final = re.compile(r'\s*+[{,]\s*+"((?:[^"\\]|\\.)*+)"\s*+:\s*+')
 _SEPARATOR: Final = re.compile(r"\s*+[\[,]\s*+(?=[^\]])")
 _LISTS: Final = {"entries": "backup", "kvs": "etcd"}
-# How the fields begin that only a dump or an export of etcd is likely to have.
-_OWN_FIELD: Final = re.compile(
-    r'"(?:version"\s*+:\s*+[12]\s*+,|header"\s*+:\s*+\{|(?:entries|kvs)"\s*+:\s*+\['
-    r'|(?:created_at_ms|content_sha256|source_(?:engine_version|sequence|revision))")'
-)
-_OWN_REMEDY: Final = "if a dump or an export of etcd follows, name it with --format"
 # The end of a head can cut a token, such as a number or a pair of escapes, and so make it invalid.
 _TOKEN_BYTES_MAX: Final = 16
 
@@ -96,22 +90,18 @@ def _check_list(head: str, format_name: str | None) -> None:
 def _check_fields(head: str, format_name: str | None) -> None:
     """Refuse invalid entries of a dump or of etcd, or the nested values of any other object.
 
-    A dump and an export of etcd may have further fields with any value. So these are refused only
-    if the head has no field of those formats, and the user has named neither.
+    A dump and an export of etcd may begin with further fields of any value. So a nested value is
+    refused only if the user has named another format.
     """
-    may_nest, nested = format_name in _LISTS.values(), None
+    may_nest = format_name in {None, *_LISTS.values()}
     for field in _fields_of(head):
         owner = _LISTS.get(field[1])
         if owner and format_name in {None, owner} and head.startswith("[", field.end()):
             formats.check_entries(head, _entries_from(head, field.end()), owner)
-        if format_name is None and _OWN_FIELD.match(head, field.start(1) - 1):
-            may_nest = True
-        if nested is None and head.startswith(("[", "{", "null"), field.end()):
-            nested = field
-    if nested is not None and not may_nest:
-        why = f"the value of {shown_key(nested[1].encode())} is an object, a list or null"
-        remedy = formats.NESTED_REMEDY + ("" if format_name else f"; {_OWN_REMEDY}")
-        raise FormatError(head.count("\n", 0, nested.end()) + 1, f"{why}; {remedy}")
+        if not may_nest and head.startswith(("[", "{", "null"), field.end()):
+            why = f"the value of {shown_key(field[1].encode())} is an object, a list or null"
+            line = head.count("\n", 0, field.end()) + 1
+            raise FormatError(line, f"{why}; {formats.NESTED_REMEDY}")
 
 
 def _fields_of(head: str) -> Iterator[re.Match[str]]:
