@@ -254,8 +254,9 @@ class Nemesis:
     def _transfer(self) -> None:
         for leader in self._leaders():
             voters = leader.raft.status().configuration.voters
+            waits = self._events[EventKind.TRANSFER] % 2 == 0
             try:
-                leader.raft.transfer_leadership(self._random.choice(voters))
+                leader.raft.transfer_leadership(self._random.choice(voters), waits=waits)
             except RefusedError:
                 continue
             self._events[EventKind.TRANSFER] += 1
