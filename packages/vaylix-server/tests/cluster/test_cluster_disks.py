@@ -238,15 +238,72 @@ def test_a_leader_with_a_slow_disk_stays_unless_a_majority_is_much_quicker(other
     simulate(scenario)
 
 
-def test_a_disk_that_is_slow_for_seconds_at_a_time_causes_no_report_and_no_handover() -> None:
+async def stutter(world, nodes, slow: float, quick: float, *, times: int) -> None:
+    """Write, while the disks that `nodes()` returns are slow and quick in turns."""
+    for _ in range(times):
+        stuttering = nodes()
+        for sync_seconds, seconds in (0.8, slow), (0, quick):
+            for node in stuttering:
+                node.sync_seconds = sync_seconds
+            await keep_writing(world, seconds, writers=1)
+
+
+def leaders(world) -> list:
+    return [node for node in world.nodes.values() if node.driver.status.is_leader]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("slow", "quick", "times"), [(2, 5, 10), (7, 15, 3)], ids=["short", "rare"]
+)
+def test_short_or_rare_stalls_of_a_disk_cause_no_report_and_no_handover(slow, quick, times) -> None:
     async def scenario(world):
         leader, *_ = await settle(world)
         term = leader.driver.status.term
-        for sync_seconds, seconds in [(0.8, 7), (0, 1)] * 4:
-            leader.sync_seconds = sync_seconds
-            await keep_writing(world, seconds)
+        await stutter(world, lambda: [leader], slow, quick, times=times)
         assert leader.driver.status.leads_in(term)
         assert not leader.journal.count("disk_slow")
+
+    simulate(scenario)
+
+
+@pytest.mark.medium
+def test_a_leader_whose_disk_is_slow_most_of_the_time_says_so_once_and_hands_over() -> None:
+    async def scenario(world):
+        old, *others = await settle(world)
+        term = old.driver.status.term
+        await stutter(world, lambda: [old], 6, 1, times=4)
+        assert any(node.driver.status.leads_in(term + 1) for node in others)
+        await stutter(world, lambda: [old], 6, 1, times=3)
+        assert (reason(old), old.problems.is_serving) == ("disk_slow", True)
+        assert old.journal.count("disk_slow") == 1
+        await keep_writing(world, 25, writers=1)
+        assert not reason(old)
+
+    simulate(scenario)
+
+
+@pytest.mark.medium
+def test_a_leader_stays_while_all_disks_stutter_together() -> None:
+    async def scenario(world):
+        leader, *_ = nodes = await settle(world)
+        term = leader.driver.status.term
+        await stutter(world, lambda: nodes, 6, 1, times=8)
+        assert leader.driver.status.leads_in(term)
+        assert reason(leader) == "disk_slow"
+
+    simulate(scenario)
+
+
+@pytest.mark.medium
+def test_each_node_hands_over_only_once_if_the_disk_of_every_leader_stutters() -> None:
+    async def scenario(world):
+        leader, *_ = nodes = await settle(world)
+        term = leader.driver.status.term
+        await stutter(world, lambda: leaders(world), 6, 1, times=22)
+        counts = [node.journal.count("handing leadership over") for node in nodes]
+        assert max(counts) == 1
+        assert leaders(world)[0].driver.status.term - term == sum(counts) >= 2
 
     simulate(scenario)
 
