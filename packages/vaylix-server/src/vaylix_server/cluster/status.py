@@ -30,6 +30,16 @@ class _Voters(Protocol):
     def missing(self) -> dict[str, bool]: ...
 
 
+class _StalledWrites(Protocol):
+    @property
+    def cause(self) -> str | None: ...
+
+
+class _LeaderLink(Protocol):
+    @property
+    def is_lost(self) -> bool: ...
+
+
 class _DataCheck(Protocol):
     @property
     def agreed(self) -> Digest | None: ...
@@ -73,6 +83,8 @@ class ClusterStatus:
     membership: _Membership
     catch_up: _CatchUp
     voters: _Voters
+    stalled_writes: _StalledWrites
+    leader_link: _LeaderLink
     data_check: _DataCheck
     view: Callable[[], ClusterView | None]
     silent_members: Callable[[], list[str]]

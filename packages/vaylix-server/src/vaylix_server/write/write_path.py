@@ -112,6 +112,7 @@ class WritePath(DirectPath):
         self._read_timeout_seconds = read_timeout_seconds
         self._loop = asyncio.get_running_loop()
         self._machine = machine
+        self._metrics = metrics
         self._clock = clock
         self._persister = persister
         self.pacer = pacer
@@ -363,15 +364,19 @@ class WritePath(DirectPath):
 
     def time_out(self, started_before: float) -> None:
         """Answer what has waited since then with a timeout; its outcome is unknown."""
-        self._fail(self._applier.pop_unanswered(started_before), self._timeout())
+        self._time_out(self._applier.pop_unanswered(started_before))
         for proposal in self._in_flight:
             runs = proposal.runs
             if runs and (runs[0].started >= started_before or self._applier.unanswered_count):
                 break
             proposal.runs = []
-            self._fail(runs, self._timeout())
+            self._time_out(runs)
             self._finish(len(runs))
         self._after_batch()
+
+    def _time_out(self, runs: list[Run]) -> None:
+        self._metrics.write_timeouts += sum(1 for run in runs if run.logged_count or run.change)
+        self._fail(runs, self._timeout())
 
     def time_out_all(self) -> None:
         """Time out the runs in flight, and those that wait for this leader to accept a batch."""

@@ -1,0 +1,254 @@
+"""Faults that leave the heartbeats alone: what a cluster does about them, and what it says."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, lose_messages, until
+from support.peer_faults import break_on_large_messages, cut
+from vaylix_protocol import Get, Ok, Set, Value
+from vaylix_replication.messages import Append
+from vaylix_server import hookimpl
+from vaylix_server.cluster.messages import Forward
+from vaylix_server.interfaces import AckMode
+
+pytestmark = pytest.mark.medium
+
+LARGE = Set(b"page", bytes(range(256)) * 80)
+PROBES = {"http_bind": "127.0.0.1:0"}
+IMPATIENT = {"replication_ack_timeout_ms": 500}
+
+
+class Offsite:
+    @hookimpl
+    def vaylix_ack_modes(self) -> list[AckMode]:
+        return [
+            AckMode(name="offsite", acknowledged=lambda progress: progress.match.get("n3", 0)),
+            AckMode(name="raises", acknowledged=lambda progress: progress.match["n3"]),
+        ]
+
+
+def peers_of(node):
+    return node.server.services.cluster._member.peers
+
+
+async def get(node, path: str) -> str:
+    host, port = node.server.http.address.split(":")
+    reader, writer = await asyncio.open_connection(host, port)
+    writer.write(f"GET {path} HTTP/1.1\r\n\r\n".encode())
+    text = (await reader.read()).decode()
+    writer.close()
+    return text
+
+
+async def field(node, command, name: str, part: str) -> dict[str, str]:
+    """Return the fields of a reply, once that of this name contains a text."""
+
+    async def matching():
+        fields = await node.fields(command)
+        return part in fields.get(name, "") and fields
+
+    return await until(matching)
+
+
+async def reason(node, part: str) -> dict[str, str]:
+    return await field(node, vtp.Health(), "reason", part)
+
+
+async def warning(node, part: str) -> dict[str, str]:
+    return await field(node, vtp.ShowCluster(), "warning", part)
+
+
+async def tolerance(node, count: int) -> dict[str, str]:
+    return await field(node, vtp.ShowCluster(), "failure_tolerance", str(count))
+
+
+async def lead(cluster, name: str):
+    """Make a node the leader; return the nodes in the order of their names."""
+    leader, *_ = await cluster.roles()
+    (node,) = (each for each in cluster.nodes if each.name == name)
+    if node is not leader:
+        assert await node.ask(vtp.PromoteFollower()) == Ok()
+    assert (await cluster.roles())[0] is node
+    return cluster.nodes
+
+
+# Entries that get lost
+
+
+@pytest.mark.parametrize("count", [3, 5])
+async def test_a_leader_whose_entries_get_lost_hands_over(tmp_path, count) -> None:
+    async with LocalCluster(tmp_path, count=count) as cluster:
+        old, *others = await cluster.roles()
+        await break_on_large_messages(peers_of(old))
+        assert (await old.ask(LARGE)).code in {"SRV-035", "SRV-037"}
+        new, *_ = await cluster.roles(others)
+        assert await new.ask(Set(b"k", b"1")) == Ok()
+        assert "check the MTU" in old.output.getvalue()
+
+
+@pytest.mark.parametrize("fault", ["one is down", "they are cut apart"])
+async def test_a_leader_whose_entries_get_lost_stays_and_reports_if_the_others_cannot_elect(
+    tmp_path, fault
+) -> None:
+    async with LocalCluster(tmp_path, replication_ack_timeout_ms=1500, **PROBES) as cluster:
+        leader, one, other = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"1")) == Ok()
+        term = (await leader.health())["current_term"]
+        await (other.stop() if fault == "one is down" else cut(peers_of(one), other.name))
+        await tolerance(leader, 0)
+        await break_on_large_messages(peers_of(leader))
+        assert (await leader.ask(LARGE)).code == "SRV-035"
+        health = await reason(leader, "writes_stalled: entry")
+        assert (health["ready"], health["current_term"]) == ("true", term)
+        await warning(one, f"writes time out at {leader.name}: entry")
+        assert f'writes_stalled{{node="{leader.name}"}} 1' in await get(leader, "/metrics")
+        for probe in ("/readyz", "/livez", "/trafficz"):
+            assert "200 OK" in await get(leader, probe)
+
+
+async def test_a_leader_stays_while_its_entries_are_merely_late(tmp_path, monkeypatch) -> None:
+    async with LocalCluster(tmp_path, replication_ack_timeout_ms=1500) as cluster:
+        leader, *others = await cluster.roles()
+        term = (await leader.health())["current_term"]
+        for node in others:
+            lose_messages(monkeypatch, node, lambda one: isinstance(one, Append) and one.batches)
+        assert (await leader.ask(Set(b"k", b"1"))).code == "SRV-035"
+        await reason(leader, "is not stored on " + ", ".join(node.name for node in others))
+        monkeypatch.undo()
+        await leader.wait_for(status="ready", current_term=term)
+        assert await leader.ask(Get(b"k")) == Value(b"1")
+
+
+# Writes that time out
+
+
+@pytest.mark.parametrize("mode", ["offsite", "raises"])
+async def test_an_ack_mode_that_names_a_voter_is_not_told_to_remove_it(tmp_path, mode) -> None:
+    async with LocalCluster(tmp_path, plugins=[Offsite()], write_ack_mode=mode) as cluster:
+        leader, _, needed = await lead(cluster, "n1")
+        await needed.stop()
+        text = (await reason(leader, "ack_unavailable"))["reason"]
+        assert "replace it under the same name" in text
+        assert "CLUSTER REMOVE" not in text
+
+
+async def test_an_ack_mode_that_nothing_satisfies_is_reported(tmp_path) -> None:
+    settings = {"write_ack_mode": "offsite", **IMPATIENT}
+    async with LocalCluster(tmp_path, plugins=[Offsite()], **settings) as cluster:
+        leader, other, needed = await lead(cluster, "n1")
+        await needed.stop()
+        await reason(leader, "ack_unavailable")
+        assert await leader.ask(vtp.ClusterRemove("n3")) == Ok()
+        assert (await leader.ask(vtp.Incr(b"k"))).code == "SRV-035"
+        health = await reason(leader, "writes_stalled: --write-ack-mode offsite is not satisfied")
+        assert (health["status"], health["ready"]) == ("degraded", "true")
+        await warning(other, "offsite is not satisfied")
+        assert await leader.ask(Get(b"k")) == Value(b"1")
+
+
+async def keep_failing(node, until_reported: asyncio.Task) -> dict[str, str]:
+    client = await node.connect()
+    while not until_reported.done():
+        assert (await client.ask(vtp.Incr(b"k"))).code in {"SRV-035", "SRV-037"}
+    return until_reported.result()
+
+
+async def test_a_leader_reports_writes_that_are_all_acknowledged_too_late(tmp_path) -> None:
+    class Late:
+        @hookimpl
+        def vaylix_ack_modes(self) -> list[AckMode]:
+            return [AckMode(name="late", acknowledged=lambda progress: progress.commit - 1)]
+
+    async with LocalCluster(tmp_path, plugins=[Late()], write_ack_mode="late", **IMPATIENT) as c:
+        leader, *_ = await c.roles()
+        await keep_failing(leader, asyncio.create_task(reason(leader, "writes take longer")))
+
+
+async def test_a_follower_reports_that_its_forwarded_writes_time_out(tmp_path) -> None:
+    async with LocalCluster(tmp_path, follower_mode="serve", **IMPATIENT) as cluster:
+        leader, follower, _ = await cluster.roles()
+        with pytest.MonkeyPatch.context() as patch:
+            handle = leader.server.services.cluster.on_message
+
+            def drop_forwards(sender, message) -> None:
+                if not isinstance(message, Forward):
+                    handle(sender, message)
+
+            patch.setattr(leader.server.services.cluster, "on_message", drop_forwards)
+            assert (await follower.ask(vtp.Incr(b"k"))).code == "SRV-035"
+            assert (await follower.health())["reason"] == "none", "one timeout is no series"
+            shown = asyncio.create_task(warning(leader, f"writes time out at {follower.name}"))
+            assert (await keep_failing(follower, shown))["failure_tolerance"] == "1"
+            assert "does not answer forwarded writes" in (await follower.health())["reason"]
+        await follower.wait_for(status="ready")
+
+
+async def test_a_serving_follower_that_cannot_dial_its_leader_leaves_the_balancer(tmp_path) -> None:
+    async with LocalCluster(tmp_path, follower_mode="serve", **PROBES) as cluster:
+        leader, follower, _ = await cluster.roles()
+        heal = await cut(peers_of(follower), leader.name)
+
+        async def says(text: str) -> bool:
+            return text in await get(follower, "/trafficz")
+
+        await until(lambda: says("503"))
+        assert await says("cannot send to its leader")
+        assert "200 OK" in await get(follower, "/readyz")
+        heal()
+        await until(lambda: says("200 OK"))
+
+
+# The failure tolerance
+
+
+async def test_no_voter_may_fail_while_one_follower_cannot_dial_the_other(tmp_path) -> None:
+    async with LocalCluster(tmp_path, **PROBES) as cluster:
+        leader, one, other = await cluster.roles()
+        await tolerance(leader, 1)
+        heal = await cut(peers_of(one), other.name)
+        for node in (leader, other):
+            fields = await warning(node, f"{one.name} and {other.name} do not reach each other")
+            assert fields["failure_tolerance"] == "0"
+            assert fields["cut_links"] == f"{one.name}<->{other.name}"
+        assert f'cut_links{{node="{leader.name}"}} 1' in await get(leader, "/metrics")
+        heal()
+        assert "cut_links" not in await warning(leader, "none")
+
+
+async def test_one_cut_among_five_voters_leaves_one_that_may_fail(tmp_path) -> None:
+    async with LocalCluster(tmp_path, count=5) as cluster:
+        leader, one, other, *_ = await cluster.roles()
+        await tolerance(leader, 2)
+        await cut(peers_of(one), other.name)
+        expected = {
+            "failure_tolerance": "1",
+            "warning": f"{one.name} and {other.name} do not reach each other",
+        }
+
+        async def is_shown() -> bool:
+            return expected.items() <= (await leader.fields(vtp.ShowCluster())).items()
+
+        await until(is_shown)
+
+
+async def test_no_voter_may_fail_while_all_followers_are_in_maintenance(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, one, other = await cluster.roles()
+        for node in (one, other):
+            assert await node.ask(vtp.MaintenanceOn()) == Ok()
+        assert (await warning(leader, "others are in maintenance"))["failure_tolerance"] == "0"
+        assert await one.ask(vtp.MaintenanceOff()) == Ok()
+        await tolerance(leader, 1)
+
+
+async def test_no_voter_may_fail_while_the_ack_mode_needs_the_leader(tmp_path) -> None:
+    async with LocalCluster(tmp_path, plugins=[Offsite()], write_ack_mode="offsite") as cluster:
+        *others, leader = await lead(cluster, "n3")
+        assert await leader.ask(Set(b"k", b"1")) == Ok()
+        for node in others:
+            fields = await field(leader, vtp.ShowCluster(), f"member.{node.name}.state", "ok")
+        assert fields["failure_tolerance"] == "0"
