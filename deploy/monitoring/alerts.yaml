@@ -20,6 +20,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} serves no clients; HEALTH gives the reason"
+      - alert: VaylixWritesStalled
+        expr: vaylix_replication_writes_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "writes keep timing out at {{ $labels.node }}; HEALTH gives the reason"
       - alert: VaylixDegraded
         expr: vaylix_server_problem_active > 0 and vaylix_server_ready == 1
         for: 1m
@@ -116,6 +122,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the cluster of {{ $labels.node }} can spare no further voter; SHOW CLUSTER names the missing ones"
+      - alert: VaylixVotersCutApart
+        expr: vaylix_replication_cut_links > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "followers of {{ $labels.node }} do not reach each other, so a failover may fail; SHOW CLUSTER names them"
       - alert: VaylixMaintenanceLeftOn
         expr: vaylix_server_maintenance == 1
         for: 30m

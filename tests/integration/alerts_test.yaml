@@ -156,6 +156,20 @@ tests:
         eval_time: 2m
         exp_samples: [{ labels: '{instance="three"}', value: 1 }]
 
+  - name: writes that keep timing out, and followers that are cut apart, alert
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_replication_writes_stalled{instance="x", node="a"}', values: 1x2 }
+      - { series: 'vaylix_replication_writes_stalled{instance="y", node="b"}', values: 1 0 0 }
+      - { series: 'vaylix_replication_cut_links{instance="y", node="b"}', values: 1x2 }
+      - { series: 'vaylix_replication_cut_links{instance="z", node="c"}', values: 0x2 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="VaylixWritesStalled", instance="x"}', value: 1 }
+          - { labels: '{alertname="VaylixVotersCutApart", instance="y"}', value: 1 }
+
   - name: a prefix alerts from 90 % of its quota, once for all nodes
     interval: 1m
     input_series:

@@ -391,6 +391,31 @@ def test_writes_do_not_continue_while_the_ack_mode_waits_for_a_lost_voter():
     assert verdict.consequence.startswith("No writes: the ack mode waits")
 
 
+STALLED = {"status": "degraded", "reason": "writes_stalled: entry 7 is not stored on b; check it"}
+
+
+def test_writes_that_time_out_at_the_leader_are_an_outage_with_its_cause():
+    facts = cluster(node("node-1", said=STALLED), node("node-2", said=STALLED), HEALTHY[2])
+    verdict = assess(facts)
+    assert (verdict.grade, verdict.headline) == (Grade.BAD, "WRITES TIME OUT")
+    assert verdict.consequence == "entry 7 is not stored on b; check it"
+    assert facts.is_down
+
+
+def test_writes_that_time_out_at_a_follower_name_that_node():
+    facts = cluster(HEALTHY[0], node("node-2", said=STALLED), HEALTHY[2])
+    assert (assess(facts).grade, assess(facts).headline) == (Grade.BAD, "Writes time out at node-2")
+    assert not facts.is_down
+
+
+def test_followers_that_do_not_reach_each_other_are_named():
+    leader = node("node-1")
+    leader.replication.update(failure_tolerance="0", cut_links="node-2<->node-3")
+    verdict = assess(cluster(leader, *HEALTHY[1:]))
+    assert verdict.headline == "Followers do not reach each other: node-2<->node-3"
+    assert verdict.consequence.startswith("Writes continue. No node may fail.")
+
+
 def with_ack_mode(mode, *nodes):
     changed = (
         replace(each, replication={**each.replication, "write_ack_mode": mode}) for each in nodes
