@@ -20,8 +20,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} serves no clients; HEALTH gives the reason"
+      # The report of a node has short pauses if the leaders take turns.
       - alert: VaylixWritesStalled
-        expr: vaylix_replication_writes_stalled == 1
+        expr: max_over_time(vaylix_replication_writes_stalled[30s]) == 1
         for: 1m
         labels: { severity: critical }
         annotations:

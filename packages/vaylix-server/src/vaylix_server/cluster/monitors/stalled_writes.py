@@ -30,8 +30,10 @@ if TYPE_CHECKING:
 
 
 _PROBLEM: Final = "writes_stalled"
-# A series of timeouts ends after so many ack timeouts without one.
-_QUIET_TIMEOUTS: Final = 2
+# In ack timeouts without a timeout: the report ends, and later the series. A series must outlast
+# the turn of another leader, since each large write may cost a handover.
+_REPORT_PAUSE: Final = 2
+_SERIES_PAUSE: Final = 4
 
 
 class StalledWrites:
@@ -81,12 +83,15 @@ class StalledWrites:
     def _keeps_timing_out(self, *, is_ready: bool) -> bool:
         now, count = self._driver.now(), self._timeout_count()
         has_timeout, self._seen_timeout_count = count != self._seen_timeout_count, count
-        is_explained = not is_ready or self._write_path.data_refusal is not None
-        if is_explained or now - self._last_timeout > _QUIET_TIMEOUTS * self._ack_timeout_seconds:
-            self._first_timeout, self._last_timeout = inf, -inf
-        if has_timeout and not is_explained:
-            self._first_timeout, self._last_timeout = min(self._first_timeout, now), now
-        return self._last_timeout - self._first_timeout >= self._ack_timeout_seconds
+        if not is_ready or self._write_path.data_refusal is not None:
+            return False
+        ack_seconds = self._ack_timeout_seconds
+        if has_timeout:
+            if now - self._last_timeout > _SERIES_PAUSE * ack_seconds:
+                self._first_timeout = now
+            self._last_timeout = now
+        is_recent = now - self._last_timeout <= _REPORT_PAUSE * ack_seconds
+        return is_recent and self._last_timeout - self._first_timeout >= ack_seconds
 
     def _explain_waiting(self) -> str | None:
         """Return why no entry is acknowledged; None if that is not so, or not yet for long."""
