@@ -121,7 +121,7 @@ class StalledWrites:
         if leader is None or self._driver.is_leader:
             return (
                 "writes take longer than --replication-ack-timeout-ms; check the load, the disks "
-                "of the voters, and the links between them"
+                "of the voters, and the bandwidth and the MTU of the links between them"
             )
         if not self._peers.has_links(leader):
             return f"this node has no link to its leader {leader}; check the network between them"
