@@ -36,16 +36,16 @@ def health(node, leader, term=1, **fields):
 
 
 class Connection:
-    """Drives the watch of a connection to the leader n1, on a clock of its own."""
+    """Drives the watch of a connection to n1, by default the leader, on a clock of its own."""
 
-    def __init__(self, *, is_balanced=False, timeouts=SHORT):
+    def __init__(self, *, is_balanced=False, timeouts=SHORT, leader="n1"):
         # Findings are shared by address, so each connection gets a cluster of its own.
         port = 1024 + next(NUMBERS)
         url = f"vaylix://one:{port}" if is_balanced else f"vaylix://n1:{port},n2:{port}"
-        route, status = Route(resolve(url, {})), NodeStatus.of(health("n1", "n1", **timeouts))
-        self.now = 0.0
+        route, status = Route(resolve(url, {})), NodeStatus.of(health("n1", leader, **timeouts))
+        self.route, self.now = route, 0.0
         self.backlog = lambda: Backlog(size_bytes=50)
-        self.asked_at = []
+        self.asked_at, self.asked_hosts = [], set()
         if is_balanced:
             self.watch = BalancerWatch(route, status, None, self._backlog)
         else:
@@ -62,6 +62,7 @@ class Connection:
             self.now = watch.due_at
             for attempt in watch.nodes_to_ask() if watch.begin_round(self.now) else ():
                 self.asked_at.append(round(self.now, 3))
+                self.asked_hosts.add(attempt.node.host)
                 reply = answer(self.now)
                 watch.on_health(attempt.node, reply, self.now)
             if watch.is_replaced:
@@ -136,6 +137,53 @@ def test_a_large_request_at_a_node_that_is_reported_silent_is_given_up_like_a_sm
     connection = Connection(is_balanced=True)
     connection.backlog = lambda: Backlog(True, 1_000_000, 900_000)
     assert connection.wait(30, elected_at(0.45)) <= 0.48
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_connection_that_delivers_nothing_is_replaced_once_its_node_is_ready(role):
+    connection = Connection(leader="n1" if role == "leader" else "n2")
+    connection.backlog = lambda: Backlog(True, 50, 50)
+    assert 6 <= connection.wait(600) <= 6.5
+    assert connection.asked_hosts == {"n1", "n2"}
+
+
+def test_a_connection_that_delivers_nothing_is_kept_while_its_node_is_not_ready():
+    connection = Connection()
+    connection.backlog = lambda: Backlog(True, 50, 50)
+    assert connection.wait(60, lambda _: health("n2", "n1", ready="false")) is None
+
+
+@pytest.mark.parametrize(
+    "backlog_at",
+    [
+        pytest.param(lambda _now: Backlog(True, 50, 0), id="delivered"),
+        pytest.param(lambda _now: Backlog(True, 50, 49), id="partly delivered"),
+        pytest.param(lambda now: Backlog(True, 50, 66 if now > 3 else 0), id="overhead of TLS"),
+        pytest.param(lambda _now: Backlog(False, 50, 50), id="not recoverable"),
+    ],
+)
+def test_a_request_that_has_arrived_or_cannot_be_recovered_keeps_its_connection(backlog_at):
+    connection = Connection()
+    connection.backlog = lambda: backlog_at(connection.now)
+    assert connection.wait(60) is None
+    assert connection.asked_hosts == {"n2"}
+
+
+def test_the_connection_that_asks_for_its_process_also_asks_for_one_that_delivers_nothing():
+    def answer(now):
+        # The other connection has its rounds in between.
+        assert not cut.begin_round(now)
+        return health("n2", "n1")
+
+    asker = Connection()
+    route, status = asker.route, NodeStatus.of(health("n1", "n1", **SHORT))
+    cut = LeaderWatch(route, route.nodes[0], status, None, lambda: Backlog(True, 50, 50))
+    woken_at = []
+    cut.wake = lambda: woken_at.append(asker.now)
+    cut.on_request(0)
+    assert asker.wait(8, answer) is None
+    assert cut.is_replaced
+    assert 6 <= woken_at[0] <= 7
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")

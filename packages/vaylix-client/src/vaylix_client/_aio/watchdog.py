@@ -24,7 +24,7 @@ class Probes(Protocol):
 
 
 class Watchdog:
-    """Calls `give_up` when the node of a connection does not answer and another one leads."""
+    """Calls `give_up` when a connection gets no answer, and a new one is known to do better."""
 
     def __init__(self, watch: LeaderWatch, probes: Probes, give_up: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
