@@ -101,6 +101,14 @@ def test_only_a_node_that_needs_an_operator_is_out_of_service():
     assert not refusals.is_out_of_service(refusals.no_data(catch_up._NEVER_CURRENT, "why").message)
 
 
+def test_only_refusals_that_no_election_ends_are_lasting():
+    lasting = [message for message in MESSAGES if refusals.is_lasting(message)]
+    assert lasting == REPEATED_ELSEWHERE[:2] + LEFT[:2]
+    assert not refusals.is_lasting(
+        refusals.no_data(catch_up._NEVER_CURRENT, refusals.USE_ANOTHER_NODE).message
+    )
+
+
 async def test_refused_calls_leave_no_connections_behind():
     async with ToyServer() as server, await vaylix_client.connect(server.url) as client:
         server.replies[vtp.Get] = refusals.LEFT_CLUSTER

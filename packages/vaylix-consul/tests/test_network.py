@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 import trustme
 
+import vaylix_protocol as vtp
 from support.http_port import (
     ADMIN,
     LISTEN,
@@ -52,6 +53,30 @@ async def test_any_node_serves_locks_and_watches(tmp_path):
                 return (await clients[1].ask("GET status/leader")).body.decode() == f'"{address}"'
 
             await until(names_leader)
+
+
+@pytest.mark.medium
+async def test_a_paused_node_refuses_at_once_and_names_the_pause(tmp_path, monkeypatch):
+    # A request that waits for an election would outlast the timeout of the client.
+    monkeypatch.setattr("vaylix_consul._REPLY_SECONDS", 600)
+    async with LocalCluster(
+        tmp_path, listen=LISTEN, disable_auth=False, password=PASSWORD
+    ) as cluster:
+        *_, node = await cluster.roles()
+        with ExitStack() as stack:
+            earlier, later = [
+                await connect(stack, node.server, f"vaylix:{PASSWORD}") for _ in range(2)
+            ]
+            assert await earlier.put("kv/k")
+            assert await node.ask(vtp.PauseReplication()) == vtp.Ok()
+            for client in (earlier, later):
+                for line in ("GET kv/k", "GET kv/?keys", "PUT kv/k", "PUT session/create"):
+                    reply = await client.ask(line)
+                    assert reply.status == 500
+                    assert b"replication is paused on this node" in reply.body
+
+            assert await node.ask(vtp.ResumeReplication()) == vtp.Ok()
+            assert await later.put("kv/k")
 
 
 @pytest.mark.long
