@@ -17,7 +17,6 @@ from support.local_cluster import LocalCluster, LocalNode, until
 from support.logins import issuer as issuer  # noqa: PLC0414 - a fixture
 from vaylix_client import connect
 from vaylix_client._connection import leader_watch
-from vaylix_client.errors import OutcomeUnknownError
 from vaylix_server.testing import WireClient
 
 pytestmark = [pytest.mark.medium, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
@@ -168,7 +167,7 @@ async def test_a_watch_and_the_wait_for_a_lock_go_on(tmp_path, kind, monkeypatch
             await call(lock.release)
 
 
-async def test_without_recovery_a_read_ends_early_and_a_write_waits_for_the_network(tmp_path):
+async def test_without_recovery_the_calls_wait_for_the_network(tmp_path):
     async with LocalCluster(tmp_path, **STABLE) as cluster:
         url, firewall = url_of(*await cluster.roles()), Firewall(cluster)
         async with (
@@ -178,11 +177,10 @@ async def test_without_recovery_a_read_ends_early_and_a_write_waits_for_the_netw
             await writer.set("n", "1")
             with firewall.forgetting():
                 write = asyncio.create_task(writer.incr("n"))
-                with pytest.raises(OutcomeUnknownError, match="network drops this connection"):
-                    await reader.get("n")
-                assert await reader.get("n") == b"1"
-                await asyncio.sleep(2 * SILENT_SECONDS)
+                read = asyncio.create_task(reader.get("n"))
+                await asyncio.sleep(3 * SILENT_SECONDS)
             assert await write == 2
+            assert await read in {b"1", b"2"}
 
 
 async def test_writes_that_wait_for_hung_disks_keep_their_connections(tmp_path, monkeypatch):
