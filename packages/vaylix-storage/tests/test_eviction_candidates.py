@@ -87,6 +87,30 @@ def test_the_native_form_keeps_keys_that_are_read(keyspace):
     assert (min(found) >= keys[500]) == keyspace.table.is_native
 
 
+def fill_to_its_size(keyspace, count):
+    keyspace.table.set_quotas(QUOTAS, {b"a/": count * 136})
+    keys = [b"a/%05d" % number for number in range(count)]
+    store(keyspace, keys)
+    return keys
+
+
+def test_a_new_key_stays_until_its_first_read_although_all_older_keys_were_read(keyspace):
+    keys = fill_to_its_size(keyspace, 100)
+    keyspace.apply([c.MGet(tuple(keys[:-9]))], 1, want_results=True)
+    for number in range(100, 500):
+        keys.append(b"a/%05d" % number)
+        store(keyspace, keys[-1:])
+        keyspace.apply([c.Del(tuple(candidates(keyspace, size_bytes=1)))], 1, want_results=False)
+        assert keyspace.apply([c.Get(keys[-10])], 1, want_results=True) == [b"v"]
+
+
+def test_the_native_form_keeps_keys_that_were_read_during_the_first_fill(keyspace):
+    keys = fill_to_its_size(keyspace, 2000)
+    keyspace.apply([c.MGet(tuple(keys[:200]))], 1, want_results=True)
+    found = candidates(keyspace, size_bytes=100 * 136)
+    assert (min(found) >= keys[200]) == keyspace.table.is_native
+
+
 @pytest.mark.parametrize("counts_while_loading", [True, False])
 def test_keys_of_a_snapshot_are_candidates(keyspace, native, counts_while_loading):
     source, loaded = Keyspace(native=native), Keyspace(native=native)
