@@ -26,6 +26,8 @@ class Connection:
     client: Client
     settings: Settings
     status: ServerStatus
+    # None if the storage backend is not durable.
+    sync_policy: object
     version: int = 2
     name: bytes | None = None
     database: int = 0
@@ -38,7 +40,7 @@ class Connection:
     @property
     def has_log(self) -> bool:
         """Whether writes reach a log on disk, which Redis calls the append-only file."""
-        return self.settings.storage_backend != "memory"
+        return self.sync_policy is not None
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ def config(connection: Connection, arguments: list[bytes]) -> Value:
         raise Error(f"ERR the patterns of CONFIG GET may have {_CONFIG_PATTERN_BYTES_MAX} bytes")
     settings = connection.settings
     parameters: dict[bytes, object] = {
-        b"appendfsync": "always" if _is_synced(connection) else "no",
+        b"appendfsync": "always" if connection.sync_policy == "sync" else "no",
         b"appendonly": "yes" if connection.has_log else "no",
         b"cluster-enabled": "no",
         b"databases": DATABASE_COUNT,
@@ -49,10 +49,6 @@ def config(connection: Connection, arguments: list[bytes]) -> Value:
             if any(pattern.matches(name) for pattern in patterns)
         }
     )
-
-
-def _is_synced(connection: Connection) -> bool:
-    return connection.has_log and connection.settings.wal_sync == "sync"
 
 
 def memory(connection: Connection, arguments: list[bytes]) -> Exchange:
@@ -83,14 +79,17 @@ def wait(connection: Connection, arguments: list[bytes]) -> Value:
 
 
 def wait_for_disks(connection: Connection, arguments: list[bytes]) -> Value:
-    """WAITAOF local replicas timeout, which never blocks either."""
+    """WAITAOF local replicas timeout, which never blocks either.
+
+    A follower, too, has a write on its own disk: it replies only after it has applied the write.
+    """
     if parse_integer(arguments[1]) not in (0, 1):
         raise Error("ERR value is out of range, value must between 0 and 1")
     _check_wait(arguments[2:])
     if arguments[1] == b"1" and not connection.has_log:
         raise Error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
     # The server does not know when a data engine syncs.
-    if not _is_synced(connection) or connection.settings.data_engine is not None:
+    if connection.sync_policy != "sync" or connection.settings.data_engine is not None:
         return [0, 0]
     return [1, connection.status.copy_count() - 1]
 
