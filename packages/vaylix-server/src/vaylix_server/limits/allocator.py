@@ -21,6 +21,8 @@ class Trimmer:
     def __init__(self) -> None:
         self._malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         self._next_at = 0.0
+        # When `trim_if_due` has last trimmed, in the seconds of its caller.
+        self.trimmed_at = 0.0
 
     def trim(self) -> None:
         """Return all free pages of the heap."""
@@ -31,7 +33,7 @@ class Trimmer:
         """Trim, unless that was done a short while ago."""
         if now_seconds < self._next_at:
             return
-        started = thread_time()
+        self.trimmed_at, started = now_seconds, thread_time()
         self.trim()
         seconds = thread_time() - started
         self._next_at = now_seconds + max(_INTERVAL_SECONDS_MIN, _INTERVAL_FACTOR * seconds)
