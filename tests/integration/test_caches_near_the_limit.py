@@ -1,0 +1,40 @@
+"""The caches of a cluster shrink for whichever node is near its memory limit."""
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
+
+PAGES = vtp.MSet(tuple((b"c/%04d" % number, b"x" * 866) for number in range(80)))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_room(
+    tmp_path, monkeypatch, position
+):
+    async def has_shrunk():
+        return all([(await node.ask(vtp.DbSize())).value < 80 for node in nodes])
+
+    async def keeps_all():
+        reports = nodes[0].server.services.cluster.status.reports().values()
+        return memory.cache_pressure.share == 1 and all(each.cache_share == 1 for each in reports)
+
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 92 * 10**7)
+    settings = {"memory_quotas": "c/*=80000:evict", "max_memory_bytes": 10**10}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        nodes = await cluster.roles()
+        assert await nodes[0].ask(PAGES) == vtp.Ok()
+        await until(lambda: has_all(nodes[position]))
+        memory = nodes[position].server.services.memory
+        memory.resize(10**9)
+        await until(has_shrunk)
+        await nodes[position].wait_for_line("the caches shrink below their sizes")
+        memory.resize(10**10)
+        await until(keeps_all)
+        assert await nodes[0].ask(PAGES) == vtp.Ok()
+        await until(lambda: has_all(nodes[2]))
+
+
+async def has_all(node):
+    return await node.ask(vtp.DbSize()) == vtp.CountReply(80)
