@@ -10,11 +10,13 @@ mistakes and show that they are found.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from support.crashes import Arm, stops
+from support.shortages import ShortFileSystem, shortages
 from vaylix_audit import (
     GENESIS,
     AuditEvent,
@@ -246,6 +248,38 @@ def test_a_digest_after_each_checkpoint_changes_no_outcome(
 ) -> None:
     monkeypatch.setattr("vaylix_audit._log.DIGEST_EVERY_BYTES", 1)
     stop_at_every_call(work, arm, lambda system: system.power_cut(data, names))
+
+
+@pytest.mark.parametrize("work", [workload, rotations], ids=lambda work: work.__name__)
+@pytest.mark.parametrize("cuts_power", [False, True])
+def test_the_log_opens_again_after_a_shortage_of_descriptors_at_any_open(
+    work: Workload, cuts_power: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("vaylix_audit._log.DIGEST_EVERY_BYTES", 1)
+    for shortage in shortages():
+        system, history = ShortFileSystem(), History()
+        system.shortage = shortage
+        with suppress(AuditError):
+            work(system, history)
+        shortage.end()
+        system.power_cut() if cuts_power else system.kill()
+        continue_after(system, history)
+    assert shortage.first > 10
+
+
+def test_a_rotation_that_lacks_a_descriptor_leaves_no_file_locked() -> None:
+    for shortage in shortages():
+        system, history = ShortFileSystem(), History()
+        log = open_log(system)
+        history.append(log, 3)
+        history.sync(log)
+        system.shortage = shortage
+        with suppress(AuditError):
+            log.rotate()
+        log.close()
+        shortage.end()
+        continue_after(system, history)
+    assert shortage.first > 6
 
 
 @WORKLOADS

@@ -8,11 +8,13 @@ returned, or what the next one would have made of it; nothing between, and nothi
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from support.crashes import Stop, stops
+from support.shortages import ShortVfs, shortages
 from vaylix_storage import RetentionPolicy, Store, SyncPolicy
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, Survival
 
@@ -115,6 +117,19 @@ def test_kill_at_every_call_under_the_weakest_policy() -> None:
         count = run(vfs, attempt, SyncPolicy.BUFFERED)
         vfs.kill()
         check(vfs, count)
+
+
+def test_no_shortage_of_descriptors_refuses_a_write() -> None:
+    for shortage in shortages():
+        vfs = ShortVfs()
+        store = open_store(vfs)
+        vfs.shortage = shortage
+        for step in STEPS:
+            if shortage.repeat(partial(step, store)):
+                assert {"snapshot", "backup", "restore_backup"} & set(step.__code__.co_names)
+        vfs.power_cut()
+        assert state_of(open_store(vfs)) == STATES[-1]
+    assert shortage.first > 30
 
 
 def test_failure_at_every_call() -> None:

@@ -7,6 +7,7 @@ from itertools import count
 
 import pytest
 
+from support.shortages import ShortVfs, shortages
 from vaylix_storage import Store
 from vaylix_storage.errors import DirectoryLockedError, LogPoisonedError
 from vaylix_storage.testing import MemoryVfs
@@ -90,6 +91,16 @@ def test_a_failed_recovery_leaves_a_store_that_only_reads():
         store.incr(b"a")
     store.close()
     assert Store.open("/data", vfs=vfs).get(b"a") == b"2"
+
+
+def test_a_recovery_that_lacks_a_file_descriptor_is_repeated():
+    for shortage in shortages():
+        vfs = ShortVfs()
+        store = interrupted_store(vfs)
+        vfs.shortage = shortage
+        assert store.get(b"a") in (b"1", b"2")
+        shortage.end()
+        assert store.incr(b"a") == 3
 
 
 @pytest.mark.medium

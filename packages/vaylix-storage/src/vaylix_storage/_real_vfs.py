@@ -63,6 +63,10 @@ class RealVfs:
             raise NotRegularFileError(errno.EINVAL, "it is not a regular file", str(path))
         return _RealFile(descriptor)
 
+    def open_directory(self, path: Path) -> File:
+        """Open a directory. Its `sync` does what `sync_directory` does, but opens nothing."""
+        return _RealDirectory(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+
     def exists(self, path: Path) -> bool:
         """Return whether this path exists."""
         return _stat(path) is not None
@@ -327,6 +331,13 @@ class _RealFile:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
+
+
+class _RealDirectory(_RealFile):
+    __slots__ = ()
+
+    def sync(self) -> None:
+        sync_to_disk(self._descriptor, is_directory=True)
 
 
 def _stat(path: Path) -> os.stat_result | None:

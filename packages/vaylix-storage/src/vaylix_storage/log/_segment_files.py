@@ -9,6 +9,8 @@ The order of calls in `start` and `tidy` is what makes a crash between any two o
 
 The last step is done before the log is used: from then on, a directory whose newest segment has a
 sealed name has lost one.
+
+Only step 1 needs a free file descriptor, since the directory is kept open for the others.
 """
 
 from __future__ import annotations
@@ -16,7 +18,8 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.errors import CorruptionError, FileSystemError
+from vaylix_storage._vfs import open_directory
+from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, lacks_descriptors
 from vaylix_storage.format._segment_format import SegmentCipher, encode_body, parse_body
 from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
 from vaylix_storage.log._catalog import (
@@ -52,6 +55,7 @@ class SegmentFiles:
         "_directory",
         "_keyring",
         "_next_number",
+        "_open_directory",
         "_random_bytes",
         "_timeline",
         "_vfs",
@@ -76,6 +80,12 @@ class SegmentFiles:
         self.removed_term: tuple[int, int] | None = None
         self._random_bytes = random_bytes
         self._next_number = next_number
+        self._open_directory = open_directory(vfs, directory)
+
+    def close(self) -> None:
+        """Close the directory. Segments can still be read."""
+        if self._open_directory is not None:
+            self._open_directory.close()
 
     def start(
         self,
@@ -109,15 +119,17 @@ class SegmentFiles:
             info = SegmentInfo(path, header, cipher, writer.position)
             self._fill(info, writer, hard_state, carried)
             writer.sync()
-        except OSError as error:
+        except (OSError, StorageError) as error:
             if file is not None:
                 file.close()
                 with suppress(OSError):
                     self._vfs.unlink(staging)
+            if isinstance(error, StorageError):
+                raise
             raise SegmentNotStartedError(error.errno, error.strerror) from error
         self._next_number += 1
         self._vfs.rename(staging, path)
-        self._vfs.sync_directory(self._directory)
+        self._sync_names()
         return info, writer
 
     def _fill(
@@ -148,17 +160,26 @@ class SegmentFiles:
                 self._vfs.unlink(path)
         for info in sealed:
             self._rename(info, sealed_name(info.first_index, info.last_index))
-        self._vfs.sync_directory(self._directory)
+        self._sync_names()
 
     def remove(self, info: SegmentInfo) -> None:
         """Remove the oldest segment, durably."""
         self._vfs.unlink(info.path)
-        self._vfs.sync_directory(self._directory)
+        self._sync_names()
 
     def name_closed(self, info: SegmentInfo) -> None:
         """Give the last segment the name of a clean stop, durably."""
         self._rename(info, closed_name(info.first_index, info.last_index))
-        self._vfs.sync_directory(self._directory)
+        self._sync_names()
+
+    def _sync_names(self) -> None:
+        try:
+            self._vfs.sync_directory(self._directory)
+        except OSError as error:
+            if self._open_directory is None or not lacks_descriptors(error):
+                raise
+            # No sync has begun, so this is not the retry of a failed one.
+            self._open_directory.sync()
 
     def _rename(self, info: SegmentInfo, name: str) -> None:
         path = self._directory / name

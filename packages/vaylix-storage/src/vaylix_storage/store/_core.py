@@ -18,7 +18,13 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
-from vaylix_storage.errors import EntryTooLargeError, LogClosedError, LogPoisonedError, StorageError
+from vaylix_storage.errors import (
+    EntryTooLargeError,
+    LogClosedError,
+    LogPoisonedError,
+    StorageError,
+    lacks_descriptors,
+)
 from vaylix_storage.format._batch import Batch, BatchKind
 from vaylix_storage.store._scan import InitialKeys
 from vaylix_storage.store._state import (
@@ -96,14 +102,17 @@ class Core:
             self._resume(self._resume_after)
 
     def _resume(self, index: int) -> None:
-        # One attempt: a failure or a second interrupt leaves the store stopped, and readable.
-        self._resume_after = None
+        # A failure or a second interrupt leaves the store stopped, and readable.
+        self._resume_after, old_log = None, self.engine.log
         try:
             self.engine.reopen_log()
             batches, path = self.engine.log.read(index + 1), self.engine.directory.path
             self.entry_ms = replay(batches, self.keyspace, path, self.entry_ms, is_marked=True)
         except StorageError as error:
             self._failure = error
+            if lacks_descriptors(error) and self.engine.log is old_log:
+                # Nothing was replayed, so the next call can try again.
+                self._resume_after = index
         else:
             self._failure = None
 

@@ -17,6 +17,7 @@ from vaylix_server.backups.continuous.catalog import backfills_after
 from vaylix_server.backups.continuous.names import chain_number, is_cluster
 from vaylix_server.backups.continuous.retention import by_state
 from vaylix_storage.errors import StorageError
+from vaylix_storage.internal import lacks_descriptors
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
@@ -127,6 +128,8 @@ async def _read_history(
 ) -> Entries | None:
     try:
         return await source.read(first_index, last_index, bytes_max)
-    except StorageError:
+    except StorageError as error:
+        if lacks_descriptors(error):
+            raise
         # A start does not check old segments. Their damage must not stop the backup.
         return None
