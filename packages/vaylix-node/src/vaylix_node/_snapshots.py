@@ -141,7 +141,7 @@ class Snapshotter:
         driver, status, index = self._driver, self._driver.status.raft, self._replica.index
         assert status is not None
         # The log begins after the state while a snapshot of the leader is being installed.
-        oldest = max(status.first_index, self._replica.stored_index)
+        oldest = max(status.first_index - 1, self._replica.stored_index)
         return driver.status.is_running and driver.transfers.current_index < index >= oldest
 
     async def _hold_state(self) -> None:

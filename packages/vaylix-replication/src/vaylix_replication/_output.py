@@ -41,11 +41,13 @@ def ready(state: NodeState) -> Ready:
             leading.appends_due = False
             _sending.broadcast_appends(state, leading)
     may_apply = state.applied == state.handed_out < state.log.durable_index
+    # First, since it may read the disk: if that fails, no write must count as handed out.
+    committed = _next_committed(state) if may_apply else ()
     work = Ready(
         write=_next_write(state) if _needs_write(state) else None,
         messages=state.messages,
         messages_after_write=state.messages_after_write,
-        committed=_next_committed(state) if may_apply else (),
+        committed=committed,
         reads=_read_index.pop_applied_reads(state) if state.confirmed_reads else [],
         reads_dropped=state.dropped_reads,
         snapshot_chunks=state.chunks,

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _DAMAGED: Final = "snapshot_damaged"
 _LOG_DAMAGED: Final = "log_damaged"
 _REFUSED: Final = "snapshot_refused"
+_RAISE_LIMIT: Final = "raise the limit on open files"
 # Each attempt writes the whole state, to a disk that has just failed.
 RETRY_SECONDS: Final = 10.0
 
@@ -51,10 +52,11 @@ class SnapshotWatch:
         if damage is None:
             self._events.resolve(_DAMAGED)
             return
+        remedy = "do not restart this node before that, and check its disk"
         self._events.report(
             _DAMAGED,
-            f"the snapshot for another node cannot be read, so a new one is taken; do not "
-            f"restart this node before that, and check its disk: {damage.reason}",
+            f"the snapshot for another node cannot be read, so a new one is taken; "
+            f"{_RAISE_LIMIT if damage.is_shortage else remedy}: {damage.reason}",
         )
         if status.applied > damage.index:
             self._replace()
@@ -68,10 +70,11 @@ class SnapshotWatch:
         if damage is None:
             self._events.resolve(_LOG_DAMAGED)
             return
+        remedy = f"check the disk, and {self._terms.repair_log}"
         self._events.report(
             _LOG_DAMAGED,
-            f"old entries of the log cannot be read, so other nodes get a snapshot; check the "
-            f"disk, and {self._terms.repair_log}: {damage.reason}",
+            f"old entries of the log cannot be read, so other nodes get a snapshot; "
+            f"{_RAISE_LIMIT if damage.is_shortage else remedy}: {damage.reason}",
         )
         if self._transfers.current_index < damage.index:
             self._replace()

@@ -60,7 +60,7 @@ class StallWatch:
             _PROBLEM,
             f"a write to the log has waited {seconds:.1f} s for the "
             f"disk; until it answers, this node applies nothing and starts no election; check the "
-            f"volume of the data directory",
+            f"volume of the data directory, and the limit on open files",
             # A leader that stays is the only node to which clients can turn.
             stops_service=not leads,
         )

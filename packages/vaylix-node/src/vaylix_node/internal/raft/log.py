@@ -52,7 +52,16 @@ class ReplicationLog:
     entries are replaced, which a leader never does, unless the log allows no concurrent reads.
     """
 
-    __slots__ = ("_history", "_install", "_is_concurrent", "_lock", "_log", "_released_index")
+    __slots__ = (
+        "_appended_count",
+        "_history",
+        "_install",
+        "_installed",
+        "_is_concurrent",
+        "_lock",
+        "_log",
+        "_released_index",
+    )
 
     def __init__(
         self,
@@ -67,6 +76,9 @@ class ReplicationLog:
         self._lock = Lock()
         self._is_concurrent = bool(getattr(log, "allows_concurrent_reads", False))
         self._released_index = 0
+        # How far a call of `write` has come that is to be repeated.
+        self._appended_count = 0
+        self._installed: Write | None = None
 
     @property
     def last_index(self) -> int:
@@ -150,6 +162,8 @@ class ReplicationLog:
         them would have voted for that leader, and would not have without finding it there.
 
         A crash after an install leaves the snapshot, and of the old log what agrees with it.
+
+        After an error for lack of file descriptors, the call must be repeated with the same writes.
         """
         is_exclusive = not self._is_concurrent
         for write in writes:
@@ -158,8 +172,10 @@ class ReplicationLog:
         if is_exclusive:
             self._lock.acquire()
         try:
-            for write in writes:
+            for write in writes[self._appended_count :]:
                 self._append(write)
+                self._appended_count += 1
+            self._appended_count, self._installed = 0, None
             self._log.sync()
             assert self._log.durable_index == self._log.last_index, (
                 "a buffered log vouches for nothing"
@@ -191,7 +207,9 @@ class ReplicationLog:
     def _append(self, write: Write) -> None:
         if write.install is not None:
             assert self._install is not None, "this log cannot install a snapshot"
-            self._install(write.install)
+            if write is not self._installed:
+                self._install(write.install)
+                self._installed = write
             # Also where the log holds the entry: what the core has dropped must not come back.
             self._log.reset(write.install.index, write.install.term)
         if write.truncate_after is not None:

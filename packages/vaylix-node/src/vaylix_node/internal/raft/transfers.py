@@ -19,6 +19,7 @@ from vaylix_node.internal.raft.log import decode_snapshot_meta
 from vaylix_node.internal.system.constants import ENTRY
 from vaylix_storage.backend import MeasuredSnapshot
 from vaylix_storage.errors import StorageError
+from vaylix_storage.internal import lacks_descriptors
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -41,12 +42,14 @@ class Failure(msgspec.Struct, frozen=True):
 
     index: int
     reason: str
+    # Whether only a file descriptor was lacking.
+    is_shortage: bool = False
 
     @classmethod
     def of(cls, index: int, error: Exception) -> Self:
         """Leave out the remedy of the storage, which is for a node without a state in memory."""
         remedy = error.remedy if isinstance(error, StorageError) else None
-        return cls(index, str(error).removesuffix(f" ({remedy})"))
+        return cls(index, str(error).removesuffix(f" ({remedy})"), lacks_descriptors(error))
 
 
 class NoMemoryError(StorageError):
@@ -237,5 +240,6 @@ class Transfers:
                 incoming.abandon()
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Make a snapshot that has arrived the beginning of the log."""
-        self._port.install(self._complete.pop(meta))
+        """Make a snapshot that has arrived the beginning of the log; repeat it after an error."""
+        self._port.install(self._complete[meta])
+        del self._complete[meta]

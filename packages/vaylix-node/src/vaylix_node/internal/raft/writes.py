@@ -3,14 +3,18 @@
 All writes that wait are written together and synced once: by the log thread, or while the disk is
 fast by the loop itself, as two thread switches take longer than such a sync. The loop of a leader
 never syncs: it could neither hand over nor answer HEALTH if the disk hung.
+
+A truncation or an install needs a file descriptor. Without one it waits, as for a disk that hangs.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.raft.log import HistoryInTheWayError
+from vaylix_storage.internal import lacks_descriptors
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,6 +27,8 @@ if TYPE_CHECKING:
 Outgoing = list[tuple[str, "Message"]]
 # Replies to heartbeats go on while a disk hangs. The oldest are dropped, as a network may do.
 HELD_MESSAGES_MAX: Final = 1024
+# How often work is retried that lacks a file descriptor.
+RETRY_SECONDS: Final = 0.1
 
 
 class WriteQueue:
@@ -121,7 +127,14 @@ class WriteQueue:
         self._is_writing = False
         self._begin()
 
+    def _retry(self) -> None:
+        if not self._has_stopped:
+            self._disk.write(self._write, self._written, self._size_bytes, may_hold_loop=False)
+
     def _written(self, error: Exception | None) -> None:
+        if error is not None and lacks_descriptors(error):
+            asyncio.get_running_loop().call_later(RETRY_SECONDS, self._retry)
+            return
         self.number = None
         if isinstance(error, HistoryInTheWayError):
             self._begin_again_without(error.index)
