@@ -68,13 +68,14 @@ class StalledWrites:
         self._seen_timeout_count = 0
         # The first and the last time of the present series of timeouts.
         self._first_timeout = self._last_timeout = -inf
+        self._timeout_cause = ""
         # Cause and remedy, while writes are stalled.
         self.cause: str | None = None
 
     def tick(self, *, is_ready: bool) -> None:
         """Look for both signs. A node that is not ready has another reason for its timeouts."""
         has_timeouts = self._keeps_timing_out(is_ready=is_ready)
-        self.cause = self._explain_waiting() or (self._explain_timeouts() if has_timeouts else None)
+        self.cause = self._explain_waiting() or (self._timeout_cause if has_timeouts else None)
         if self.cause is None:
             self._problems.resolve(_PROBLEM)
         else:
@@ -89,7 +90,7 @@ class StalledWrites:
         if has_timeout:
             if now - self._last_timeout > _SERIES_PAUSE * ack_seconds:
                 self._first_timeout = now
-            self._last_timeout = now
+            self._last_timeout, self._timeout_cause = now, self._explain_timeout()
         is_recent = now - self._last_timeout <= _REPORT_PAUSE * ack_seconds
         return is_recent and self._last_timeout - self._first_timeout >= ack_seconds
 
@@ -116,7 +117,7 @@ class StalledWrites:
             "the bandwidth and the MTU of the links to them"
         )
 
-    def _explain_timeouts(self) -> str:
+    def _explain_timeout(self) -> str:
         leader = self._driver.leader_id
         if leader is None or self._driver.is_leader:
             return (
