@@ -4,17 +4,26 @@ A vote that is forgotten elects two leaders only in a rare race. So each start i
 last vote that was sent from its directory.
 """
 
+import re
 from collections import defaultdict
+from contextvars import Context
 from dataclasses import dataclass
 
+from simulation import audit_records
 from simulation.reached import State, reach
-from simulation.rules import ViolationError
-from simulation.world.loop import current_process, loop
+from simulation.rules import ViolationError, fail_scenario
+from simulation.world.disk_faults import DiskFaults
+from simulation.world.loop import current_process
+from simulation.world.programs import ServerProcess
 from vaylix_node.internal.network.peers import Peers
+from vaylix_node.internal.raft.driver import Driver
 from vaylix_node.internal.raft.log import ReplicationLog
 from vaylix_replication import RaftNode, _elections
 from vaylix_replication.messages import Vote, VoteReply
 from vaylix_server.state.machine import StateMachine
+from vaylix_server.write.write_path import WritePath
+
+_BUG = re.compile(r"\b(Assertion|Attribute|Index|Key|Type)Error\b")
 
 
 @dataclass
@@ -25,6 +34,8 @@ class _LastVote:
 
 # By cluster and data directory.
 _votes = defaultdict(_LastVote)
+# By process. An action sets a function, which is called once, before a leader logs such a change.
+before_member_change = {}
 
 
 def install():
@@ -32,6 +43,10 @@ def install():
     _observe(RaftNode, "__init__", _on_start)
     _observe(ReplicationLog, "write", _on_write)
     _observe(StateMachine, "replace_with", _on_snapshot)
+    _observe(WritePath, "replace_state", _on_replaced_state)
+    _observe(Driver, "change_members", _on_member_change)
+    _observe(ServerProcess, "write", _on_log_line)
+    _observe(DiskFaults, "before", _on_file_operation)
     _observe(_elections, "is_up_to_date", _on_candidate)
 
 
@@ -69,15 +84,36 @@ def _on_start(_node, settings, restored):
 
 def _require_successor(last, term, candidate, rule):
     if term <= last.term and (term, candidate) != (last.term, last.candidate):
-        error = ViolationError(rule, current_process.get().name, term, candidate, "after", last)
-        # The product would handle an exception that is raised here.
-        loop.call_exception_handler({"exception": error})
+        fail_scenario(
+            ViolationError(rule, current_process.get().name, term, candidate, "after", last)
+        )
+
+
+def _on_file_operation(faults, process, _operation, path, _tear):
+    if faults.is_active and path.startswith(f"{process.volume}/audit"):
+        audit_records.note_failing_disk(process)
+
+
+def _on_log_line(process, text):
+    """A server survives a bug in a request or a task, and the next attempt may hide it."""
+    if process.exit_code is None and _BUG.search(text):
+        fail_scenario(ViolationError("no server logs the exception of a bug", process.name, text))
 
 
 def _on_write(log, *writes):
     for write in writes:
         if write.truncate_after is not None:
             reach(State.LOG_TRUNCATED, when=write.truncate_after < log.last_index)
+
+
+def _on_member_change(_driver, _change):
+    if callback := before_member_change.pop(current_process.get(), None):
+        # Its timers must outlast the server.
+        Context().run(callback)
+
+
+def _on_replaced_state(write_path, _state):
+    reach(State.SNAPSHOT_OVER_WAITING_WRITE, when=write_path._has_waiting_runs)
 
 
 def _on_candidate(state, message):

@@ -7,6 +7,7 @@ import asyncio
 import json
 from contextlib import closing
 
+from simulation import audit_records
 from simulation.node import HTTP_PORT, OPERATOR, REDIS_PORT
 from vaylix_client.errors import ClientError, NotSentError, OutcomeUnknownError
 
@@ -18,17 +19,19 @@ class Redis:
         self._reader, self._writer, self.close = reader, writer, writer.close
 
     @classmethod
-    async def connect(cls, node):
+    async def connect(cls, node, login=OPERATOR):
         try:
             async with asyncio.timeout(_TIMEOUT_SECONDS):
-                redis = cls(*await asyncio.open_connection(node.host, REDIS_PORT))
+                reader, writer = await asyncio.open_connection(node.host, REDIS_PORT)
         except OSError as error:
             raise client_error(NotSentError, repr(error)) from None
+        redis, request = cls(reader, writer), audit_records.Request(writer.transport)
         try:
-            await redis.call("AUTH {} {}".format(*OPERATOR))
+            await redis.call("AUTH {} {}".format(*login))
         except ClientError:
             redis.close()
             raise
+        request.note_login(login[0])
         return redis
 
     async def call(self, *commands, seconds=_TIMEOUT_SECONDS):
@@ -66,6 +69,7 @@ async def call_http(node, method, path, body=None, seconds=_TIMEOUT_SECONDS):
         async with asyncio.timeout(seconds):
             reader, writer = await asyncio.open_connection(node.host, HTTP_PORT)
             with closing(writer):
+                audited = audit_records.Request(writer.transport)
                 writer.write((request + content).encode())
                 first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
                 fields = dict(line.lower().split(": ", 1) for line in lines)
@@ -75,6 +79,7 @@ async def call_http(node, method, path, body=None, seconds=_TIMEOUT_SECONDS):
     status = first.split()[1]
     if status not in {"200", "404", "409"}:
         raise _refusal(f"{status} {text}")
+    audited.note_login(OPERATOR[0])
     return None if status == "404" else json.loads(text), int(fields.get("x-consul-index", 0))
 
 

@@ -42,9 +42,9 @@ async def connect(site, node):
     return {f"{name} at {node}": reader for name, reader in readers.items()}
 
 
-async def connect_redis(node):
+async def connect_redis(node, login=OPERATOR):
     try:
-        return await ports.Redis.connect(node)
+        return await ports.Redis.connect(node, login)
     except ClientError as error:
         raise NotYetError("the Redis port accepts a login", error) from None
 

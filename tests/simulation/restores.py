@@ -4,17 +4,17 @@ import re
 from math import inf
 from pathlib import Path
 
+from simulation import audit_records
 from simulation.node import tool, try_tool
 from simulation.rules import require
+from simulation.timeouts import timeouts
 from simulation.world.loop import unix_time
 from simulation.world.syslog import receiver
-
-# An idle cluster offers times up to two election timeouts before its last upload.
-UPLOAD_SECONDS = 10
 
 
 async def check_stopped_site(site):
     """No write has followed the last checkpoint, and the nodes have stopped cleanly."""
+    audit_records.check_stopped()
     audit_logs_are_whole(site)
     for node in site.nodes.values():
         tool("storage", "verify", "--data-dir", node.directory, *node.key_flags)
@@ -24,7 +24,7 @@ async def check_stopped_site(site):
     target = site.new_path("restored")
     tool("backup", "restore", *site.backup_flags, "--target-dir", target)
     await directory_has(site, target, site.checkpoints[-1], "backup restore")
-    if earlier := checkpoints_in_backup(site, unix_time() - UPLOAD_SECONDS):
+    if earlier := checkpoints_in_backup(site, unix_time() - timeouts.upload_seconds):
         checkpoint = site.draw.choice(earlier)
         if target := restore_to_time(site, checkpoint):
             await directory_has(site, target, checkpoint, "backup restore --to-time")
@@ -75,7 +75,7 @@ def restore_to_time(site, checkpoint):
     result = try_tool(*words, "--to-time", checkpoint.log_time)
     if result.exit_code == 0:
         return target
-    had_outage = site.had_outage(checkpoint.time, UPLOAD_SECONDS)
+    had_outage = site.had_outage(checkpoint.time, timeouts.upload_seconds)
     rule = "the backup can restore each time of its window"
     require(had_outage and "ENG-012" in result.stderr, rule, result.stderr)
     return None

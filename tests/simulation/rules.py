@@ -2,9 +2,11 @@
 
 import asyncio
 
+from simulation.timeouts import timeouts
 from simulation.world.loop import loop
 
-# Virtual time in which a cluster must settle: several elections, and a snapshot.
+# Virtual time in which a cluster must settle with the default timeouts: several elections, and a
+# snapshot.
 SETTLE_SECONDS = 30
 _POLL_SECONDS = 0.4
 
@@ -33,9 +35,14 @@ def expect(condition, rule, *details):
         raise NotYetError(rule, *details)
 
 
-async def eventually(attempt, *arguments, seconds=SETTLE_SECONDS):
+def fail_scenario(violation):
+    """For code that runs within the product, which would handle a raised exception."""
+    loop.call_exception_handler({"exception": violation})
+
+
+async def eventually(attempt, *arguments, seconds=None):
     """Return the result of the first attempt that raises no `NotYetError`."""
-    deadline = loop.now + seconds
+    deadline = loop.now + (seconds or timeouts.extend(SETTLE_SECONDS, elections=5, acks=2))
     while True:
         try:
             return await attempt(*arguments)

@@ -1,17 +1,19 @@
 """Keys, users and grants that the operator changes in each way, and then looks for at a node."""
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 
 import vaylix_protocol as vtp
-from simulation import invariants, ports
+from simulation import invariants, ports, readers
 from simulation.node import LOST, RefusedError
 from simulation.rules import NotYetError, eventually, expect, require
 from vaylix_client.errors import ClientError
 
-_ALREADY_DONE = ("SRV-019", "SRV-020", "SRV-021", "SRV-022")
+ALREADY_DONE = ("SRV-019", "SRV-020", "SRV-021", "SRV-022")
 _PASSWORD, _NEW_PASSWORD = "sample-password-1", "sample-password-2"
 _PERMISSION_DENIED = "SRV-017"
+_NO_WRITE = "a revoked right permits no write"
 _USERS = ("kept", "demoted", "altered", "dropped", "replaced")
 # `@` stands for the name of the sample. Each command may be repeated.
 _CREATION = (
@@ -20,6 +22,8 @@ _CREATION = (
     "create role @",
     "create role @-dropped",
     "grant permission read on @/old/* to @",
+    "grant permission write on @/forbidden/kept to @",
+    "grant permission write on @/forbidden/others/* to @",
     *(f"create user @-{user} password {_PASSWORD}" for user in _USERS),
     *(f"grant role @ to @-{user}" for user in _USERS),
 )
@@ -29,6 +33,7 @@ _CHANGE = (
     "set @/expired 2 px 1",
     "persist @/persisted",
     "revoke permission read on @/old/* from @",
+    "revoke permission write on @/forbidden/kept from @",
     "grant permission read on @/new/* to @",
     "revoke role @ from @-demoted",
     f"alter user @-altered password {_NEW_PASSWORD}",
@@ -49,6 +54,8 @@ class Sample:
         self._expected = None
         # The connections of its users, by node and user.
         self._sessions = {}
+        # By node: functions that each try a write on an open connection of a user.
+        self._writers = {}
 
     async def create(self):
         await self._write(_CREATION, "HSET @/hash kept 1 changed 1")
@@ -61,6 +68,7 @@ class Sample:
             client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
             await node.exchange(client, self._read("old"))
             self._sessions[node, user] = client
+        self._writers[node] = await self._connect_writers(node)
 
     async def change(self):
         await self._write(_CHANGE, "HSET @/hash changed 2 added 2")
@@ -82,15 +90,43 @@ class Sample:
         await self.verify_revocations(node)
 
     async def verify_revocations(self, node):
-        """The open connections of users that have lost their rights read nothing."""
+        """The open connections of users that have lost their rights read and write nothing."""
         folders = {"kept": "old", "demoted": "new", "dropped": "old", "replaced": "new"}
         await asyncio.gather(
+            self._writes_are_refused(node),
             *(
                 self._refusal(node, self._sessions.pop((node, user)), folder)
                 for user, folder in folders.items()
                 if (node, user) in self._sessions
-            )
+            ),
         )
+
+    async def _connect_writers(self, node):
+        """Each user writes in another way. A write behind a read would wait for that read."""
+        kept, others = f"{self.name}/forbidden/kept", f"{self.name}/forbidden/others"
+        commands = {
+            "kept": vtp.Set(kept.encode(), b"1"),
+            "dropped": vtp.Atomic((), (vtp.Set(f"{others}/dropped".encode(), b"1"),), None),
+            "replaced": vtp.parse_command(f"incr {others}/replaced"),
+        }
+        writers = []
+        for user, command in commands.items():
+            client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
+            writers.append(partial(_try_write, client, partial(node.exchange, client), command))
+        redis = await readers.connect_redis(node, (f"{self.name}-demoted", _PASSWORD))
+        return [*writers, partial(_try_write, redis, redis.call, f"SET {others}/demoted 1")]
+
+    async def _writes_are_refused(self, node):
+        async def written_items():
+            leader = await self._site.find_leader()
+            prefix = f"{self.name}/forbidden/".encode()
+            return (await leader.ask(vtp.ReadPrefix(prefix, None, 100))).items
+
+        if writers := self._writers.pop(node, None):
+            await asyncio.gather(*(write() for write in writers))
+            # An error may leave the outcome open.
+            items = await eventually(written_items)
+            require(not items, _NO_WRITE, node, items)
 
     async def _has_only_the_new_grant(self, node, client):
         await node.exchange(client, self._read("new"))
@@ -117,7 +153,7 @@ class Sample:
 
         await eventually(write_hash)
         for command in commands:
-            await self._site.tell_leader(command.replace("@", self.name), done_if=_ALREADY_DONE)
+            await self._site.tell_leader(command.replace("@", self.name), done_if=ALREADY_DONE)
 
     async def _state_of_leader(self):
         return await self._state(await self._site.find_leader())
@@ -133,3 +169,9 @@ class Sample:
             listed = (await node.ask(f"show {part}")).items()
             state[part] = {name: text for name, text in listed if name.split("-")[0] == self.name}
         return state
+
+
+async def _try_write(connection, send, command):
+    with closing(connection), suppress(RefusedError, ClientError):
+        reply = await send(command)
+        require(False, _NO_WRITE, command, reply)

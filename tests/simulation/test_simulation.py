@@ -30,6 +30,11 @@ SETUPS = {
 }
 # These change no directory of this release, or need a data engine.
 TOOLS_WITHOUT_ACTION = {"config", "engine", "plugins", "storage migrate"}
+# The administrative commands that change the state of one node only, or none.
+NO_CLUSTER_STATE = re.compile(
+    r"Show.*|Info|Metrics.*|Backup.*|RestoreCheck.*|Save|Snapshot|Maintenance.*|.*Replication"
+    r"|PromoteFollower|UnlockUser|CloseClient"
+)
 
 # The first test waits for the workers, which play all scenarios side by side.
 pytestmark = pytest.mark.timeout(900)
@@ -80,14 +85,24 @@ def test_a_planted_fault_fits_the_product_and_has_a_kept_plan(name):
     assert FAULTS[name].plan in SCENARIOS
 
 
-def test_every_administrative_command_has_an_action(used):
-    commands = {
+def administrative_commands():
+    return {
         kind.__name__
         for kind in vtp.COMMAND_TYPES.values()
         if kind.spec.syntax is not None and kind.spec.permission not in {None, "read", "write"}
     }
+
+
+def test_every_administrative_command_has_an_action(used):
+    commands = administrative_commands()
     assert len(commands) > 30
     assert commands - used == set()
+
+
+def test_every_change_of_the_cluster_is_followed_by_a_failover(used):
+    changes = {name for name in administrative_commands() if not NO_CLUSTER_STATE.fullmatch(name)}
+    assert len(changes) > 15
+    assert {name for name in changes if f"failover after {name}" not in used} == set()
 
 
 def test_every_offline_tool_has_an_action(used):

@@ -11,6 +11,7 @@ from simulation.balancer import Balancer
 from simulation.node import OPERATOR, PORT
 from simulation.rules import NotYetError, eventually, require
 from simulation.site import NAMES
+from simulation.timeouts import timeouts
 from simulation.world.journal import journal
 from simulation.world.loop import Process, loop
 from simulation.world.network import network
@@ -85,7 +86,8 @@ class Workload:
         try:
             while self._calls:
                 began = min(self._calls.values())
-                require(loop.now - began < _CALL_SECONDS_MAX, "each call ends", self._calls)
+                seconds_max = timeouts.extend(_CALL_SECONDS_MAX, elections=5, acks=4)
+                require(loop.now - began < seconds_max, "each call ends", self._calls)
                 await asyncio.sleep(0.2)
             yield
         finally:

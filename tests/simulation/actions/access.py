@@ -1,11 +1,13 @@
 """Passwords of the administrator, roles and lockouts. An application changes the other users."""
 
 import asyncio
+from contextlib import suppress
 
 from simulation import invariants
 from simulation.actions.registry import action
 from simulation.node import LOST, OPERATOR, RefusedError
 from simulation.rules import eventually, expect, require
+from simulation.world.disk_faults import disk_faults
 
 _ALREADY_EXISTS, _NOT_FOUND = ("SRV-019", "SRV-021"), ("SRV-020", "SRV-022")
 _LOCKED_OUT = "SRV-031"
@@ -95,6 +97,16 @@ async def _guess_until_locked_out(node, name):
             codes.append(error.code)
         else:
             require(False, "a wrong password is refused", node)
+
+
+@action(weight=1, needs_leader=False, needs_running_node=True)
+async def log_in_on_full_disk(_site, node):
+    """The records take more than the last block of the audit log, so some must wait in memory."""
+    disk_faults.fill(str(node.directory), 1.5)
+    for _ in range(16):
+        with suppress(RefusedError):
+            (await node.log_in(OPERATOR)).close()
+        await asyncio.sleep(0.1)
 
 
 @action(weight=1, needs_leader=False, needs_running_node=True)

@@ -10,37 +10,42 @@ from simulation.actions.registry import action, skip_unless
 from simulation.node import tool
 from simulation.reached import State, reach
 from simulation.rules import eventually, require
+from simulation.timeouts import timeouts
 from simulation.world import threads
 from simulation.world.disk_faults import disk_faults, os_error
 
 # A fault lasts this much longer than the wait for the new write.
 _EXTRA_SECONDS = 8
-# The backfill has closed its gap, so it keeps its space for a minute.
-_FULL_SECONDS = 60 + restores.UPLOAD_SECONDS
+# The backfill has closed its gap, so it keeps its space for this long.
+_KEPT_SECONDS = 60
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_slow_store(site, _node):
-    await _backfill(site, lambda: threads.sleep(restores.UPLOAD_SECONDS + _EXTRA_SECONDS))
+    await _backfill(site, lambda: threads.sleep(timeouts.upload_seconds + _EXTRA_SECONDS))
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_full_store(site, _node):
-    def fill():
-        disk_faults.fill("backup", _FULL_SECONDS + _EXTRA_SECONDS, free_bytes=0)
+    seconds = _KEPT_SECONDS + timeouts.upload_seconds
 
-    await _backfill(site, fill, _FULL_SECONDS)
+    def fill():
+        disk_faults.fill("backup", seconds + _EXTRA_SECONDS, free_bytes=0)
+
+    await _backfill(site, fill, seconds)
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_failing_store(site, _node):
+    """The error passes, so the backfill must go on without a restart."""
+
     def fail():
         raise os_error(errno.EIO)
 
-    await _backfill(site, fail)
+    await _backfill(site, fail, restarts=False)
 
 
-async def _backfill(site, fault, upload_seconds=restores.UPLOAD_SECONDS):
+async def _backfill(site, fault, upload_seconds=None, *, restarts=True):
     def disturb():
         reach(State.FAULT_IN_BACKFILL)
         fault()
@@ -54,14 +59,15 @@ async def _backfill(site, fault, upload_seconds=restores.UPLOAD_SECONDS):
         disk_faults.before_backfill = disturb
         await site.start(*nodes)
         await asyncio.sleep(1)
-        await _new_write_is_backed_up(site, upload_seconds)
+        await _new_write_is_backed_up(site, upload_seconds or timeouts.upload_seconds)
         # The restart interrupts the backfill. It is also the remedy after a full store.
-        site.kill(*nodes)
+        restarted = nodes if restarts else ()
+        site.kill(*restarted)
         disk_faults.before_backfill = None
         await invariants.faults_end(site)
-        await site.start(*nodes)
+        await site.start(*restarted)
         await invariants.check(site)
-        await asyncio.sleep(restores.UPLOAD_SECONDS)
+        await asyncio.sleep(timeouts.upload_seconds)
         has_whole_logs = all(any(node.directory.glob("wal/1-*.wal")) for node in nodes)
         if has_whole_logs and before in restores.checkpoints_in_backup(site, before.time):
             restores.backup_has_no_gap(site, before)

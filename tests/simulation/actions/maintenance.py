@@ -5,6 +5,7 @@ import asyncio
 from simulation.actions.registry import action, skip_unless
 from simulation.node import tool
 from simulation.rules import eventually, require
+from simulation.timeouts import timeouts
 from simulation.world.loop import unix_time
 from simulation.world.network import network
 
@@ -33,7 +34,7 @@ async def maintenance_on(site, node):
     await eventually(attempt)
     if has_led and not network.cuts:
         await asyncio.sleep(2)
-        if not site.had_outage(unix_time() - _CALM_SECONDS):
+        if not site.had_outage(unix_time() - timeouts.extend(_CALM_SECONDS, elections=2)):
             rule = "a leader that gets `maintenance on` stays the leader"
             require(node is await eventually(site.find_leader), rule, node)
 

@@ -39,7 +39,7 @@ async def promote(site, node):
 async def grow(site, node):
     """Add a voter, or make a standalone server a cluster of three."""
     if not site.is_standalone:
-        await add_node(site, _unused_name(site))
+        await add_node(site, unused_name(site))
         return
     await site.stop(node)
     node.flags |= {"node-id": node.name, "replication-role": "leader"}
@@ -58,14 +58,14 @@ def begin_database(site, node):
 async def add_two_voters(site):
     (first,) = site.nodes.values()
     for _ in range(2):
-        await add_node(site, _unused_name(site))
+        await add_node(site, unused_name(site))
     if "replication-role" in first.flags:
         first.flags["replication-role"] = "follower"
 
 
 @action("cluster#read-replica", needs_cluster=True, needs_running_node=True)
 async def add_replica(site, node):
-    await add_node(site, _unused_name(site), upstream=site.leader if node.paused_in else node)
+    await add_node(site, unused_name(site), upstream=site.leader if node.paused_in else node)
 
 
 @action("cluster#read-replica", weight=1, needs_cluster=True)
@@ -211,7 +211,7 @@ async def _stop_when_fenced(site, node):
     await site.stop(node)
 
 
-def _unused_name(site):
+def unused_name(site):
     names = [name for name in NAMES if name not in site.nodes]
     skip_unless(names)
     return names[0]
