@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import closing
+from http import HTTPStatus
 
 from simulation.node import PROBE_PORT
 from simulation.world.loop import Process, chance
@@ -28,12 +29,19 @@ class Balancer:
             self._healthy = [host for host, is_up in zip(hosts, passes, strict=True) if is_up]
 
 
-async def _passes(host):
+async def probe(host, path):
+    """Return the status and the text of a probe, or None and "" if the node does not answer."""
     try:
         async with asyncio.timeout(_CHECK_SECONDS):
             reader, writer = await asyncio.open_connection(host, PROBE_PORT)
             with closing(writer):
-                writer.write(b"GET /trafficz HTTP/1.1\r\n\r\n")
-                return b" 200 " in await reader.readline()
-    except OSError:
-        return False
+                writer.write(f"GET {path} HTTP/1.1\r\n\r\n".encode())
+                head = await reader.readuntil(b"\r\n\r\n")
+                return int(head.split()[1]), (await reader.readline()).decode().strip()
+    except (OSError, EOFError):
+        return None, ""
+
+
+async def _passes(host):
+    status, _ = await probe(host, "/trafficz")
+    return status == HTTPStatus.OK

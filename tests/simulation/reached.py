@@ -34,6 +34,12 @@ class State(StrEnum):
     KEY_EVICTED = "key evicted from a cache"
     WRITE_DURING_RESTORE = "write acknowledged during a restore"
     HTTP_LOCK_CONTENDED = "lock of the HTTP port refused to a second session"
+    HANDOVER_FOR_LOST_ENTRIES = "leader whose entries are lost is replaced"
+    HANDOVER_FOR_STUTTER = "leader whose disk stutters is replaced"
+    STALL_REPORTED = "leader reports that writes are stalled"
+    SPARE_LEADER_STOPPED = "leader stopped while one node may fail"
+    SPARE_FOLLOWER_STOPPED = "follower stopped while one node may fail"
+    BALANCER_LEFT = "follower that cannot dial its leader fails /trafficz"
 
 
 # In this scenario.

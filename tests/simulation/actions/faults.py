@@ -3,8 +3,8 @@
 import asyncio
 from math import inf
 
-from simulation import invariants, restores
-from simulation.actions.partitions import can_serve_without, cut_off
+from simulation import invariants, progress, restores
+from simulation.actions.partitions import can_serve_without, cut_off, let_fault_last
 from simulation.actions.registry import action, skip_unless
 from simulation.rules import eventually, require
 from simulation.world.loop import loop
@@ -87,7 +87,10 @@ async def crash_machine(site, node):
     """No connection is closed until the machine is back."""
     heal = cut_off(site, node, Fault.DROP, is_outbound=True, from_applications=True)
     site.kill(node)
-    await asyncio.sleep(site.draw.choice((1, 12)))
+    if site.draw.random() < 0.5:
+        await asyncio.sleep(1)
+    else:
+        await progress.writes_work_or_are_reported(site, 12)
     heal()
     await site.start(node)
 
@@ -97,9 +100,7 @@ async def freeze(site, node):
     must_serve = can_serve_without(site, node)
     site.note_outage()
     node.process.freeze()
-    await asyncio.sleep(site.draw.uniform(1, 7))
-    if must_serve:
-        await site.workload.every_client_is_served()
+    await let_fault_last(site, must_serve=must_serve)
     node.process.thaw()
     site.note_outage()
 

@@ -23,6 +23,9 @@ _SHARE_OF_POINTS = 0.2
 # More would keep a cluster from settling within the time of `eventually`.
 _FAULTS_IN_A_STEP = 2
 _CALLERS_OF_A_POINT = 5
+# After a sync of this length, a server syncs in a thread.
+_LOOP_SYNC_SECONDS_MAX = 0.005
+_POLL_SECONDS = 0.5
 
 
 class DiskFaults:
@@ -33,6 +36,8 @@ class DiskFaults:
         # The size of each full volume; 0 if another program takes all space that is freed.
         self.capacities = {}
         self.slow_until = 0
+        # For each volume that stutters or hangs, a function that returns the seconds of a sync.
+        self.delays = {}
         # An action sets this. It is called before a backfill gets its name in the backup store.
         self.before_backfill = None
         self._faults_left = 0
@@ -41,7 +46,7 @@ class DiskFaults:
     @property
     def is_active(self):
         """Whether a volume is full or slow."""
-        return bool(self.capacities) or self.slow_until > loop.now
+        return bool(self.capacities or self.delays) or self.slow_until > loop.now
 
     def allow(self):
         self._faults_left = _FAULTS_IN_A_STEP if self.kinds else 0
@@ -57,6 +62,22 @@ class DiskFaults:
             loop.call_outside(seconds, self._free, volume)
             self.on_change()
 
+    def delay_syncs(self, volumes, seconds_of_sync):
+        """Slow the volumes down, and return the function that ends this."""
+
+        def end():
+            journal.note("disk", f"{volumes} are quick again")
+            for volume in volumes:
+                del self.delays[volume]
+            # The syncs that wait must end, and their servers must notice that.
+            self.slow_until = max(self.slow_until, loop.now + 2 * _POLL_SECONDS)
+            self.on_change()
+
+        journal.note("disk", f"{volumes} are slow")
+        self.delays |= dict.fromkeys(volumes, seconds_of_sync)
+        self.on_change()
+        return end
+
     def free_bytes(self, process, path):
         capacity = self.capacities.get(volume_of(path))
         if capacity is None:
@@ -68,6 +89,8 @@ class DiskFaults:
         """Return if the operation is to happen. `tear` does the part that precedes a kill."""
         if self.before_backfill and path.endswith(".backfill") and operation == "rename":
             self.before_backfill()
+        if self.delays and operation == "sync":
+            self._wait_for_sync(volume_of(path))
         if not self._faults_left:
             return
         point = f"{operation} {_kind_of_file(path)} in {_callers()}"
@@ -79,6 +102,15 @@ class DiskFaults:
         self._visits_left[point] -= 1
         if self._visits_left[point] == 0:
             self._fail(process, path, point, tear)
+
+    def _wait_for_sync(self, volume):
+        seconds = self.delays[volume]() if volume in self.delays else 0
+        if not threads.is_in_thread():
+            # All processes share the loop, so it cannot wait long.
+            seconds = min(seconds, _LOOP_SYNC_SECONDS_MAX)
+        ends_at = loop.now + seconds
+        while volume in self.delays and loop.now < ends_at:
+            threads.sleep(min(ends_at - loop.now, _POLL_SECONDS))
 
     def _fail(self, process, path, point, tear):
         draw = random.Random(f"{point} {self.seed}")
