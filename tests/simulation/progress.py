@@ -19,11 +19,11 @@ from simulation.balancer import probe
 from simulation.node import RefusedError
 from simulation.reached import State, reach
 from simulation.rules import eventually, expect, require
+from simulation.timeouts import timeouts
 from simulation.world.disk_faults import disk_faults
 from simulation.world.journal import journal
 from simulation.world.loop import current_process, unix_time
 from simulation.world.network import SMALL_BYTES_MAX, Fault, network
-from vaylix_server import Settings
 
 LARGE_BYTES = 3 * SMALL_BYTES_MAX
 _POLL_SECONDS = 0.5
@@ -39,15 +39,10 @@ _REASONS_OF_UNREADY_NODES = {
 
 
 class Limits:
-    """The seconds that the settings of a site allow."""
+    """The seconds that the timeouts of the plan allow."""
 
-    def __init__(self, site):
-        def seconds(flag):
-            return int(site.flags.get(flag, getattr(Settings(), flag.replace("-", "_")))) / 1000
-
-        ack = seconds("replication-ack-timeout-ms")
-        self.election_min = seconds("replication-election-timeout-min-ms")
-        election = seconds("replication-election-timeout-max-ms")
+    def __init__(self):
+        ack, election = timeouts.ack_seconds, timeouts.election_seconds_max
         # Shorter timeouts do not shorten the waits of a dial.
         self.resume = max(30, 10 * election)
         # A leader may need two election timeouts to step down, and its followers one to notice.
@@ -109,7 +104,7 @@ async def writes_work_or_are_reported(site, seconds=0, *, size_bytes=1):
     if site.is_standalone or not site.accepts_writes:
         await asyncio.sleep(seconds)
         return
-    limits, writer, reported_at = Limits(site), _Writer(site, size_bytes), 0
+    limits, writer, reported_at = Limits(), _Writer(site, size_bytes), 0
     while True:
         healths = await writer.poll()
         await _probes_fail_for_no_new_reason(healths)
@@ -134,7 +129,7 @@ async def forwarded_writes_work_or_are_reported(site, node, *, size_bytes=1):
     """Check the second promise at a serving follower, whose leader may notice nothing."""
     if site.flags["follower-mode"] != "serve" or node not in site.ready or not site.accepts_writes:
         return
-    limits, writer = Limits(site), _Writer(site, size_bytes, node)
+    limits, writer = Limits(), _Writer(site, size_bytes, node)
     while not writer.works:
         health = (await writer.poll()).get(node)
         if health is None or health["ready"] == "false":
@@ -152,7 +147,7 @@ async def tolerance_is_true(site, node):
     if site.is_standalone or node not in _responsive(site) or not _shows_all_risks(site, node):
         return
     disk_faults.forbid()
-    limits = Limits(site)
+    limits = Limits()
     if not await _says_that_one_may_fail(site):
         return
     async with site.workload.paused():
@@ -210,7 +205,7 @@ async def leaves_the_balancer(site, node):
         rule = "a follower that cannot dial its leader fails /trafficz in time"
         expect(status == HTTPStatus.SERVICE_UNAVAILABLE, rule, node)
 
-    await eventually(fails_probe, seconds=Limits(site).traffic)
+    await eventually(fails_probe, seconds=Limits().traffic)
     journal.note("progress", f"{node} fails /trafficz after {unix_time() - began:.1f} s")
     reach(State.BALANCER_LEFT)
 

@@ -15,6 +15,18 @@ class Timeouts:
         self._settings = settings_from_text(texts, {})
 
     @property
+    def ack_seconds(self):
+        return self._settings.replication_ack_timeout_ms / 1000
+
+    @property
+    def election_seconds_min(self):
+        return self._settings.replication_election_timeout_min_ms / 1000
+
+    @property
+    def election_seconds_max(self):
+        return self._settings.replication_election_timeout_max_ms / 1000
+
+    @property
     def stop_seconds(self):
         return self._settings.stop_timeout_seconds
 

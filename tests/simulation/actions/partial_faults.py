@@ -20,6 +20,7 @@ from simulation.node import RefusedError
 from simulation.progress import LARGE_BYTES, Limits
 from simulation.reached import State, reach
 from simulation.rules import eventually, require
+from simulation.timeouts import timeouts
 from simulation.workload import HOSTS
 from simulation.world.disk_faults import disk_faults
 from simulation.world.journal import journal
@@ -171,7 +172,7 @@ async def stutter_disk(site, node):
     """A leader hands over to voters that are much quicker."""
     async with site.workload.paused():
         await _settle(site)
-        is_near = 8 * network.latency_seconds < Limits(site).election_min / 3
+        is_near = 8 * network.latency_seconds < timeouts.election_seconds_min / 3
         must_hand_over = node is site.leader and can_serve_without(site, node) and is_near
         # A server hands over for this only once in ten minutes.
         must_hand_over &= not node.process.has_stuttered
@@ -206,7 +207,7 @@ async def stutter_all_disks(site, _node):
 
 @action(weight=0.5, **_ON_A_MEMBER)
 async def hang_all_disks(site, _node):
-    await _delay_all_disks(site, lambda: inf, Limits(site).report)
+    await _delay_all_disks(site, lambda: inf, Limits().report)
 
 
 @action(weight=0.5, **_ON_A_MEMBER)
@@ -215,10 +216,10 @@ async def slow_all_links(site, _node):
     async with site.workload.paused():
         await _settle(site)
         # A heartbeat must still cross the link in time.
-        skip_unless(Limits(site).election_min >= 1)
+        skip_unless(timeouts.election_seconds_min >= 1)
         async with progress.no_election(site):
             heal = _cut_all_links(site, Fault.SLOW)
-            seconds = 2 * Limits(site).report
+            seconds = 2 * Limits().report
             await progress.writes_work_or_are_reported(site, seconds, size_bytes=LARGE_BYTES)
             heal()
 
@@ -237,7 +238,7 @@ async def await_offsite_leader(site, node):
 async def await_unknown_node(site, _node):
     """A plugin's ack mode needs a node that is no member, so each write times out."""
     async with _ack_mode(site, "offsite-z"):
-        await progress.writes_work_or_are_reported(site, Limits(site).report)
+        await progress.writes_work_or_are_reported(site, Limits().report)
 
 
 async def _settle(site):
