@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 import ssl
 from contextlib import AsyncExitStack
@@ -74,3 +75,20 @@ async def test_if_all_addresses_are_silent_no_dial_outlasts_the_timeout(monkeypa
             await connect(f"vaylix://{NAME}", connect_timeout_seconds=0.1)
         await asyncio.sleep(0)
         assert asyncio.all_tasks() == earlier
+
+
+@pytest.mark.medium
+async def test_a_connect_that_is_cancelled_at_any_turn_of_the_loop_leaves_no_connection():
+    async with ToyServer() as server:
+        for turn_count in itertools.count():
+            connecting = asyncio.create_task(connect(server.url))
+            for _ in range(turn_count):
+                await asyncio.sleep(0)
+            if not connecting.cancel():
+                await connecting.result().close()
+                break
+            with pytest.raises(asyncio.CancelledError):
+                await connecting
+        async with asyncio.timeout(20):
+            while server.sessions:
+                await asyncio.sleep(0.01)
