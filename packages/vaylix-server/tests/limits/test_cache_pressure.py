@@ -114,10 +114,12 @@ async def test_emptied_caches_work_again_if_they_did_not_hold_the_memory(
         assert server.output.getvalue().count(WARNING) == 1
 
 
-def shares(*observations):
+def shares(*observations, weight=0.25):
     """Return the share after each pair of a load and the time of the last trim."""
     pressure = cache_pressure.CachePressure(0.9, 0.85, lambda _: None)
-    return [pressure.observe(load, 1, at, at) or pressure.share for load, at in observations]
+    return [
+        pressure.observe(load, 1, weight, at, at) or pressure.share for load, at in observations
+    ]
 
 
 def test_a_step_waits_for_a_trim_unless_the_load_rises_or_writes_are_refused():
@@ -128,6 +130,10 @@ def test_a_step_waits_for_a_trim_unless_the_load_rises_or_writes_are_refused():
 @pytest.mark.parametrize(("load", "share"), [(0.97, 1), (0.99, 0)])
 def test_emptied_caches_stay_empty_only_in_the_last_two_percent(load, share):
     assert shares(*((load, 3 * step) for step in range(20)))[7:] == [0] + [share] * 12
+
+
+def test_caches_that_are_a_tiny_part_of_the_limit_shrink_only_in_the_last_two_percent():
+    assert shares((0.92, 0), (0.97, 3), (0.97, 6), (0.99, 9), weight=0.005) == [1, 1, 1, 7 / 8]
 
 
 def test_the_threshold_returns_once_memory_is_free():

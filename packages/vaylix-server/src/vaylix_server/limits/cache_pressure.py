@@ -8,6 +8,7 @@ The *load* is the part of its room that the process has taken; see `MemoryLimit`
 3. If the last step leaves the load above the threshold, the caches do not hold that memory. The
    threshold then moves just above the load, so that they can use the blocks that they have freed.
 4. The threshold stays below the limit, where a growing cache would stop the other writes.
+5. Caches that are a tiny part of the limit cannot make room, so they have the highest threshold.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ _STEP_COUNT: Final = 8
 # Time for the leader to hear of a step and to evict. Not Final: tests change it.
 STEP_SECONDS = 2.0
 _MARGIN: Final = 0.02
+_TINY_WEIGHT: Final = 0.01
 
 
 class CachePressure:
@@ -38,16 +40,23 @@ class CachePressure:
         # A step is due at this load, or with the first trim after this time.
         self._next_load = self._next_trim_at = 0.0
 
-    def observe(self, load: float, fill: float, now: float, trimmed_at: float) -> None:
-        """Follow `load`. `fill` is the used part of the fullest cache; times are in seconds."""
+    def observe(
+        self, load: float, fill: float, weight: float, now: float, trimmed_at: float
+    ) -> None:
+        """Follow `load`; times are in seconds.
+
+        `fill` is the used part of the fullest cache, and `weight` all caches' part of the limit.
+        """
         if load < self._recovered:
             self._threshold, self._has_warned = self._first_threshold, False
         is_trimmed = trimmed_at > self._next_trim_at
         if is_trimmed and self._step_count == _STEP_COUNT:
             self._threshold = min(max(self._threshold, load + _MARGIN), 1 - _MARGIN)
-        if load < self._threshold:
+        is_tiny = weight < _TINY_WEIGHT and not self._step_count
+        threshold = 1 - _MARGIN if is_tiny else self._threshold
+        if load < threshold:
             self.share, self._step_count = 1.0, 0
-            self._next_load, self._next_trim_at = self._threshold + _MARGIN, now
+            self._next_load, self._next_trim_at = threshold + _MARGIN, now
         elif self._step_count < _STEP_COUNT and (is_trimmed or load >= min(1, self._next_load)):
             self._step(fill)
             self._next_load, self._next_trim_at = load + _MARGIN, now + STEP_SECONDS
