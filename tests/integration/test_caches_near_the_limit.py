@@ -1,4 +1,4 @@
-"""The caches of a cluster shrink for whichever node is near its memory limit."""
+"""The caches of a cluster shrink for whichever voter is near its memory limit."""
 
 import pytest
 
@@ -17,10 +17,10 @@ async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_room(
         return all([(await node.ask(vtp.DbSize())).value < 80 for node in nodes])
 
     async def keeps_all():
-        reports = nodes[0].server.services.cluster.status.reports().values()
-        return memory.cache_pressure.share == 1 and all(each.cache_share == 1 for each in reports)
+        shares = nodes[0].server.services.cluster.status.cache_shares()
+        return min([memory.cache_pressure.share, *shares]) == 1
 
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 92 * 10**7)
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 985 * 10**6)
     settings = {"memory_quotas": "c/*=80000:evict", "max_memory_bytes": 10**10}
     async with LocalCluster(tmp_path, **settings) as cluster:
         nodes = await cluster.roles()
@@ -34,6 +34,25 @@ async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_room(
         await until(keeps_all)
         assert await nodes[0].ask(PAGES) == vtp.Ok()
         await until(lambda: has_all(nodes[2]))
+
+
+@pytest.mark.medium
+async def test_a_read_replica_near_its_limit_shrinks_no_cache(tmp_path, monkeypatch):
+    async def has_asked():
+        reports = leader.server.services.cluster._reports.recent()
+        return "r" in reports and reports["r"].cache_share < 1
+
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 985 * 10**6)
+    settings = {"memory_quotas": "c/*=80000:evict", "max_memory_bytes": 10**10}
+    async with LocalCluster(tmp_path, 1, **settings) as cluster:
+        (leader,) = await cluster.roles()
+        replica = await cluster.add("r", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        assert await leader.ask(PAGES) == vtp.Ok()
+        await replica.wait_for(ready="true")
+        replica.server.services.memory.resize(10**9)
+        await until(has_asked)
+        assert leader.server.services.cluster.status.cache_shares() == []
+        assert await has_all(leader)
 
 
 async def has_all(node):

@@ -142,6 +142,15 @@ async def forwarded_writes_work_or_are_reported(site, node, *, size_bytes=1):
         require(writer.failing_seconds < limits.report, rule, node, silent)
 
 
+async def forwarded_writes_resume(site, node):
+    """Check the first promise with large writes at a serving follower."""
+    limits, writer = Limits(), _Writer(site, LARGE_BYTES, node)
+    while not writer.works:
+        healths = await writer.poll()
+        rule = "writes resume while a majority is healthy and connected"
+        require(writer.failing_seconds < limits.resume, rule, node, _summary(healths))
+
+
 async def tolerance_is_true(site, node):
     """Check the third promise with this node, which runs again afterwards."""
     if site.is_standalone or node not in _responsive(site) or not _shows_all_risks(site, node):

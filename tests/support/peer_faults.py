@@ -24,20 +24,21 @@ async def cut(peers, name: str):
     return lambda: setattr(peers, "dial", dial)
 
 
-async def break_on_large_messages(peers) -> None:
-    """End each connection of a node on which it sends a large message, as a wrong MTU does."""
+async def break_on_large_messages(peers, name: str | None = None) -> None:
+    """End each connection on which a node sends a large message, or only those to one node."""
     dial, opened = peers.dial, peers.opened_count
 
     async def dial_faulty(target, make_protocol) -> None:
-        await dial(target, lambda: _Relay(make_protocol()))
+        is_faulty = name is None or target == peers.addresses[name]
+        await dial(target, (lambda: _Relay(make_protocol())) if is_faulty else make_protocol)
 
     async def has_reconnected() -> bool:
         return peers.opened_count >= opened + 2 * len(linked)
 
     peers.dial = dial_faulty
-    linked = [name for name in peers.addresses if peers.has_links(name)]
-    for name in linked:
-        peers.restart(name)
+    linked = [each for each in peers.addresses if peers.has_links(each)]
+    for each in linked:
+        peers.restart(each)
     await until(has_reconnected)
 
 

@@ -1,5 +1,6 @@
 """A member goes on without a restart after a shortage of file descriptors at any open."""
 
+import asyncio
 from contextlib import suppress
 
 import pytest
@@ -105,3 +106,30 @@ async def test_entries_that_are_only_on_the_disk_are_sent_and_applied(tmp_path, 
         await cluster.start(other.node_id, Starving())
         assert await cluster.words() == 13 * [b"word"]
         assert applier.shortage.failed_count == 3
+
+
+async def test_a_follower_that_cannot_read_its_entries_still_counts_for_a_majority(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(_snapshots, "LOG_BYTES_MIN", 1000 * MIB)
+    async with Cluster(tmp_path) as cluster:
+        leader, short, other = await cluster.start_all()
+        for _ in range(12):
+            await leader.propose(b"word" + b" " * 2 * MIB)
+        await cluster.words()
+        await cluster.stop(short.node_id)
+        directory = ShortDirectory(monkeypatch, tmp_path / short.node_id)
+
+        class Starving(Journal):
+            def apply(self, command):
+                if not self.words:
+                    directory.shortage = Shortage()
+                return super().apply(command)
+
+        starting = asyncio.create_task(cluster.start(short.node_id, Starving()))
+        await until(lambda: directory.shortage.failed_count > 3)
+        await cluster.stop(other.node_id)
+        await leader.propose(b"word")
+        directory.shortage.end()
+        await starting
+        assert await cluster.words() == 13 * [b"word"]

@@ -52,6 +52,19 @@ async def lose_large_messages(site, node):
 
 
 @action(weight=0.5, **_ON_A_MEMBER)
+async def lose_forwarded_writes(site, _node):
+    """The leader has a wrong MTU, and large writes come only through its followers."""
+    async with site.workload.paused():
+        await _settle(site)
+        leader = site.leader
+        skip_unless(site.flags["follower-mode"] == "serve" and can_serve_without(site, leader))
+        followers = [each for each in site.ready if each is not leader]
+        heal = cut_off(site, leader, Fault.DROP_LARGE, from_applications=False, is_inbound=True)
+        await asyncio.gather(*(progress.forwarded_writes_resume(site, each) for each in followers))
+        heal()
+
+
+@action(weight=0.5, **_ON_A_MEMBER)
 async def promote_while_entries_are_lost(site, _node):
     """The operator's handover waits for the entries in vain. That of the leader must still work."""
 
@@ -198,6 +211,17 @@ async def hang_disk(site, node):
         await site.workload.every_client_is_served()
     await progress.tolerance_is_true(site, site.draw.choice(site.running))
     end()
+
+
+@action(weight=0.5, **_ON_A_MEMBER)
+async def slow_disk_beyond_election(site, node):
+    """Each sync of a follower outlasts an election, but perhaps not the ack timeout."""
+    await _settle(site)
+    skip_unless(node is not site.leader)
+    end = disk_faults.delay_syncs([node.process.volume], lambda: timeouts.election_seconds_max + 1)
+    await progress.tolerance_is_true(site, site.leader)
+    end()
+    await progress.reports_of_slow_disks_end(site)
 
 
 @action(weight=0.5, **_ON_A_MEMBER)

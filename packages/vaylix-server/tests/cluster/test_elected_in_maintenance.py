@@ -22,7 +22,7 @@ async def elect_among_nodes_in_maintenance(cluster):
 
     async def report_to_each_other(*, is_unready) -> bool:
         reports = [
-            node.server.services.cluster._views.reports().get(sender.name)
+            node.server.services.cluster._reports.recent().get(sender.name)
             for node, sender in (others, others[::-1])
         ]
         return all(report is not None and report.is_unready == is_unready for report in reports)

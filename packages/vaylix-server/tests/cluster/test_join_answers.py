@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, LocalNode, lose_messages
+from support.local_cluster import LocalCluster, LocalNode, lose_messages, until
+from support.shortages import Shortage, ShortDirectory
 from vaylix_node.internal.network.wire import AddLearner
 from vaylix_replication import MemberKind
 
@@ -61,3 +63,35 @@ async def test_a_leader_that_is_cut_off_does_not_confirm_that_a_node_is_no_membe
         assert await leader.ask(vtp.ClusterRemove("n4")) == vtp.Ok()
         lose_messages(monkeypatch, leader, lambda _message: True)
         assert isinstance(await leader.ask(vtp.ClusterRemove("n4")), vtp.ErrorReply)
+
+
+async def test_concurrent_requests_that_change_nothing_all_succeed(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, *_ = await cluster.roles()
+        clients = [await leader.connect() for _ in range(3)]
+        replies = await asyncio.gather(*(each.ask(vtp.ClusterRemove("zz")) for each in clients))
+        assert replies == [vtp.Ok()] * 3
+
+
+async def test_a_removal_reaches_the_state_file_after_a_shortage_of_descriptors(
+    tmp_path, monkeypatch
+):
+    async def is_stored() -> bool:
+        return len(json.loads(path.read_text())["members"]) == 2
+
+    async with LocalCluster(tmp_path) as cluster:
+        leader, _, gone = await cluster.roles()
+        path = leader.settings.data_dir / "cluster-state.json"
+        await gone.stop()
+        directory = ShortDirectory(monkeypatch, leader.settings.data_dir)
+        directory.shortage = shortage = Shortage()
+        assert await leader.ask(vtp.ClusterRemove(gone.name)) == vtp.Ok()
+        await leader.wait_for_line("cluster-state.json cannot be written")
+        await until(lambda: has_rotated(leader))
+        shortage.end()
+        await until(is_stored)
+
+
+async def has_rotated(node: LocalNode) -> bool:
+    """Return whether the last change of the state that follows a removal is over."""
+    return (await node.fields(vtp.ShowCluster()))["cluster_secret"] == "current"

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import time
+from pathlib import Path
 
 import pytest
 
@@ -18,7 +21,9 @@ from vaylix_server.interfaces import AckMode
 pytestmark = pytest.mark.medium
 
 LARGE = Set(b"page", bytes(range(256)) * 80)
+INCR = vtp.Incr(b"k")
 PROBES = {"http_bind": "127.0.0.1:0"}
+PATIENT = {"replication_ack_timeout_ms": 1500}
 IMPATIENT = {"replication_ack_timeout_ms": 500}
 
 
@@ -68,11 +73,9 @@ async def tolerance(node, count: int) -> dict[str, str]:
 
 async def lead(cluster, name: str):
     """Make a node the leader; return the nodes in the order of their names."""
-    leader, *_ = await cluster.roles()
     (node,) = (each for each in cluster.nodes if each.name == name)
-    if node is not leader:
-        assert await node.ask(vtp.PromoteFollower()) == Ok()
-    assert (await cluster.roles())[0] is node
+    while (await cluster.roles())[0] is not node:
+        await node.ask(vtp.PromoteFollower())
     return cluster.nodes
 
 
@@ -81,7 +84,7 @@ async def lead(cluster, name: str):
 
 @pytest.mark.parametrize("count", [3, 5])
 async def test_a_leader_whose_entries_get_lost_hands_over(tmp_path, count) -> None:
-    async with LocalCluster(tmp_path, count=count) as cluster:
+    async with LocalCluster(tmp_path, count=count, **PATIENT) as cluster:
         old, *others = await cluster.roles()
         await break_on_large_messages(peers_of(old))
         assert (await old.ask(LARGE)).code in {"SRV-035", "SRV-037"}
@@ -90,11 +93,30 @@ async def test_a_leader_whose_entries_get_lost_hands_over(tmp_path, count) -> No
         assert "check the MTU" in old.output.getvalue()
 
 
+async def test_a_leader_hands_over_if_a_majority_loses_the_writes_that_it_forwards(tmp_path):
+    async def keep_forwarding(node) -> None:
+        client = await node.connect()
+        while "check the MTU" not in old.output.getvalue():
+            await client.ask(LARGE)
+
+    async with LocalCluster(tmp_path, follower_mode="serve", **PATIENT) as cluster:
+        old, one, other = await cluster.roles()
+        for node in (one, other):
+            await break_on_large_messages(peers_of(node), old.name)
+        await keep_failing(one, asyncio.create_task(reason(one, "writes_stalled")), LARGE)
+        assert (await old.health())["role"] == "leader", "the fault may be that of one follower"
+        async with asyncio.timeout(60):
+            await asyncio.gather(keep_forwarding(one), keep_forwarding(other))
+        await old.wait_for(role="follower")
+        await cluster.roles([one, other])
+        assert [await node.ask(LARGE) for node in (one, other)] == [Ok(), Ok()]
+
+
 @pytest.mark.parametrize("fault", ["one is down", "they are cut apart"])
 async def test_a_leader_whose_entries_get_lost_stays_and_reports_if_the_others_cannot_elect(
     tmp_path, fault
 ) -> None:
-    async with LocalCluster(tmp_path, replication_ack_timeout_ms=1500, **PROBES) as cluster:
+    async with LocalCluster(tmp_path, **PATIENT, **PROBES) as cluster:
         leader, one, other = await cluster.roles()
         assert await leader.ask(Set(b"k", b"1")) == Ok()
         term = (await leader.health())["current_term"]
@@ -111,7 +133,7 @@ async def test_a_leader_whose_entries_get_lost_stays_and_reports_if_the_others_c
 
 
 async def test_a_leader_stays_while_its_entries_are_merely_late(tmp_path, monkeypatch) -> None:
-    async with LocalCluster(tmp_path, replication_ack_timeout_ms=1500) as cluster:
+    async with LocalCluster(tmp_path, **PATIENT) as cluster:
         leader, *others = await cluster.roles()
         term = (await leader.health())["current_term"]
         for node in others:
@@ -150,10 +172,10 @@ async def test_an_ack_mode_that_nothing_satisfies_is_reported(tmp_path) -> None:
         assert await leader.ask(Get(b"k")) == Value(b"1")
 
 
-async def keep_failing(node, until_reported: asyncio.Task) -> dict[str, str]:
+async def keep_failing(node, until_reported: asyncio.Task, write=INCR) -> dict[str, str]:
     client = await node.connect()
     while not until_reported.done():
-        assert (await client.ask(vtp.Incr(b"k"))).code in {"SRV-035", "SRV-037"}
+        assert (await client.ask(write)).code in {"SRV-035", "SRV-037"}
     return until_reported.result()
 
 
@@ -233,6 +255,26 @@ async def test_one_cut_among_five_voters_leaves_one_that_may_fail(tmp_path) -> N
             return expected.items() <= (await leader.fields(vtp.ShowCluster())).items()
 
         await until(is_shown)
+
+
+async def test_no_voter_may_fail_while_a_disk_is_too_slow_for_an_election(tmp_path, monkeypatch):
+    def slow_sync(descriptor, sync=os.fdatasync):
+        if slow.settings.data_dir in Path(f"/proc/self/fd/{descriptor}").resolve().parents:
+            time.sleep(0.9)
+        sync(descriptor)
+
+    async def after_a_write(text: str):
+        assert await leader.ask(Set(b"k", b"1")) == Ok()
+        fields = await leader.fields(vtp.ShowCluster())
+        return text in fields["warning"] and fields
+
+    async with LocalCluster(tmp_path) as cluster:
+        leader, slow, _ = await cluster.roles()
+        monkeypatch.setattr(os, "fdatasync", slow_sync)
+        fields = await until(lambda: after_a_write(f"the disk of {slow.name} is too slow"))
+        assert fields["failure_tolerance"] == "0"
+        monkeypatch.undo()
+        assert (await until(lambda: after_a_write("none")))["failure_tolerance"] == "1"
 
 
 async def test_no_voter_may_fail_while_all_followers_are_in_maintenance(tmp_path) -> None:

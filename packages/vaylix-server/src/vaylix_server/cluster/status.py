@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Status
-    from vaylix_server.cluster.messages import ClusterView, MemberView
+    from vaylix_server.cluster.messages import ClusterView
     from vaylix_server.state.digest import Digest
 
 
@@ -87,8 +87,8 @@ class ClusterStatus:
     leader_link: _LeaderLink
     data_check: _DataCheck
     view: Callable[[], ClusterView | None]
-    # What the other members have recently said of themselves.
-    reports: Callable[[], dict[str, MemberView]]
+    # How far caches must shrink for each of the other voters.
+    cache_shares: Callable[[], list[float]]
     silent_members: Callable[[], list[str]]
     # Cause and remedy, if the members know this node with another directory.
     emptied: Callable[[], str | None]

@@ -71,6 +71,7 @@ class IdentityGuard:
         self._address_check = AddressCheck(peers)
         self._is_started = False
         self.fence = file.read(store.own)
+        self._is_fence_unwritten = False
 
     @property
     def may_move(self) -> bool:
@@ -93,6 +94,8 @@ class IdentityGuard:
 
     def tick(self) -> None:
         """Look for another process with this directory until a leader has reached this one."""
+        if self._is_fence_unwritten and self.fence is not None:
+            self._write_fence(self.fence)
         state = self._store.state
         if state is None:
             return
@@ -174,10 +177,17 @@ class IdentityGuard:
         self._address_check.end()
         self._on_fenced(fence)
         self._events.audit("node_fenced", {"reason": reason.value, "witness": witness})
+        self._write_fence(fence)
+
+    def _write_fence(self, fence: Fence) -> None:
         try:
             self.file.write(fence)
         except (OSError, StorageError) as error:
-            self._events.warn(f"{self.file.path} cannot be written: {error}; do not restart")
+            if not self._is_fence_unwritten:
+                self._events.warn(f"{self.file.path} cannot be written: {error}; do not restart")
+            self._is_fence_unwritten = True
+        else:
+            self._is_fence_unwritten = False
 
     @property
     def _may_be_second_cluster(self) -> bool:

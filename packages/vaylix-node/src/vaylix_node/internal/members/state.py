@@ -244,6 +244,7 @@ class StateStore:
         self._vfs = vfs
         self._warn = warn
         self._written: asyncio.Future[None] | None = None
+        self._has_failed = False
 
     @property
     def own(self) -> NewNode | ClusterState:
@@ -282,17 +283,24 @@ class StateStore:
             )
             written.add_done_callback(partial(self._on_written, state))
 
+    def retry(self) -> None:
+        """Write the state again if that has failed, as for lack of a file descriptor."""
+        if self._has_failed and isinstance(self._own, ClusterState):
+            self.update(self._own)
+
     async def flush(self) -> None:
-        """Return when no write is in progress."""
+        """Return when no write is in progress, after a last retry."""
+        self.retry()
         while self._written is not None:
             await asyncio.wait([self._written])
 
     def _on_written(self, state: ClusterState, written: asyncio.Future[None]) -> None:
         self._written = None
         error = None if written.cancelled() else written.exception()
-        if error is not None:
-            self._warn(f"{self._path} cannot be written: {error}")
-        elif self._own is not state and isinstance(self._own, ClusterState):
+        if error is not None and not self._has_failed:
+            self._warn(f"{self._path} cannot be written: {error}; trying again")
+        self._has_failed = error is not None
+        if error is None and self._own is not state and isinstance(self._own, ClusterState):
             self.update(self._own)
 
 

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 _PROBLEM: Final = "disk_stalled"
 # The part of the minimum election timeout within which the others must commit the probe.
 _QUICK_PART: Final = 3
+# Without writes nothing is known about the disk, so a stall is forgotten.
+_IDLE_MS_MAX: Final = 60_000
 
 
 class StallWatch:
@@ -41,6 +43,17 @@ class StallWatch:
         # Probes stay in memory until the disk answers, so the pause between them doubles.
         self._next_probe_at = 0
         self._pause_ticks = 1
+        # The number of the last write that has stalled, and the last tick of its stall.
+        self._last_stall: tuple[int, int] | None = None
+
+    @property
+    def has_stalled_last(self) -> bool:
+        """Whether a write has stalled, and no later one has shown that the disk is quick again."""
+        if self._last_stall is None:
+            return False
+        (number, tick), status = self._last_stall, self._driver.status
+        is_recent = (status.tick_count - tick) * status.tick_ms < _IDLE_MS_MAX
+        return is_recent and self._driver.write_count <= number
 
     def tick(self) -> None:
         """Look at the write in progress."""
@@ -53,6 +66,7 @@ class StallWatch:
         self._ticks += 1
         if self._ticks < self._timeout_ticks:
             return
+        self._last_stall = number, driver.status.tick_count
         leads = driver.status.is_leader
         seconds = self._ticks * driver.status.tick_ms / 1000
         driver.abstain(abstains=True)

@@ -62,7 +62,7 @@ class WriteQueue:
         self.may_hold_loop = True
         # Differs for each write to the disk; None while there is none in progress.
         self.number: int | None = None
-        self._begun_count = 0
+        self.begun_count = 0
         # Not reported yet, oldest first. The first ones are being written.
         self._waiting: deque[tuple[Write, Outgoing]] = deque()
         self._is_writing = False
@@ -107,7 +107,7 @@ class WriteQueue:
             self._must_restore = self._must_restore or write.install is not None
             for batch in write.batches:
                 self._size_bytes += len(batch.payload)
-        self.number = self._begun_count = self._begun_count + 1
+        self.number = self.begun_count = self.begun_count + 1
         # A restore must not begin before the driver has applied the batches of the same `Ready`.
         may_hold_loop = self.may_hold_loop and not self._must_restore
         self._disk.write(self._write, self._written, self._size_bytes, may_hold_loop=may_hold_loop)

@@ -2,9 +2,9 @@
 
 If the leader survives, it needs a majority and the voters that its ack mode asks for.
 
-If the leader fails, a majority of the others must all reach each other. It is not enough that one
-of them reaches the rest: the rest refuse to vote for it if their logs are longer. One of that
-majority must be able to take writes, since the winner of the election hands over to such a voter.
+If the leader fails, a majority of the others must store votes in time, and all reach each other.
+It is not enough that one of them reaches the rest: they refuse to vote for it if their logs are
+longer. One of that majority must be able to take writes; the winner hands over to such a voter.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ class Voters:
     absent: Collection[str]
     # Those that would take no writes if they were elected.
     unfit: Collection[str]
+    # Those whose disks are too slow to store a vote within an election.
+    slow: Collection[str]
     # The pairs of them that do not reach each other.
     cut_links: Collection[frozenset[str]]
     # Returns whether the ack mode, on a leader of this name, needs these voters.
@@ -53,7 +55,8 @@ class Voters:
         gone = [name for name in self.names if name not in left]
         if self.leader not in gone:
             return not self.are_needed(self.leader, gone)
-        can_elect = any(map(self._can_elect, _sets_of(left, self._quorum)))
+        electors = [name for name in left if name not in self.slow]
+        can_elect = any(map(self._can_elect, _sets_of(electors, self._quorum)))
         return can_elect and not any(self.are_needed(successor, gone) for successor in left)
 
     def _can_elect(self, majority: tuple[str, ...]) -> bool:
