@@ -254,7 +254,7 @@ class Nemesis:
     def _transfer(self) -> None:
         for leader in self._leaders():
             voters = leader.raft.status().configuration.voters
-            waits = self._events[EventKind.TRANSFER] % 2 == 0
+            waits = not self._options.transfers_at_once
             try:
                 leader.raft.transfer_leadership(self._random.choice(voters), waits=waits)
             except RefusedError:

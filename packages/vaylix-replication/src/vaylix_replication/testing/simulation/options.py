@@ -47,6 +47,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     - `rival_changes`: a leader that has just lost its links removes a member. Its successor does
       the same, and then each of them is connected to one half of the nodes.
     - `deaf_transfer`: the share of leaders that receive nothing more after a leadership transfer.
+    - `transfers_at_once`: whether transfers skip bringing their target up to date.
     - `drift`: the relative drift of the clocks.
     - `wire`: whether messages are encoded and decoded.
     - `power_cut`: all nodes crash at the end of the faults, and restart immediately.
@@ -94,6 +95,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     report_down_interval_ms: int = 0
     hang_interval_ms: int = 0
     rollback_interval_ms: int = 0
+    transfers_at_once: bool = False
 
     @classmethod
     def draw(cls, seed: int) -> Self:
@@ -141,6 +143,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
             report_down_interval_ms=draw.choice("report_down", 20, 100, 400) if reports else 0,
             hang_interval_ms=draw.choice("hang_interval_ms", 0, 300, 1000) if disks else 0,
             rollback_interval_ms=draw.choice("rollback_interval_ms", 0, 50, 200) if disks else 0,
+            transfers_at_once=draw.whether("transfers_at_once", 0.15),
         )
 
 
