@@ -139,27 +139,32 @@ def test_a_large_request_at_a_node_that_is_reported_silent_is_given_up_like_a_sm
     assert connection.wait(30, elected_at(0.45)) <= 0.48
 
 
+def undelivered(count, *, is_repeatable=True, recovers=True):
+    return Backlog(is_repeatable, size_bytes=50, undelivered_bytes=count, recovers=recovers)
+
+
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_connection_that_delivers_nothing_is_replaced_once_its_node_is_ready(role):
     connection = Connection(leader="n1" if role == "leader" else "n2")
-    connection.backlog = lambda: Backlog(True, 50, 50)
+    connection.backlog = lambda: undelivered(50)
     assert 6 <= connection.wait(600) <= 6.5
     assert connection.asked_hosts == {"n1", "n2"}
 
 
 def test_a_connection_that_delivers_nothing_is_kept_while_its_node_is_not_ready():
     connection = Connection()
-    connection.backlog = lambda: Backlog(True, 50, 50)
+    connection.backlog = lambda: undelivered(50)
     assert connection.wait(60, lambda _: health("n2", "n1", ready="false")) is None
 
 
 @pytest.mark.parametrize(
     "backlog_at",
     [
-        pytest.param(lambda _now: Backlog(True, 50, 0), id="delivered"),
-        pytest.param(lambda _now: Backlog(True, 50, 49), id="partly delivered"),
-        pytest.param(lambda now: Backlog(True, 50, 66 if now > 3 else 0), id="overhead of TLS"),
-        pytest.param(lambda _now: Backlog(False, 50, 50), id="not recoverable"),
+        pytest.param(lambda _now: undelivered(0), id="delivered"),
+        pytest.param(lambda _now: undelivered(49), id="partly delivered"),
+        pytest.param(lambda now: undelivered(66 if now > 3 else 0), id="overhead of TLS"),
+        pytest.param(lambda _now: undelivered(50, is_repeatable=False), id="administrative"),
+        pytest.param(lambda _now: undelivered(50, recovers=False), id="without recovery"),
     ],
 )
 def test_a_request_that_has_arrived_or_cannot_be_recovered_keeps_its_connection(backlog_at):
@@ -177,7 +182,7 @@ def test_the_connection_that_asks_for_its_process_also_asks_for_one_that_deliver
 
     asker = Connection()
     route, status = asker.route, NodeStatus.of(health("n1", "n1", **SHORT))
-    cut = LeaderWatch(route, route.nodes[0], status, None, lambda: Backlog(True, 50, 50))
+    cut = LeaderWatch(route, route.nodes[0], status, None, lambda: undelivered(50))
     woken_at = []
     cut.wake = lambda: woken_at.append(asker.now)
     cut.on_request(0)
