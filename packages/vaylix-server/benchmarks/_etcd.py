@@ -211,8 +211,9 @@ class GrpcClient(asyncio.Protocol):
     def send(self, method: str, message: bytes, *, is_stream: bool = False) -> None:
         """Begin a call, such as `KV/Put`."""
         self._stream, self._has_message = self._stream + 2, False
+        package = "v3lockpb" if method.startswith("Lock/") else "etcdserverpb"
         headers = b"\x83\x86\x01%b\x04%b\x0f\x10%b\x00%b%b" % tuple(
-            map(_text, ("etcd", f"/etcdserverpb.{method}", "application/grpc", "te", "trailers"))
+            map(_text, ("etcd", f"/{package}.{method}", "application/grpc", "te", "trailers"))
         )
         data = _GRPC_HEADER.pack(0, len(message)) + message
         self.transport.write(

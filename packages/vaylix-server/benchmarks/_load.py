@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, AnyStr, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from vaylix_server.testing import ClusterProcesses
+
 HERE = Path(__file__).resolve().parent
 OWN_PROGRAMS = Path(sys.executable).parent
 KEYS = 10_000
@@ -81,6 +83,13 @@ class Group(NamedTuple):
         """Return the CPU time of the leader, and of both followers together."""
         leader, *followers = (cpu_seconds_of(pid) for _, pid in self.nodes)
         return leader, sum(followers)
+
+
+def group_of(cluster: ClusterProcesses) -> Group:
+    """Return the nodes of a Vaylix cluster, once it has a leader."""
+    leader = cluster.wait_for_leader()
+    nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
+    return Group("vtp2", [(node.address[1], node.pid) for node in nodes])
 
 
 def cpu_seconds_of(pid: int) -> float:

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, NamedTuple
 
 from _etcd import start_etcd
-from _load import KEYS, Group, add_installations, put_load, workplace, wrapper_of
+from _load import KEYS, Group, add_installations, group_of, put_load, workplace, wrapper_of
 from _production import PASSWORD, PATTERN, USER, Setup, add_user
 
 from vaylix_protocol import Get, Set, Value
@@ -102,8 +102,7 @@ def start_vaylix(stack: ExitStack, directory: Path, programs: Path, setup: Setup
         with cluster.admin(leader) as admin:
             add_user(admin, USER, PATTERN)
     check_reads(cluster, leader)
-    nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
-    group = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+    group = group_of(cluster)
     return group if setup is None else group._replace(user=USER, password=PASSWORD, has_tls=True)
 
 

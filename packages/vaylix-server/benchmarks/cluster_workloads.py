@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import statistics
 
-from _load import Group, put_load, read_options, workplace
+from _load import group_of, put_load, read_options, workplace
 
 from vaylix_server.testing import ClusterProcesses
 
@@ -20,9 +20,7 @@ def main() -> None:
         workplace() as (directory, binary),
         ClusterProcesses(directory, "--disable-auth") as cluster,
     ):
-        leader = cluster.nodes[cluster.wait_for_leader()]
-        nodes = sorted(cluster.nodes.values(), key=lambda node: node is not leader)
-        group = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+        group = group_of(cluster)
         for _ in range(options.rounds):
             for name, workload in WORKLOADS.items():
                 before = group.cpu_seconds()
