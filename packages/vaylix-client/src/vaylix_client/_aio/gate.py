@@ -10,6 +10,10 @@ Rules:
    loop later, so new calls queue until it has.
 4. A waiter that is cancelled just as it is admitted hands the admission to the next.
 5. A closed gate refuses all calls, including those that wait.
+6. An owner that has succeeded lets transactions with a `Share` enter like calls, if they were
+   waiting before it sent its EXEC. A fault that began before them would have stopped the owner,
+   so they are still "not sent" after such a fault. An owner that only reads shows nothing about
+   writes, and lets only readers enter.
 """
 
 from __future__ import annotations
@@ -24,18 +28,43 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
 
 
-class _Waiter:
-    __slots__ = ("admitted", "wants_to_own")
+class Share:
+    """Lets a transaction enter under rule 6, where each of its requests counts as a call."""
 
-    def __init__(self, admitted: asyncio.Future[None], *, wants_to_own: bool) -> None:
+    __slots__ = ("is_granted", "number", "reads_only", "request_count")
+
+    def __init__(self, request_count: int, *, reads_only: bool) -> None:
+        self.request_count = request_count
+        self.reads_only = reads_only
+        # Set by the gate: the order of its arrival, and whether it has entered like a call.
+        self.number = 0
+        self.is_granted = False
+
+
+class _Waiter:
+    __slots__ = ("admitted", "places", "share")
+
+    def __init__(self, admitted: asyncio.Future[None], places: int, share: Share | None) -> None:
         self.admitted = admitted
-        self.wants_to_own = wants_to_own
+        # How many calls it counts as; 0 for an owner.
+        self.places = places
+        self.share = share
 
 
 class Gate:
     """See the rules above. Belongs to one event loop; not thread-safe."""
 
-    __slots__ = ("_inside", "_inside_max", "_owned", "_queue", "_refusal", "_resuming")
+    __slots__ = (
+        "_inside",
+        "_inside_max",
+        "_owned",
+        "_queue",
+        "_refusal",
+        "_resuming",
+        "_shared_count",
+        "_shares_writes",
+        "share_count",
+    )
 
     def __init__(self, inside_max: int) -> None:
         assert inside_max >= 1
@@ -47,6 +76,11 @@ class Gate:
         # Ordered, and any of them can be removed in constant time.
         self._queue: OrderedDict[_Waiter, None] = OrderedDict()
         self._refusal: Callable[[], ClientError] | None = None
+        self.share_count = 0
+        """How many transactions have arrived with a `Share`."""
+        # The arguments of the latest `disown`.
+        self._shared_count = 0
+        self._shares_writes = False
 
     @property
     def is_idle(self) -> bool:
@@ -65,25 +99,31 @@ class Gate:
     async def enter(self) -> None:
         """Wait for admission, then enter. Raise the error the gate was closed with."""
         if not self.try_enter():
-            await self._wait(wants_to_own=False)
+            await self._wait(1, None)
 
-    def leave(self) -> None:
-        """Undo one `enter`."""
-        assert self._inside > 0, "left more often than entered"
-        self._inside -= 1
+    def leave(self, places: int = 1) -> None:
+        """Undo one `enter`, or a `Share` of so many requests."""
+        assert self._inside >= places, "left more often than entered"
+        self._inside -= places
         self._wake()
 
-    async def own(self) -> None:
-        """Wait for admission, then own the gate. Raise the error the gate was closed with."""
+    async def own(self, share: Share | None = None) -> None:
+        """Wait for admission, then own the gate, unless `share` is granted.
+
+        Raise the error the gate was closed with.
+        """
+        if share is not None:
+            share.number, self.share_count = self.share_count, self.share_count + 1
         if self._queue or self._resuming or self._owned or self._refusal:
-            await self._wait(wants_to_own=True)
+            await self._wait(0, share)
         else:
             self._owned = True
 
-    def disown(self) -> None:
-        """Undo `own`."""
+    def disown(self, shared_count: int = 0, *, has_written: bool = False) -> None:
+        """Undo `own`. An owner that has succeeded passes the `share_count` from before its EXEC."""
         assert self._owned, "not owned"
         self._owned = False
+        self._shared_count, self._shares_writes = shared_count, has_written
         self._wake()
 
     def close(self, refusal: Callable[[], ClientError]) -> None:
@@ -94,10 +134,10 @@ class Gate:
             if not waiter.admitted.done():
                 waiter.admitted.set_exception(refusal())
 
-    async def _wait(self, *, wants_to_own: bool) -> None:
+    async def _wait(self, places: int, share: Share | None) -> None:
         if self._refusal is not None:
             raise self._refusal()
-        waiter = _Waiter(asyncio.get_running_loop().create_future(), wants_to_own=wants_to_own)
+        waiter = _Waiter(asyncio.get_running_loop().create_future(), places, share)
         self._queue[waiter] = None
         try:
             await waiter.admitted
@@ -119,22 +159,30 @@ class Gate:
         self._wake()
 
     def _give_back(self, waiter: _Waiter) -> None:
-        if waiter.wants_to_own:
-            self.disown()
+        if waiter.places:
+            self.leave(waiter.places)
         else:
-            self.leave()
+            self.disown()
+
+    def _grants(self, share: Share) -> bool:
+        return (
+            share.number < self._shared_count
+            and (self._shares_writes or share.reads_only)
+            and share.request_count <= self._inside_max
+        )
 
     def _wake(self) -> None:
         while self._queue and not self._owned:
             waiter = next(iter(self._queue))
-            if not waiter.wants_to_own and self._inside >= self._inside_max:
+            if (share := waiter.share) is not None:
+                share.is_granted = self._grants(share)
+                waiter.places = share.request_count if share.is_granted else 0
+            if self._inside + waiter.places > self._inside_max:
                 return
             del self._queue[waiter]
             if waiter.admitted.done():
                 continue
-            if waiter.wants_to_own:
-                self._owned = True
-            else:
-                self._inside += 1
+            self._owned = not waiter.places
+            self._inside += waiter.places
             self._resuming += 1
             waiter.admitted.set_result(None)

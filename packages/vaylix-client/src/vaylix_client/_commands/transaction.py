@@ -17,7 +17,13 @@ Why three bursts and not one, although the server would accept all at once:
 Where the state stays unknown, `must_close` is set: the driver closes the connection, and with it
 the server drops an open transaction.
 
-One gap remains that no client can close: a transaction that expires on the server (SRV-034) takes
+The first burst also finds a connection that is dead while the transaction is still "not sent".
+
+A server with `Capabilities.PIPELINED_MULTI` takes these three precautions itself, so one burst is
+enough there: see `take_pipelined`. A driver sends that only if another transaction has just shown
+that the server works.
+
+One gap remains in three bursts: a transaction that expires on the server (SRV-034) takes
 one command with it, and the server runs those behind it in the same burst on their own. That takes
 a server that stalls for the whole transaction lifetime (30 s), and only a round trip per command
 would rule it out. So of the commands that left and were not answered, all but the first may have
@@ -110,11 +116,7 @@ class TransactionPlan:
         queued = yield self.commands
         refusal = next((answer for answer in queued if not isinstance(answer, Queued)), None)
         if refusal is not None:
-            error = _refused(refusal)
-            if refusal == UNNAMED_QUOTA:
-                index = queued.index(refusal)
-                error.hint = quota_hint(self.commands[index], {}, position=index + 2)
-            yield from self._discard(_ran_outside(queued) or error)
+            yield from self._discard(_ran_outside(queued) or self._not_queued(refusal, queued))
             return
         self._may_have_run = False
         if self._was_abandoned():
@@ -129,6 +131,23 @@ class TransactionPlan:
         else:
             yield from self._discard(_refused(executed))
 
+    def take_pipelined(self, replies: Sequence[Reply], last: Outcome) -> None:
+        """End a transaction that was sent in one burst.
+
+        `replies` are those to MULTI and the commands. `last` is the outcome of EXEC, or the error
+        of a command that could not be sent.
+        """
+        if isinstance(last, ExecResults):
+            self.outcome = self._checked(last)
+            return
+        refusal = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
+        if refusal is None:
+            self.outcome = last if isinstance(last, ClientError) else _refused(last)
+        elif refusal is replies[0]:
+            self.outcome = _refused(refusal)
+        else:
+            self.outcome = self._not_queued(refusal, replies[1:])
+
     def abandon(self) -> None:
         """Record that the caller gave up: unless EXEC has left, discard."""
         self._is_abandoned = True
@@ -138,6 +157,13 @@ class TransactionPlan:
         if self._may_have_run:
             return cause.outcome_unknown(reads_only=False)
         return cause.not_sent()
+
+    def _not_queued(self, refusal: Outcome, queued: Sequence[Outcome]) -> ClientError:
+        error = _refused(refusal)
+        if refusal == UNNAMED_QUOTA:
+            index = queued.index(refusal)
+            error.hint = quota_hint(self.commands[index], {}, position=index + 2)
+        return error
 
     def _checked(self, executed: ExecResults) -> tuple[Reply, ...] | ClientError:
         results = executed.results

@@ -34,8 +34,7 @@ def _multi(caller: Caller, _request: Request) -> Action:
 def _discard(caller: Caller, _request: Request) -> Action:
     if caller.transaction is None:
         return error_reply(ErrorCode.NO_TRANSACTION)
-    caller.set_transaction(None)
-    caller.services.metrics.transactions_discarded += 1
+    caller.discard_transaction()
     return vtp.Ok()
 
 
