@@ -43,15 +43,20 @@ class Terms:
     compression: vtp.Compression = vtp.Compression.NONE
     threshold_bytes: int = 1024
     one_at_a_time: bool = False
+    capabilities: vtp.Capabilities = vtp.Capabilities.ALL
 
     def hello(self) -> bytes:
         settings = vtp.ConnectionSettings(
-            compression=self.compression, max_frame_bytes=self.frame_bytes_max
+            capabilities=self.capabilities,
+            compression=self.compression,
+            max_frame_bytes=self.frame_bytes_max,
         )
         return vtp.Connection(vtp.Role.CLIENT, settings).hello()
 
     def reference(self) -> vtp.Connection:
-        settings = vtp.ConnectionSettings(compression_threshold_bytes=self.threshold_bytes)
+        settings = vtp.ConnectionSettings(
+            capabilities=self.capabilities, compression_threshold_bytes=self.threshold_bytes
+        )
         return vtp.Connection(vtp.Role.SERVER, settings)
 
     def native(self):
@@ -128,7 +133,10 @@ def _command(requests: list[vtp.Request], terms: Terms) -> log.Command:
         return commands[0]
     assert (requests[0].command, requests[-1].command) == (vtp.Multi(), vtp.Exec())
     assert all(each.command.spec.queueable for each in inner)
-    assert all(each.metadata.sequence is None for each in requests)
+    unnumbered = (
+        requests[1:] if vtp.Capabilities.PIPELINED_MULTI in terms.capabilities else requests
+    )
+    assert all(each.metadata.sequence is None for each in unnumbered)
     assert all(each.metadata.deadline_ms != 0 for each in requests)
     return log.Exec(tuple(commands))
 

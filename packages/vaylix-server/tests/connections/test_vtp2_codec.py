@@ -109,6 +109,13 @@ def test_a_transaction_is_one_command_if_it_comes_whole():
     assert alike(MULTI, MULTI, GET, EXEC) == [vtp.Multi, 1]
 
 
+def test_a_multi_with_a_sequence_is_native_only_where_it_is_pipelined():
+    marked = frame(body(vtp.Multi(), vtp.Metadata(sequence=0)))
+    capabilities = vtp.Capabilities.ALL | vtp.Capabilities.PIPELINED_MULTI
+    assert alike(marked, GET, EXEC, capabilities=capabilities) == [1]
+    assert alike(marked, GET, EXEC) == [vtp.Multi, 1, vtp.Exec]
+
+
 def test_a_transaction_whose_scalar_results_could_exceed_a_frame_is_left_to_the_queue():
     add = frame(body(vtp.Add(b"n", 1, 1000)))
     assert alike(MULTI, add * 54, EXEC, frame_bytes_max=1024) == [1]

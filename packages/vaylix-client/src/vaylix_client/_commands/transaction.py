@@ -134,8 +134,8 @@ class TransactionPlan:
     def take_pipelined(self, replies: Sequence[Reply], last: Outcome) -> None:
         """End a transaction that was sent in one burst.
 
-        `replies` are those to MULTI and the commands. `last` is the outcome of EXEC, or the error
-        of a command that could not be sent.
+        `replies` are those to MULTI and the commands. `last` is the outcome of EXEC. If a command
+        could not be sent, the replies end before that command, and `last` is its error.
         """
         if isinstance(last, ExecResults):
             self.outcome = self._checked(last)

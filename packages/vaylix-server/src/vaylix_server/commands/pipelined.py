@@ -39,6 +39,8 @@ def is_offered(settings: Settings) -> bool:
         and not (settings.audit_commands or settings.log_requests)
         # Transactions that are sent together would exceed a rate that they keep one by one.
         and settings.requests_per_second is None
+        # They would also pass a quota together, since none of them has been applied yet.
+        and not settings.memory_quotas
         # A request above the limit ends the connection, and with it the transactions behind it.
         and settings.max_request_payload_bytes >= _ASSUMED_REQUEST_BYTES
     )
