@@ -24,8 +24,9 @@ from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._wire.values import Error, encode
 from vaylix_server.commands.translate import reply_of
-from vaylix_storage import Keyspace
+from vaylix_storage import CommandFailure, Keyspace
 from vaylix_storage import commands as log
+from vaylix_storage.operations import is_write
 
 _NOW_MS = 1_700_000_000_000
 _VALUE_BYTES_MAX = 200
@@ -50,10 +51,13 @@ def cases():
         write = Write(key, value, expiry, is_deleted, kind)
         yield encoded(["eval", "", 2, key, key]), Outcome([1], writes=(write,))
     lines = "SET {} v,set {} v NX PX 9,SET {} v XX,SETEX {} 9 v,DEL {},EXPIRE {} 9,PEXPIRE {} 9 GT"
+    lines += ",GET {}"
     replies = [[-(2**63), b"", 2**64 - 1], None, True, b"x", False]
     for line, key, count in itertools.product(lines.split(","), "kha", range(1, 6)):
         commands = line.format(key), script, ["EVAL", "", 1, "t"], line.format(key)
         yield b"".join(map(encoded, commands)), Outcome(replies[:count], (), (Write(b"t", b"x"),))
+    # Only the GET has run when the worker reports a write of its key.
+    yield encoded("GET k") + encoded(script), Outcome([b"1"], (), (Write(b"k", b"x"),))
 
 
 def compare(data, outcome_data, database=0, version=2):
@@ -91,7 +95,12 @@ def compare(data, outcome_data, database=0, version=2):
     if batch.atomic:
         (atomic,) = log.decode_concatenated(batch.atomic, 0, 1)
         assert set(map(msgspec.structs.astuple, atomic.command.guards)) == guards
-        results = keyspace.apply([atomic], _NOW_MS, want_results=True)[0].results
+        (result,) = keyspace.apply([atomic], _NOW_MS, want_results=True)
+        assert batch.has_writes == is_write(atomic)
+        if isinstance(result, CommandFailure):
+            assert any(step.name == "GET" and b"h" in step.keys for step in steps)
+            return False
+        results = result.results
     replies, others = batches.replies_of(outcome)
     batch.encode_replies(
         [None if i in others else r for i, r in enumerate(outcome.replies)], results

@@ -12,7 +12,8 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, forwarded_results, lose_messages
 from support.resp import Failure, connect_twice, login_with, serve_resp, serve_valkey
 from vaylix_resp._connection.encoded import CUT_BYTES_MAX, SKIPPED_CUT_COUNT
-from vaylix_resp._jobs import edit_gate
+from vaylix_resp._jobs import edit_gate, service
+from vaylix_resp._jobs.batch import SENT_STEPS_PER_TURN
 from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.encoded import jobs
@@ -140,6 +141,47 @@ async def test_a_user_with_a_prefix_and_a_quota_gets_the_replies_data_and_record
     assert outcomes[0] == outcomes[1]
 
 
+async def converse_with_reads(client, version, *, is_pipelined=True):
+    """Return the replies to random scripts and commands, also on keys that no script has."""
+    rng, keys = random.Random(version), [*KEYS, "own:session", "own:hash"]
+
+    def script():
+        return ["EVAL", SOURCES[0], 1, rng.choice(KEYS), *rng.choice(CALLED).split()]
+
+    def command():
+        name, *rest = rng.choice(WRITES if rng.random() < 0.3 else ["GET"]).split()
+        return [name, rng.choice(keys[:-1]), *rest]
+
+    replies = await client.ask_all(["HELLO", version], "SELECT 1", "HSET own:hash f 1")
+    for number in range(50):
+        commands = [script(), *[rng.choice((script, command))() for _ in range(rng.randrange(8))]]
+        commands += [["GET", keys[-1]], "PING"] * (number == 45)
+        rng.shuffle(commands)
+        for group in [commands] if is_pipelined else [[each] for each in commands]:
+            replies += await client.ask_all(*group)
+    return replies[1:]
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_a_get_beside_scripts_has_the_reply_and_record_that_it_has_alone(
+    tmp_path, monkeypatch, version
+):
+    outcomes = []
+    for way in ("alone", NATIVE, JOBS):
+        if way == JOBS:
+            monkeypatch.setattr(LiveStatus, "encoded_client", lambda *_: None)
+        path = tmp_path / f"{way}.log"
+        async with serve_resp(tmp_path / way, audit_log_path=path, audit_commands=True) as server:
+            client = await login_with(server, read="@db1/own:*", write="@db1/own:*")
+            replies = await converse_with_reads(client, version, is_pipelined=way != "alone")
+        events = [json.loads(line) for line in path.read_text().splitlines()]
+        gets = [e for e in events if (e["event_type"], e["opcode"]) == ("command", "GET")]
+        records = [(e["status"], e["error_code"]) for e in gets]
+        outcomes.append((replies, records))
+    assert {status for status, _ in outcomes[0][1]} == {"ok", "not_found", "error"}
+    assert outcomes[0] == outcomes[1] == outcomes[2]
+
+
 def without_texts(reply):
     if isinstance(reply, list):
         return list(map(without_texts, reply))
@@ -151,6 +193,101 @@ async def test_the_replies_and_data_are_those_of_valkey(tmp_path, forms):
         ours = await converse(await server.login(), 2)
         assert without_texts(ours) == without_texts(await converse(await valkey.connect(), 2))
     assert set(forms) == {NATIVE}
+
+
+async def test_reads_beside_scripts_give_the_replies_of_valkey(tmp_path):
+    async with serve_valkey() as valkey, serve_resp(tmp_path) as server:
+        ours = await converse_with_reads(await server.login(), 2)
+        theirs = await converse_with_reads(await valkey.connect(), 2)
+    assert without_texts(ours) == without_texts(theirs)
+
+
+async def test_a_get_beside_scripts_reads_at_their_commit_and_counts_as_a_lookup(
+    tmp_path, monkeypatch, forms
+):
+    async def disturb(batch):
+        assert batch.keys == [b"n"]
+        await other.ask("SET busy new")
+
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        before_each_message(monkeypatch, disturb)
+        replies = await client.ask_all("GET none", INCR, "GET busy", "GET n", "PING")
+        assert replies == [None, 1, b"new", b"1", "PONG"]
+        assert b"keyspace_hits:1\r\nkeyspace_misses:1\r\n" in await client.ask("INFO stats")
+    assert forms == [NATIVE]
+
+
+async def test_a_get_beside_scripts_that_write_nothing_costs_no_sync(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, metrics = await server.login(), server.memory.server.services.metrics
+        await client.ask("SET k v")
+        before = metrics.write_batches
+        assert await client.ask_all(GET, "GET k") == [None, b"v"]
+        assert metrics.write_batches == before
+
+
+async def test_a_get_that_fails_the_commit_leaves_only_its_connection_to_jobs(tmp_path, forms):
+    large = bytes(runner.RETURNED_BYTES_MAX)
+    async with serve_resp(tmp_path) as server:
+        other = await server.login()
+        await other.ask_all("HSET h f v", ["SET", "large", large], ["SET", "fits", large[100:]])
+        assert await other.ask_all(INCR, "GET fits") == [1, large[100:]]
+        assert forms == [NATIVE]
+        for key in ("h", "large"):
+            client, alone = await server.login(), await other.ask(["GET", key])
+            await other.ask("DEL n")
+            asked = client.ask_all(INCR, ["GET", key]), other.ask([*INCR[:3], f"n:{key}"])
+            assert await asyncio.gather(*asked) == [[1, alone], 1]
+            forms.clear()
+            assert [await each.ask(INCR) for each in (client, other)] == [2, 3]
+            assert forms == [JOBS, NATIVE]
+
+
+@pytest.mark.parametrize(("read", "write"), [("*", "n"), ("n", "*")])
+async def test_a_get_beside_scripts_needs_the_right_to_read_and_no_other(tmp_path, read, write):
+    async with serve_resp(tmp_path) as server:
+        await (await server.login()).ask("SET k secret")
+        client = await login_with(server, read=read, write=write)
+        alone = await client.ask("GET k")
+        assert (alone == b"secret") == (read == "*")
+        assert await client.ask_all(INCR, "GET k") == [1, alone]
+
+
+@pytest.mark.parametrize("word", ["READONLY", "OOM"])
+async def test_a_get_does_not_share_the_refusal_of_a_script(tmp_path, word):
+    async with serve_resp(tmp_path, max_memory_bytes=1 if word == "OOM" else 2**40) as server:
+        server.memory.server.services.memory.poll()
+        if word == "READONLY":
+            assert await (await server.memory.login()).ask(vtp.MaintenanceOn()) == vtp.Ok()
+        replies = await (await server.login()).ask_all("GET k", INCR, "GET k", "GET n")
+        assert without_texts(replies) == [None, Failure(word), None, None]
+
+
+async def test_a_job_among_many_scripts_leaves_them_native(tmp_path, forms):
+    async with serve_resp(tmp_path) as server:
+        *clients, other = [await server.login() for _ in range(2 + SENT_STEPS_PER_TURN // 16)]
+        asked = [client.ask_all(*[INCR] * 16) for client in clients]
+        *replies, mixed = await asyncio.gather(*asked, other.ask_all(INCR, "TTL n", INCR))
+    assert all(each == list(range(each[0], each[0] + 16)) for each in replies)
+    assert (mixed[1:], sorted(forms)) == ([-1, mixed[0] + 1], [JOBS, JOBS, NATIVE])
+
+
+@pytest.mark.parametrize("is_native_busy", [True, False])
+async def test_a_busy_form_does_not_starve_the_other(tmp_path, monkeypatch, is_native_busy):
+    monkeypatch.setattr(service, "BATCH_STEPS_MAX", 1)
+    monkeypatch.setattr(service, "SENT_STEPS_PER_TURN", 0)
+    native, job = [INCR], [INCR, "TTL n"]
+    busy, rare = (native, job) if is_native_busy else (job, native)
+    async with serve_resp(tmp_path) as server:
+        *clients, other = [await server.login() for _ in range(5)]
+
+        async def repeat(client):
+            for _ in range(10):
+                await client.ask_all(*busy)
+
+        *_, (count, *_) = await asyncio.gather(*map(repeat, clients), other.ask_all(*rare))
+    assert count <= 2 * len(clients) + 1
 
 
 async def test_a_write_beside_scripts_is_not_guarded_and_does_not_reach_the_worker(
@@ -342,6 +479,23 @@ async def test_a_follower_leaves_the_attempt_that_reserves_to_a_job(tmp_path, mo
             before_each_message(monkeypatch, lambda _: other.ask(next(rivals, "PING")))
             assert await client.ask(INCR) == 4
     assert forms[1:] == [NATIVE, JOBS, JOBS]
+
+
+async def test_a_get_beside_scripts_at_a_follower_has_its_own_result(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        leader, follower, _ = await cluster.roles()
+        with ExitStack() as stack:
+            first, second, third = [await client_of(stack, follower) for _ in range(3)]
+            await first.ask_all("SET k v", "HSET h f v")
+            assert await first.ask_all(INCR, "GET h") == [1, await first.ask("GET h")]
+            with monkeypatch.context() as patch:
+                lost = forwarded_results(patch, follower, are_lost=True)
+                assert await second.ask_all(INCR, "GET k", "GET none") == [2, b"v", None]
+                assert lost
+            # Only the leader knows of its maintenance.
+            assert await leader.ask(vtp.MaintenanceOn()) == vtp.Ok()
+            refused, value = await third.ask_all(INCR, "GET k")
+            assert (refused.word, value) == ("READONLY", b"v")
 
 
 async def test_results_are_exact_through_a_lost_reply_and_a_deposed_leader(

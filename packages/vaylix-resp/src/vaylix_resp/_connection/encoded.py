@@ -115,9 +115,12 @@ class CutJob(ScriptJob):
         calls, record, resume = self.calls, self.client.record, self._release()
         count: int = calls.answered_count
         names: list[str] = calls.names
-        errors = calls.errors
+        errors, status = calls.errors, self._owner.shared.service.audit_status
         for index in range(count):
-            record(names[index], audited(errors.get(index)) if errors else None)
+            if status is not None and index in calls.misses:
+                status.record_miss(self.client, names[index])
+            else:
+                record(names[index], audited(errors.get(index)) if errors else None)
         events: list[CodecEvent] = [_ANSWER(calls.replies)]
         if count < self.step_count:
             events += self._owner.reference.continue_with(self._steps(), count)

@@ -13,10 +13,14 @@ class Calls:
     names: list[str]
     sources: list[bytes]
     memory_bytes: int
-    # Set by the batch: the replies to the first commands, and the errors among them by index.
+    # Set by the batch: whether a GET is a command of the ATOMIC.
+    has_read_part: bool
+    # Set by the batch: the replies to the first commands, the errors among them by index, and the
+    # index of each GET that has found no key.
     answered_count: int
     replies: bytes
     errors: dict[int, Error]
+    misses: list[int]
 
 class Cutter:
     # `commands_max` may follow a script, and `leading_max` precede the first.
@@ -39,8 +43,11 @@ class Cutter:
 # The methods are called in this order.
 class EncodedBatch:
     sources: list[bytes]
-    # Set by `take_outcome`. The ATOMIC is empty if nothing is written.
+    # Set by `message`: whether any of its calls `has_read_part`.
+    has_read_parts: bool
+    # Set by `take_outcome`. The ATOMIC is empty if it would have no command.
     atomic: bytes
+    has_writes: bool
     has_hashes: bool
     def __init__(self, value_bytes_max: int) -> None: ...
     # False if the scripts would then have more than `keys_max` different keys.

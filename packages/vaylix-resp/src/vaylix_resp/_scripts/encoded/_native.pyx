@@ -13,6 +13,7 @@ from libc.string cimport memcpy, memset
 
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_resp._commands.databases import PREFIXES
+from vaylix_resp._direct.translation import as_if_direct
 from vaylix_resp._scripts.batches import COMMAND_SOURCE
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.process import InvalidResultError

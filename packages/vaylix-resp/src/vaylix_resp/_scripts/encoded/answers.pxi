@@ -27,7 +27,7 @@ cdef int put_script_reply(Output* out, reply, int version) except -1:
 
 
 cdef int put_part_reply(Output* out, result, uint8_t kind, int version) except -1:
-    """Write the result of a command of `write_name`: OK, a flag or a count."""
+    """Write the result of a write of `command_name`: OK, a flag or a count."""
     if kind == SET_IF and result is False:
         return put_null(out, version)
     if kind != SET_IF and (type(result) is bool or type(result) is int):

@@ -10,9 +10,9 @@ cdef struct Entry:
     Argument key, value
     uint64_t revision, expires_at_ms
     uint8_t kind
-    # The first call of the worker that declares the key, counted from 1; 0 for none.
-    size_t first_call
-    bint is_written
+    # The first call of the worker that may write the key, counted from 1; 0 for none.
+    size_t first_writer
+    bint is_declared, is_written
 
 
 cdef uint64_t load_entries(Entry* entries, size_t count, items) except? 0:
@@ -78,10 +78,10 @@ cdef int pack_guards(Output* out, Entry* entries, size_t count) except -1:
     """Guard revision and expiry of each key that a call has declared."""
     cdef size_t index, guard_count = 0
     for index in range(count):
-        guard_count += entries[index].first_call != 0
+        guard_count += entries[index].is_declared
     pack_array(out, guard_count)
     for index in range(count):
-        if entries[index].first_call:
+        if entries[index].is_declared:
             begin_on_entry(out, TAG_REVISION_GUARD, 3, &entries[index])
             pack_unsigned(out, entries[index].revision)
             pack_unsigned(out, entries[index].expires_at_ms)

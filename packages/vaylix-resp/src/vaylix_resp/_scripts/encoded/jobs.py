@@ -4,6 +4,10 @@ An attempt words no refusal. If anything is unusual and nothing has changed, its
 and go on in the same queue. That also follows a second conflict, or the first one on a follower or
 in a slow attempt.
 
+A GET on a key of no script is a command of the ATOMIC, and needs no guard. It makes the ATOMIC fail
+if it meets a hash, or if the values are too large. Reads alone are not worth a sync. The reference
+takes over in these three cases.
+
 A leader reads without a read index right after a batch has written, since the guards confirm the
 read. If such a batch writes nothing, a second read confirms the first.
 """
@@ -12,12 +16,14 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp._direct.translation import VALUE_ERRORS
 from vaylix_resp._jobs import edit_gate
-from vaylix_resp._jobs.batch import OF_SOME_JOB
+from vaylix_resp._jobs.batch import OF_SOME_JOB, OF_WRITES
 from vaylix_resp._jobs.encoded import EncodedAttempt, EncodedJob
 from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.batches import BATCH_BYTES_MAX
@@ -39,6 +45,8 @@ _CONFLICTS_MAX: Final = 2
 _FIRST_ALLOWANCE_BYTES: Final = 64 * 1024
 # A message or outcome exists as bytes, as its origin, and as the next thing that is made of it.
 _COPY_COUNT: Final = 3
+# Refusals that have changed nothing, and that some of the commands would not get alone.
+_FOR_REFERENCE: Final = OF_SOME_JOB | OF_WRITES | VALUE_ERRORS
 # For so long, a commit stands for the read index of the next batch. A leader that has lost its
 # majority since then must refuse a script as not executed, instead of logging it with an unknown
 # outcome. Not Final: tests change it.
@@ -76,7 +84,7 @@ class ScriptJob(EncodedJob):
         self.conflict_count = 0
         # The index of the step that has ended the worker, and its reply.
         self.failure: tuple[int, Error] | None = None
-        # Whether its scripts have run, and only the reference can handle their outcome.
+        # Whether it may be the reason why only the reference can handle the outcome of a batch.
         self.was_in_vain = False
 
     def new_attempt(self) -> EncodedAttempt:
@@ -134,15 +142,15 @@ class _Attempt(EncodedAttempt):
         if dropped := set(batch.load(items)):
             self.left += [job for job in self._jobs if job.calls in dropped]
             self._jobs = [job for job in self._jobs if job.calls not in dropped]
-        replies = await context.scripts.run_encoded(
-            batch, self._may_run, lambda size: allowance.cover(_COPY_COUNT * size)
-        )
+        cover = partial(self._cover, allowance)
+        replies = await context.scripts.run_encoded(batch, self._may_run, cover)
         if not replies:
-            return self._fail(None, was_in_vain=replies is None)
+            return self._fail(None, self._jobs if replies is None else ())
         if batch.atomic:
-            result = await client.commit(batch.atomic)
+            result = await client.commit(batch.atomic) if batch.has_writes else None
             if result is None or isinstance(result, ErrorReply):
-                return self._fail(result, was_in_vain=True)
+                reading = [job for job in self._jobs if job.calls.has_read_part]
+                return self._fail(result, reading or self._jobs)
             context.confirmed_until = monotonic() + RECENT_COMMIT_SECONDS
             if result.succeeded:
                 return self._succeed(replies, result.results)
@@ -160,6 +168,10 @@ class _Attempt(EncodedAttempt):
         self._repeat()
         return []
 
+    def _cover(self, allowance: Allowance, message_bytes: int) -> None:
+        returned_bytes = runner.RETURNED_BYTES_MAX if self._batch.has_read_parts else 0
+        allowance.cover(_COPY_COUNT * (message_bytes + returned_bytes))
+
     def _may_run(self) -> bool:
         """Return whether all connections and logins have outlasted the wait for the worker."""
         return all(job.client.is_connected and job.encoded.is_ready for job in self._jobs)
@@ -172,11 +184,14 @@ class _Attempt(EncodedAttempt):
             self.left.insert(0, jobs.pop())
         return [job.answer() for job in jobs]
 
-    def _fail(self, error: ErrorReply | None, *, was_in_vain: bool = False) -> Replies:
-        """Answer with an error that concerns all jobs. Its outcome may be unknown."""
-        if error is None or error.code in OF_SOME_JOB:
-            for job in self._jobs:
-                job.was_in_vain = was_in_vain
+    def _fail(self, error: ErrorReply | None, suspects: Sequence[ScriptJob] = ()) -> Replies:
+        """Answer with an error that concerns all jobs. Its outcome may be unknown.
+
+        Otherwise leave the jobs to the reference. `suspects` may have made scripts run in vain.
+        """
+        if error is None or error.code in _FOR_REFERENCE:
+            for job in suspects:
+                job.was_in_vain = True
             return []
         if error.code == ErrorCode.DEADLINE_EXCEEDED.code:
             # The server applies the time limit of the client that submits.
