@@ -132,6 +132,7 @@ async def test_a_user_with_a_prefix_and_a_quota_gets_the_replies_data_and_record
             replies = await converse(await login_with(server, read=pattern, write=pattern), version)
             request_count = server.memory.server.services.metrics.requests
         events = [json.loads(line) for line in path.read_text().splitlines()]
+        events = [each for each in events if each["event_type"] != "slow_command"]
         records = [(e["username"], e["opcode"], e["status"], e["error_code"]) for e in events]
         outcomes.append((replies, [each for each in records if each[0] == "ann"], request_count))
         assert set(forms) == {form}
