@@ -219,13 +219,13 @@ async def test_a_get_beside_scripts_reads_at_their_commit_and_counts_as_a_lookup
     assert forms == [NATIVE]
 
 
-async def test_a_get_beside_scripts_that_write_nothing_costs_no_sync(tmp_path):
+async def test_a_get_beside_scripts_that_write_nothing_is_read_by_a_job(tmp_path, forms):
     async with serve_resp(tmp_path) as server:
         client, metrics = await server.login(), server.memory.server.services.metrics
         await client.ask("SET k v")
         before = metrics.write_batches
         assert await client.ask_all(GET, "GET k") == [None, b"v"]
-        assert metrics.write_batches == before
+        assert (metrics.write_batches, forms) == (before, [NATIVE, JOBS])
 
 
 async def test_a_get_that_fails_the_commit_leaves_only_its_connection_to_jobs(tmp_path, forms):
@@ -287,8 +287,12 @@ async def test_a_busy_form_does_not_starve_the_other(tmp_path, monkeypatch, is_n
             for _ in range(10):
                 await client.ask_all(*busy)
 
-        *_, (count, *_) = await asyncio.gather(*map(repeat, clients), other.ask_all(*rare))
-    assert count <= 2 * len(clients) + 1
+        async def change_form():
+            (before, *_), (after, *_) = [await other.ask_all(*each) for each in (busy, rare)]
+            return after - before
+
+        *_, waited_count = await asyncio.gather(*map(repeat, clients), change_form())
+    assert waited_count <= 4 * len(clients)
 
 
 async def test_a_write_beside_scripts_is_not_guarded_and_does_not_reach_the_worker(
