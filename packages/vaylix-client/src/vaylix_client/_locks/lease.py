@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 CLOSED: Final = "its client was closed"
 # How long a release is tried.
 RELEASE_SECONDS: Final = 5.0
+# The first digits of the owner id of a client that lets the waiters of other clients go first.
+TAKES_TURNS: Final = b"fa12"
 
 _VALID_SHARE: Final = 0.9
 _RENEWALS_PER_TTL: Final = 3
@@ -74,6 +76,7 @@ class Lease:
         self.token = 0
         self.valid_until = -inf
         self.renew_at = inf
+        self.released_at: float | None = None
         # Whether the key may hold our value, so that there is something to release.
         self.may_be_stored = False
         # Set when the block is left. A single assignment, which no exception can interrupt.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.arguments import lifetime_ms, to_bytes
 from vaylix_client._item import HOLDER_FORMAT
-from vaylix_client._locks.lease import Lease
+from vaylix_client._locks.lease import TAKES_TURNS, Lease
 from vaylix_client._locks.lock_steps import nested_error
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
@@ -85,7 +85,8 @@ class LockBase:
         value = self._value
         if self._names_process:
             value = HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
-        return Lease(self._key, os.urandom(16).hex(), value, self._ttl_ms, caller)
+        owner = TAKES_TURNS.decode() + os.urandom(14).hex()
+        return Lease(self._key, owner, value, self._ttl_ms, caller)
 
     @property
     def _is_inherited(self) -> bool:

@@ -1,6 +1,13 @@
 """Decides which waiters of a lock are told that it is free.
 
-Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+1. A *waiter* is a WAIT with a selector whose count is `UNTIL_FREE`. The revision in that selector
+   is its place in the queue, so a WAIT that is repeated keeps its place, also on another node.
+2. While the key is absent, the waiters are told in *turns*: first one, then four times as many in
+   each turn. So waiters that never take the lock delay the others by a few turns only.
+3. A waiter that arrives during a turn waits for the next one. Otherwise a client that asks again at
+   once after its release would overtake the waiter that has just been told.
+4. A value that is no lock is reported to all waiters, since no release will follow.
+5. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
 """
 
 from __future__ import annotations
@@ -21,15 +28,32 @@ if TYPE_CHECKING:
     from vaylix_server.waits.watches import Watch
 
 
-# If the waiters that were told of a free lock have not taken it by then, 4 times as many are.
-_TURN_SECONDS: Final = 0.1
+# Time for a waiter to take the lock, also in a busy cluster. Not Final: tests change it.
+TURN_SECONDS = 0.1
+_TURN_GROWTH: Final = 4
 
 
 class _Queue:
-    def __init__(self) -> None:
-        # The WAITs that name the key only with `UNTIL_FREE`, and the revisions that they have seen.
-        self.revisions: dict[Wait, int] = {}
-        self.refresh_count = 0
+    """The waiters of one key. It exists while it has a waiter or a turn."""
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+        self.places: dict[Wait, int] = {}
+        # The waiters that do not also watch the key, and so need no comparison at each change.
+        self.not_watching: set[Wait] = set()
+        # Whether a waiter was compared since the queue was last empty. From then on the key has a
+        # watch, and only a write or an expiry refreshes that.
+        self.is_compared = False
+        # The present turn: its end, its waiters, and the revision of the keyspace at its start.
+        self.timer: asyncio.TimerHandle | None = None
+        self.told: set[Wait] = set()
+        self.turn_revision = 0
+
+    def end_turn(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+        self.told.clear()
 
 
 class LockTurns:
@@ -46,49 +70,92 @@ class LockTurns:
 
     def add(self, wait: Wait) -> None:
         """Enter a WAIT in the queues of its locks, before its first comparison."""
-        keys = [each for each in wait.selectors if not each.is_prefix]
-        watched = {each.name for each in keys if each.tag.count != UNTIL_FREE}
-        for each in keys:
-            if each.name not in watched:
-                queue = self._queues.setdefault(each.name, _Queue())
-                queue.revisions.setdefault(wait, each.tag.revision)
+        for selector in wait.selectors:
+            if _is_for_lock(selector):
+                self._enter(wait, selector.name, selector.tag.revision)
+        for selector in wait.selectors:
+            queue = self._queues.get(selector.name)
+            if queue is not None and not selector.is_prefix and not _is_for_lock(selector):
+                queue.not_watching.discard(wait)
 
     def remove(self, wait: Wait) -> None:
         """Forget a WAIT that has been answered or cancelled, also one that was never added."""
-        for each in wait.selectors:
-            if (queue := self._queues.get(each.name)) is not None:
-                queue.revisions.pop(wait, None)
-                if not queue.revisions:
-                    del self._queues[each.name]
+        for selector in wait.selectors:
+            queue = self._queues.get(selector.name)
+            if queue is not None:
+                queue.places.pop(wait, None)
+                queue.not_watching.discard(wait)
+                queue.told.discard(wait)
+                self._drop_if_unused(queue)
 
     def on_refresh(self, watch: Watch) -> Container[Wait]:
         """Note the new tag of a watch; return the WAITs that need no comparison for it."""
         queue = None if watch.is_prefix else self._queues.get(watch.name)
         if queue is None:
             return ()
-        queue.refresh_count += 1
-        if watch.tag is not None and not watch.tag.count:
-            self._give_turn(queue, queue.refresh_count, 1)
-        elif not self._holds_lock(watch.name):
-            return ()
-        return queue.revisions
+        if watch.tag is not None and watch.tag.count:
+            queue.end_turn()
+            self._drop_if_unused(queue)
+            value = self._value_of(queue.key)
+            return queue.not_watching if value is not None and _is_lock(value) else ()
+        if queue.is_compared:
+            # Also if the tag is the same: the lock was taken and released between two refreshes.
+            self._begin_turn(queue, 1)
+        return queue.not_watching
 
     def holds_back(self, wait: Wait, selector: Selector) -> bool:
         """Return whether a comparison must not report a selector, although its tag differs."""
-        del wait
-        is_for_lock = selector.tag.count == UNTIL_FREE and not selector.is_prefix
-        return is_for_lock and self._holds_lock(selector.name)
+        queue = self._queues.get(selector.name) if _is_for_lock(selector) else None
+        if queue is None:
+            return False
+        queue.is_compared = True
+        value = self._value_of(queue.key)
+        if value is not None:
+            return _is_lock(value)
+        if queue.timer is None:
+            self._begin_turn(queue, 1)
+        return wait not in queue.told
 
-    def _give_turn(self, queue: _Queue, refresh_count: int, count: int) -> None:
-        """Tell the oldest waiters of a lock that is still free."""
-        if queue.refresh_count == refresh_count:
-            for wait in nsmallest(count, queue.revisions, key=queue.revisions.__getitem__):
-                self._wake(wait)
-            if count < len(queue.revisions):
-                self._loop.call_later(
-                    _TURN_SECONDS, self._give_turn, queue, refresh_count, 4 * count
-                )
+    def _enter(self, wait: Wait, key: bytes, revision: int) -> None:
+        queue = self._queues.get(key)
+        if queue is None:
+            queue = self._queues[key] = _Queue(key)
+        elif not queue.places and revision > queue.turn_revision:
+            # The lock was taken since the turn began, while no watch of the key could show that.
+            queue.end_turn()
+        # A revision that is still to come is from before the data was replaced, and so the oldest.
+        queue.places[wait] = revision if revision <= self._machine.keyspace.table.revision else 0
+        queue.not_watching.add(wait)
 
-    def _holds_lock(self, key: bytes) -> bool:
+    def _begin_turn(self, queue: _Queue, count: int) -> None:
+        """Tell the first `count` waiters."""
+        queue.end_turn()
+        first = nsmallest(count, queue.places, key=queue.places.__getitem__)
+        if not first:
+            self._drop_if_unused(queue)
+            return
+        queue.told.update(first)
+        queue.turn_revision = self._machine.keyspace.table.revision
+        next_count = _TURN_GROWTH * len(first)
+        queue.timer = self._loop.call_later(TURN_SECONDS, self._begin_turn, queue, next_count)
+        for wait in first:
+            self._wake(wait)
+
+    def _drop_if_unused(self, queue: _Queue) -> None:
+        if not queue.places:
+            queue.is_compared = False
+            if queue.timer is None:
+                del self._queues[queue.key]
+
+    def _value_of(self, key: bytes) -> bytes | None:
         entry = self._machine.keyspace.table.find(key, self._now_ms())
-        return bool(entry and entry.expires_at_ms and CLIENT_LOCK_OWNER.match(entry.value))
+        return None if entry is None else entry.value
+
+
+def _is_for_lock(selector: Selector) -> bool:
+    return selector.tag.count == UNTIL_FREE and not selector.is_prefix
+
+
+def _is_lock(value: bytes) -> bool:
+    # Also without an expiry, as for the client, which would otherwise repeat its acquire at once.
+    return CLIENT_LOCK_OWNER.match(value) is not None
