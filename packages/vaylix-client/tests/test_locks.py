@@ -39,6 +39,8 @@ from vaylix_protocol import (
 )
 
 OTHER = b"0" * 32 + b":other"
+# The lock of a client that takes turns; `OTHER` is that of an older one.
+PEER = b"fa12" + OTHER[4:]
 
 
 class Clock:
@@ -580,6 +582,87 @@ async def test_waiters_that_pass_a_lock_among_themselves_let_a_slower_process_ha
         await asyncio.gather(*(contend() for _ in range(7)))
     assert list(map(len, turns)) == [0, 0, 0, 1, 1, 1, 2]
     assert all(taken)
+
+
+async def take_after(server, driver, holder, name=b"job"):
+    """Wait for the lock of another client, take it and release it."""
+
+    async def take():
+        async with driver.block(driver.client.lock(name)):
+            pass
+
+    server.store.apply(Set(name, holder))
+    server.received.clear()
+    waiter = asyncio.create_task(take())
+    await until(lambda: server.has_waiter)
+    server.store.apply(Del((name,)))
+    server.wake()
+    await waiter
+    server.received.clear()
+
+
+async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind):
+    async with running(kind) as (server, driver):
+        await take_after(server, driver, PEER)
+        for _ in range(3):
+            await driver.token()
+        assert list(map(type, server.received)) == [Wait] + [Atomic] * 6
+
+
+@pytest.mark.parametrize(
+    ("holder", "seconds", "wait"),
+    [(PEER, 0.11, None), (PEER, 0, 0), (OTHER, 0, None)],
+    ids=["after a pause", "without a wait", "beside an older client"],
+)
+async def test_other_acquires_after_a_contention_ask_for_nothing(
+    kind, clock, holder, seconds, wait
+):
+    async with running(kind) as (server, driver):
+        await take_after(server, driver, holder)
+        clock.seconds += seconds
+        await driver.token(wait=wait)
+        assert list(map(type, server.received)) == [Atomic] * 2
+
+
+async def test_a_refused_question_for_other_waiters_fails_no_acquire(kind):
+    async with running(kind) as (server, driver):
+        await take_after(server, driver, PEER)
+        server.replies[Wait] = error_reply(ErrorCode.QUOTA_EXCEEDED)
+        assert await driver.token()
+
+
+async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monkeypatch):
+    monkeypatch.setattr(lock_queue, "RELEASES_MAX", 2)
+
+    async def asks_first(name):
+        server.received.clear()
+        async with driver.block(driver.client.lock(name)):
+            return server.has_waiter
+
+    async with running(kind) as (server, driver):
+        for names, expected in ((b"ab", [True, True]), (b"abc", [False, False, True])):
+            for name in names:
+                await take_after(server, driver, PEER, b"%c" % name)
+            assert [await asks_first(b"%c" % name) for name in names] == expected
+
+
+async def test_a_waiter_does_not_spin_at_a_server_without_turns(kind):
+    async with running(kind) as (server, driver):
+        server.put(PEER)
+        waiter = asyncio.create_task(driver.token())
+        for _ in range(3):
+            await until(lambda: waits_for_present_holder(server))
+            server.put(PEER)
+        await until(lambda: waits_for_present_holder(server))
+        # One attempt for each holder, and one that shows that the server keeps no places.
+        assert len(server.sent(Set)) == 4 + 1
+        server.put(None)
+        await waiter
+
+
+def waits_for_present_holder(server):
+    waits = [each for each in server.received if isinstance(each, Wait)]
+    return waits and waits[-1].selectors[0].tag.revision == server.store.revisions[b"job"]
 
 
 @pytest.mark.parametrize("refusal", [ErrorCode.CONNECTION_SLOTS_CLOSED, ErrorCode.AUTH_FAILED])
