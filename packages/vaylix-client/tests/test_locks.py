@@ -601,12 +601,16 @@ async def take_after(server, driver, holder, name=b"job"):
     server.received.clear()
 
 
-async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind):
+async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(lock_steps, "Pause", lambda seconds: pauses.append(seconds) or Pause(0))
     async with running(kind) as (server, driver):
         await take_after(server, driver, PEER)
         for _ in range(3):
             await driver.token()
         assert list(map(type, server.received)) == [Wait] + [Atomic] * 6
+        (head_start,) = pauses
+        assert 0 < head_start <= 0.05
 
 
 @pytest.mark.parametrize(

@@ -145,13 +145,12 @@ async def test_a_waiter_that_arrives_during_a_turn_gets_the_next(tmp_path, place
         assert list(await waiters.told(TAKE, RELEASE)) == [2]
 
 
-async def test_the_last_waiter_is_not_held_up_by_its_own_turn(tmp_path) -> None:
+async def test_a_turn_that_was_used_unseen_holds_up_nobody(tmp_path) -> None:
     async with held_lock(tmp_path) as waiters:
         await waiters.add_places(1)
         await waiters.told(RELEASE)
-        token = await waiters.take()
-        await waiters.holder.ask(RELEASE)
-        assert await waiters.is_free(token)
+        await waiters.holder.ask_all([TAKE, RELEASE])
+        assert await waiters.is_free(1)
 
 
 async def test_a_waiter_that_has_left_gets_no_turn(tmp_path) -> None:

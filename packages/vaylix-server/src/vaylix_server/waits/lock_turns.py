@@ -117,14 +117,14 @@ class LockTurns:
         return wait not in queue.told
 
     def _enter(self, wait: Wait, key: bytes, revision: int) -> None:
-        queue = self._queues.get(key)
+        queue, latest = self._queues.get(key), self._machine.keyspace.table.revision
         if queue is None:
             queue = self._queues[key] = _Queue(key)
-        elif not queue.places and revision > queue.turn_revision:
-            # The lock was taken since the turn began, while no watch of the key could show that.
+        elif not queue.places and latest != queue.turn_revision:
+            # The lock may have been taken since the turn began, while nobody watched the key.
             queue.end_turn()
         # A revision that is still to come is from before the data was replaced, and so the oldest.
-        queue.places[wait] = revision if revision <= self._machine.keyspace.table.revision else 0
+        queue.places[wait] = revision if revision <= latest else 0
         queue.not_watching.add(wait)
 
     def _begin_turn(self, queue: _Queue, count: int) -> None:
