@@ -115,6 +115,31 @@ def exchange(pair: ConnectedPair, command, reply):
     return event.reply if isinstance(event, vtp.Response) else event.error.error_code
 
 
+WAIT = vtp.Wait(1, (vtp.Selector(b"k", vtp.Tag(0, 0)),), with_items=True)
+WAIT_HEX = "e9 00000001 0001 0001 6b 0000000000000000 00000000 00"
+OFFERS_ITEMS = vtp.ConnectionSettings(capabilities=vtp.Capabilities.WAIT_ITEMS)
+
+
+@pytest.mark.parametrize("client", [None, OFFERS_ITEMS])
+@pytest.mark.parametrize("server", [None, OFFERS_ITEMS])
+def test_a_wait_may_ask_for_items_only_if_both_ends_have_the_capability(client, server) -> None:
+    pair = ConnectedPair(client_settings=client, server_settings=server)
+    frame = pair.client.send_request(ID, WAIT)
+    assert frame.endswith(bytes.fromhex(f"{WAIT_HEX} 01"))
+    (request,) = pair.server.receive_data(frame)
+    refused = vtp.InvalidPayload(vtp.Opcode.WAIT, vtp.ErrorCode.CORRUPTED_PAYLOAD)
+    assert request.command == (WAIT if client and server else refused)
+
+
+def test_only_the_reply_to_a_wait_that_asks_for_items_may_have_them() -> None:
+    reply, plain = vtp.ChangedItems((0,), 1000, (ITEM,)), vtp.Wait(1, WAIT.selectors)
+    hexadecimal = f"00 0001 0000 {NOW_HEX} 0001 {ITEM_HEX}"
+    assert encode_response(ID, reply) == ID + bytes.fromhex(hexadecimal)
+    assert exchange(ConnectedPair(), WAIT, reply) == reply
+    assert exchange(ConnectedPair(), WAIT, vtp.Changed((0,))) == vtp.Changed((0,))
+    assert exchange(ConnectedPair(), plain, reply) is vtp.ErrorCode.CORRUPTED_PAYLOAD
+
+
 ATOMIC = vtp.Atomic((GUARD,), (vtp.MGet((b"a",)),))
 
 
