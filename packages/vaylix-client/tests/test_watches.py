@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing, suppress
 from datetime import timedelta
@@ -14,6 +15,7 @@ from support.client_kinds import call, following, kinds, opened
 from vaylix_client import ConnectError, InvalidCallError, NotSentError, connect
 from vaylix_client._commands import watches as watch_steps
 from vaylix_client._connection import leader_watch
+from vaylix_client.blocking import _watch as blocking_watch
 from vaylix_client.errors import PermissionDeniedError, QuotaExceededError, WatchTimeoutError
 from vaylix_client.testing import Fault, ToyServer, _ToySession
 from vaylix_protocol import (
@@ -339,6 +341,44 @@ async def test_a_watch_that_is_dropped_after_a_timeout_releases_its_connection(k
         await asyncio.sleep(0)
         gc.collect()
         await sessions(server, 1)
+
+
+@pytest.mark.parametrize("idle_seconds", [600, 0], ids=["closed", "not read"])
+async def test_a_blocking_watch_keeps_its_thread_until_it_is(monkeypatch, idle_seconds):
+    monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", idle_seconds)
+    others, threads = set(threading.enumerate()), set()
+    async with ToyServer() as server, opened("blocking", server.url) as client:
+        watch = client.watch("k")
+        await following(watch)
+        for number in range(20):
+            state = following(watch)
+            await waiting(server)
+            threads |= {each for each in threading.enumerate() if each.name == "vaylix-watch"}
+            put(server, b"k", b"%d" % number)
+            assert (await state).value == b"%d" % number
+        if idle_seconds:
+            assert len(threads - others) == 1
+            watch.close()
+        for thread in threads - others:
+            await asyncio.to_thread(thread.join, 60)
+            assert not thread.is_alive()
+
+
+@pytest.mark.parametrize("watched", [(), (b"k",)], ids=["alone", "beside a watch"])
+async def test_a_cancelled_waiter_of_a_lock_withdraws_its_selector_at_once(watched):
+    async with ToyServer() as server, await connect(server.url) as client:
+        watches = [client.watch(name) for name in watched]
+        for watch in watches:
+            await watch.next()
+        states = [following(watch) for watch in watches]
+        async with await connect(server.url) as holder, holder.lock("lock"):
+            waiter = asyncio.create_task(client.lock("lock", wait=600).acquire())
+            await waiting(server, len(watched) + 1)
+            waiter.cancel()
+            async with asyncio.timeout(5):
+                await waiting(server, len(watched))
+        put(server, b"k", b"v")
+        assert [(await state).value for state in states] == [b"v"] * len(watched)
 
 
 async def test_a_watch_is_an_asynchronous_generator_and_a_context_manager():

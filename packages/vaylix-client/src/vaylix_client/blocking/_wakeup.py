@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import queue
 from contextlib import suppress
+from typing import TypeVar
 
 from vaylix_client._base.platform import wait_slices
 
+T = TypeVar("T")
 
-def wait_for_wakeup(wakeup: queue.SimpleQueue[None], seconds: float | None) -> None:
-    """Take one item, or return after `seconds` without one."""
+
+def wait_for_wakeup(wakeup: queue.SimpleQueue[T], seconds: float | None) -> T | None:
+    """Take one item and return it, or return None after `seconds` without one."""
     for timeout in wait_slices(seconds):
         with suppress(queue.Empty):
             # In CPython 3.11 a timed `get` waits for ever if its time runs out between its first
