@@ -43,6 +43,7 @@ _CHANGE = (
     "grant role @ to @-replaced",
     "drop role @-dropped",
     "del @/deleted",
+    "set @/old/key 2",
 )
 
 
@@ -54,6 +55,8 @@ class Sample:
         self._expected = None
         # The connections of its users, by node and user.
         self._sessions = {}
+        # By node: connections on which a user waits for a change that follows its revocation.
+        self._watchers = {}
         # By node: functions that each try a write on an open connection of a user.
         self._writers = {}
 
@@ -63,12 +66,13 @@ class Sample:
     async def open_sessions(self, node):
         """Log in and read before the change, so that the node has cached passwords and rights."""
         # A node that does not know the users yet would count failed logins.
-        await node.ask(self._read("old"))
+        (item,) = (await node.ask(self._read("old"))).items
         for user in _USERS:
             client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
             await node.exchange(client, self._read("old"))
             self._sessions[node, user] = client
         self._writers[node] = await self._connect_writers(node)
+        self._watchers[node] = await self._connect_watchers(node, item)
 
     async def change(self):
         await self._write(_CHANGE, "HSET @/hash changed 2 added 2")
@@ -94,6 +98,7 @@ class Sample:
         folders = {"kept": "old", "demoted": "new", "dropped": "old", "replaced": "new"}
         await asyncio.gather(
             self._writes_are_refused(node),
+            *map(_gets_no_change, self._watchers.pop(node, ())),
             *(
                 self._refusal(node, self._sessions.pop((node, user)), folder)
                 for user, folder in folders.items()
@@ -115,6 +120,14 @@ class Sample:
             writers.append(partial(_try_write, client, partial(node.exchange, client), command))
         redis = await readers.connect_redis(node, (f"{self.name}-demoted", _PASSWORD))
         return [*writers, partial(_try_write, redis, redis.call, f"SET {others}/demoted 1")]
+
+    async def _connect_watchers(self, node, item):
+        watchers = []
+        for user in ("kept", "demoted", "dropped"):
+            client = await readers.log_in_for_items(node, (f"{self.name}-{user}", _PASSWORD))
+            client.send(readers.wait_for_item(item.key, item.tag))
+            watchers.append(client)
+        return watchers
 
     async def _writes_are_refused(self, node):
         async def written_items():
@@ -169,6 +182,13 @@ class Sample:
             listed = (await node.ask(f"show {part}")).items()
             state[part] = {name: text for name, text in listed if name.split("-")[0] == self.name}
         return state
+
+
+async def _gets_no_change(client):
+    with closing(client), suppress(OSError):
+        reply = await asyncio.wait_for(client.receive(), vtp.WAIT_MS_MAX / 1000)
+        is_silent = isinstance(reply, vtp.ErrorReply) or not reply.positions
+        require(is_silent, "a revoked user gets no later value", reply)
 
 
 async def _try_write(connection, send, command):

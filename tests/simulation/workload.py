@@ -31,8 +31,9 @@ class Host:
     servers: list
     client: vaylix_client.Client | vaylix_client.Pool | None = None
 
-    def url(self, login):
-        return "vaylix://{}:{}@".format(*login) + ",".join(f"{s}:{PORT}" for s in self.servers)
+    def url(self, login, node=None):
+        servers = self.servers if node is None else [f"{node.name}.{self.name}"]
+        return "vaylix://{}:{}@".format(*login) + ",".join(f"{s}:{PORT}" for s in servers)
 
 
 class Workload:

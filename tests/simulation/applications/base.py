@@ -30,12 +30,13 @@ class Counter:
 
     def __init__(self, key):
         self.key = key
-        self._low = self._high = 0
+        # The highest value that any client has been told.
+        self.low = self._high = 0
         self._results = set()
 
     async def add(self, call):
         """Await a call that adds one, and return its result."""
-        low, self._high = self._low, self._high + 1
+        low, self._high = self.low, self._high + 1
         try:
             value = await call
         except ClientError as error:
@@ -47,9 +48,10 @@ class Counter:
         return value
 
     async def read(self, call):
-        """Await a linearizable read."""
-        low = self._low
-        self.observe(int(await call or 0), low)
+        """Await a linearizable read, and return its result."""
+        low = self.low
+        self.observe(value := int(await call or 0), low)
+        return value
 
     async def read_with(self, client):
         await self.read(value_of(client, self.key))
@@ -58,7 +60,7 @@ class Counter:
         require(value >= low, "no acknowledged write is lost", self.key, value, "below", low)
         rule = "no write is applied twice, or after its refusal"
         require(value <= self._high, rule, self.key, value, "above", self._high)
-        self._low = max(self._low, value)
+        self.low = max(self.low, value)
 
 
 async def value_of(client, key):

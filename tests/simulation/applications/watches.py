@@ -4,9 +4,11 @@ from simulation.applications.base import Application, Counter, increment_togethe
 from simulation.rules import expect, require
 from vaylix_client.errors import ClientError
 
+_KINDS = "key", "prefix"
+
 
 class Watches(Application):
-    """Changes two keys together, while each host watches their prefix."""
+    """Changes two keys together, while each host watches their prefix, and one of them."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -18,24 +20,43 @@ class Watches(Application):
         await self._counter.add(increment_together(host.client, *self._keys))
 
     async def run_in_background(self, host):
+        await asyncio.gather(*(self._keep_watching(host, kind) for kind in _KINDS))
+
+    async def _keep_watching(self, host, kind):
         while True:
             try:
-                await self._watch(host)
+                await self._watch(host, kind)
             except ClientError as error:
                 # Before its first result, a watch fails like any other call.
-                require(host.name not in self._seen, "a watch outlasts each fault", error)
+                require((host.name, kind) not in self._seen, "a watch outlasts each fault", error)
             await asyncio.sleep(1)
 
-    async def _watch(self, host):
-        async for items in host.client.watch_prefix(self.prefix):
-            values = {item.key: int(item.value) for item in items}
-            one, other = (values.get(key, 0) for key in self._keys)
-            require(one == other, "a watch sees whole transactions", values)
-            self._counter.observe(one, self._seen.get(host.name, 0))
-            self._seen[host.name] = one
+    async def _watch(self, host, kind):
+        client, is_prefix = host.client, kind == "prefix"
+        watch = client.watch_prefix(self.prefix) if is_prefix else client.watch(self._keys[0])
+        async with watch:
+            while True:
+                # This includes the earlier states of all watches.
+                low, state = self._counter.low, await watch.next()
+                value = self._value_of_prefix(state) if is_prefix else int(state.value or 0)
+                require(value >= low, "a watch gives no older state", kind, value, "below", low)
+                self._counter.observe(value, low)
+                self._seen[host.name, kind] = value
+                # A slow reader misses changes, and its next WAIT has an old tag.
+                await asyncio.sleep(self.draw.choice((0, 0, 1)))
+
+    def _value_of_prefix(self, items):
+        values = {item.key: int(item.value) for item in items}
+        one, other = (values.get(key, 0) for key in self._keys)
+        require(one == other, "a watch sees whole transactions", values)
+        return one
 
     async def verify(self, host):
         await self._counter.read_with(host.client)
         present = int((await host.client.read(self._keys[0])).value or 0)
-        seen = [self._seen.get(each.name) for each in self.workload.served_hosts]
+        seen = [
+            self._seen.get((host.name, kind))
+            for host in self.workload.served_hosts
+            for kind in _KINDS
+        ]
         expect(set(seen) == {present}, "a watch sees the last change", seen, "not", present)

@@ -1,0 +1,149 @@
+"""Many programs at one lock, in a healthy period. So the time limits are tight."""
+
+import asyncio
+from contextlib import ExitStack, asynccontextmanager
+
+from simulation import invariants
+from simulation.actions.faults import crash, freeze
+from simulation.actions.members import promote
+from simulation.actions.partitions import can_serve_without, isolate
+from simulation.actions.registry import action, skip_unless
+from simulation.contest import Claim, Contest, EarlierProgram, Program
+from simulation.rules import eventually, require
+from simulation.timeouts import timeouts
+from simulation.world.journal import journal
+from simulation.world.network import network
+
+_WORKERS, _JOBS, _JOB_SECONDS = 4, 60, 0.01
+# A waiter may see so many jobs of each other worker.
+_ROUNDS_MAX = 8
+# In this time a client gives up a silent connection, and ends its longest backoff.
+_RECONNECT_SECONDS = 12
+
+
+@action(weight=1, needs_running_node=True, needs_writes=True)
+async def pass_lock_on(site, node):
+    """The oldest waiters of two locks leave or freeze, and their holders end in each way."""
+    async with _healthy_period(site, node) as start:
+        contests = [Contest(site, f"contest/{next(site.numbers)}") for _ in range(2)]
+        await _line_up(contests, start())
+        # These keep their connections, and must cost the others no time.
+        await _line_up(contests, start(), wait=0.5)
+        cancelled, _ = await _line_up(contests, start())
+        crashed, _ = await _line_up(contests, start())
+        for _ in range(2):
+            await _line_up(contests, start())
+        frozen = [(await _line_up(contests, start()))[0] for _ in range(5)]
+        for _ in range(4):
+            await _line_up(contests, start())
+        cancelled.task.cancel()
+        await crashed.crash()
+        await asyncio.sleep(0.5)
+        for end in (Claim.release, Claim.release):
+            for contest in contests:
+                await contest.pass_on(end)
+        for claim in frozen:
+            await claim.freeze()
+        for end in (Claim.release, Claim.crash, Claim.release, Claim.freeze):
+            for contest in contests:
+                await contest.pass_on(end)
+        for claim in frozen:
+            claim.program.process.thaw()
+        await _line_up(contests, start(EarlierProgram))
+        await _drain(contests)
+
+
+@action(weight=1, needs_cluster=True, needs_running_node=True, needs_writes=True)
+async def pass_lock_on_after_fault(site, node):
+    """The waiters have begun before a fault of the node. One of them is frozen after it."""
+    async with _healthy_period(site, site.leader) as start:
+        skip_unless(can_serve_without(site, node))
+        contests = [Contest(site, f"contest/{next(site.numbers)}")]
+        for _ in range(6):
+            await _line_up(contests, start(node=None))
+        await site.draw.choice((crash, freeze, isolate, promote))(site, node)
+        await asyncio.sleep(timeouts.extend(_RECONNECT_SECONDS, elections=2))
+        await eventually(site.find_leader)
+        for claim in contests[0].live_waiters[:1]:
+            await claim.freeze()
+        await _drain(contests)
+
+
+@action(weight=1, needs_writes=True)
+async def take_lock_in_loops(site, _node):
+    """Workers at all nodes that serve ask again as soon as they have released the lock.
+
+    The client of 0.18 would keep the lock that way, so its worker pauses between two jobs.
+    """
+    key, jobs = f"contest/{next(site.numbers)}", []
+
+    async def work(program):
+        while (before := len(jobs)) < _JOBS:
+            async with program.lock(key, None):
+                count, rule = len(jobs) - before, "no live waiter is passed over without bound"
+                require(
+                    count <= _ROUNDS_MAX * _WORKERS,
+                    rule,
+                    type(program).__name__,
+                    "at",
+                    program.node,
+                    "leader",
+                    site.leader,
+                    "for",
+                    count,
+                    "jobs",
+                )
+                jobs.append(count)
+                await asyncio.sleep(_JOB_SECONDS)
+            if isinstance(program, EarlierProgram):
+                await _let_requests_arrive()
+
+    async with _healthy_period(site, site.leader) as start:
+        contest = Contest(site, key)
+        await _line_up([contest], start())
+        nodes = site.nodes_for_writes
+        workers = [start(node=nodes[number % len(nodes)]) for number in range(_WORKERS - 1)]
+        workers.append(start(EarlierProgram, node=site.draw.choice(nodes)))
+        working = asyncio.gather(*(each.process.run(work(each)) for each in workers))
+        await _let_requests_arrive()
+        await contest.holders[0].release()
+        await working
+        journal.note("operator", f"the longest wait lasted {max(jobs)} jobs")
+
+
+@asynccontextmanager
+async def _healthy_period(site, node):
+    """Yield a function that starts a program at the node, or at the leader if only that writes."""
+
+    def start(kind=Program, **options):
+        hosts = [each for each in site.workload.hosts if each.name != "balanced"]
+        program = kind(site.draw.choice(hosts), **{"node": node} | options)
+        programs.callback(program.process.kill)
+        return program
+
+    async with site.workload.paused():
+        await invariants.check(site)
+        skip_unless(site.accepts_writes and site.ready == site.running and site.victim is None)
+        node = node if node in site.nodes_for_writes else site.leader
+        with ExitStack() as programs:
+            yield start
+
+
+async def _line_up(contests, program, wait=None):
+    """Return the claims of a program, which are then the youngest in their queues."""
+    claims = []
+    for contest in contests:
+        claims.append(contest.claim(program, wait))
+        await _let_requests_arrive()
+    return claims
+
+
+async def _let_requests_arrive():
+    """Enough for two logins, an acquire and a WAIT."""
+    await asyncio.sleep(0.02 + 30 * network.latency_seconds)
+
+
+async def _drain(contests):
+    while waiting := [each for each in contests if each.live_waiters]:
+        for contest in waiting:
+            await contest.pass_on()
