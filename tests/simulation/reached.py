@@ -39,7 +39,7 @@ class State(StrEnum):
     ITEM_IN_WAIT = "WAIT brings the item"
     WATCH_AT_DEPOSED_LEADER = "watch waits at a deposed leader"
     WATCH_AT_LAGGING_FOLLOWER = "watch waits at a lagging follower"
-    TRANSACTION_IN_ONE_REQUEST = "plain transaction applied before any reply"
+    TRANSACTIONS_IN_FLIGHT_TOGETHER = "plain transactions of a client applied in one round trip"
     TRANSACTION_NOT_EXECUTED = "plain transaction not executed"
     TRANSACTION_OUTCOME_UNKNOWN = "plain transaction with an unknown outcome"
     HANDOVER_FOR_LOST_ENTRIES = "leader whose entries are lost is replaced"

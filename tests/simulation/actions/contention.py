@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack, asynccontextmanager
+from itertools import cycle
 
 from simulation import invariants
 from simulation.actions.faults import crash, freeze
@@ -14,7 +15,7 @@ from simulation.timeouts import timeouts
 from simulation.world.journal import journal
 from simulation.world.network import network
 
-_WORKERS, _JOBS, _JOB_SECONDS = 4, 60, 0.01
+_WORKERS, _JOBS, _JOB_SECONDS = 4, 48, 0.01
 # A waiter may see so many jobs of each other worker.
 _ROUNDS_MAX = 8
 # In this time a client gives up a silent connection, and ends its longest backoff.
@@ -71,44 +72,31 @@ async def pass_lock_on_after_fault(site, node):
 
 @action(weight=1, needs_writes=True)
 async def take_lock_in_loops(site, _node):
-    """Workers at all nodes that serve ask again as soon as they have released the lock.
-
-    The client of 0.18 would keep the lock that way, so its worker pauses between two jobs.
-    """
-    key, jobs = f"contest/{next(site.numbers)}", []
-
-    async def work(program):
-        while (before := len(jobs)) < _JOBS:
-            async with program.lock(key, None):
-                count, rule = len(jobs) - before, "no live waiter is passed over without bound"
-                require(
-                    count <= _ROUNDS_MAX * _WORKERS,
-                    rule,
-                    type(program).__name__,
-                    "at",
-                    program.node,
-                    "leader",
-                    site.leader,
-                    "for",
-                    count,
-                    "jobs",
-                )
-                jobs.append(count)
-                await asyncio.sleep(_JOB_SECONDS)
-            if isinstance(program, EarlierProgram):
-                await _let_requests_arrive()
-
+    """Workers at all nodes that serve loop at a lock. Then one of them is a client of 0.18."""
     async with _healthy_period(site, site.leader) as start:
-        contest = Contest(site, key)
-        await _line_up([contest], start())
-        nodes = site.nodes_for_writes
-        workers = [start(node=nodes[number % len(nodes)]) for number in range(_WORKERS - 1)]
-        workers.append(start(EarlierProgram, node=site.draw.choice(nodes)))
-        working = asyncio.gather(*(each.process.run(work(each)) for each in workers))
-        await _let_requests_arrive()
-        await contest.holders[0].release()
-        await working
-        journal.note("operator", f"the longest wait lasted {max(jobs)} jobs")
+        for last_kind in (Program, EarlierProgram):
+            kinds = [*[Program] * (_WORKERS - 1), last_kind]
+            nodes = cycle(site.draw.sample(site.nodes_for_writes, len(site.nodes_for_writes)))
+            key, jobs = f"contest/{next(site.numbers)}", []
+            (gate,) = await _line_up([Contest(site, key)], start())
+            workers = [start(kind, node=next(nodes)) for kind in kinds]
+            working = [each.process.run(_work(each, key, jobs)) for each in workers]
+            await _let_requests_arrive()
+            await asyncio.gather(gate.release(), *working)
+            journal.note("operator", f"the longest wait lasted {max(jobs)} jobs")
+
+
+async def _work(program, key, jobs):
+    """Append to `jobs` for how many jobs each acquire has waited."""
+    while (before := len(jobs)) < _JOBS:
+        async with program.lock(key, None):
+            count, rule = len(jobs) - before, "no live waiter is passed over without bound"
+            require(count <= _ROUNDS_MAX * _WORKERS, rule, type(program).__name__, program.node)
+            jobs.append(count)
+            await asyncio.sleep(_JOB_SECONDS)
+        if isinstance(program, EarlierProgram):
+            # Without a pause it would keep the lock, and no server can prevent that.
+            await _let_requests_arrive()
 
 
 @asynccontextmanager

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 from contextlib import asynccontextmanager, suppress
+from itertools import product
 
 import vaylix_client
 from simulation import invariants, readers
@@ -14,12 +15,14 @@ from simulation.reached import State, reach
 from simulation.rules import NotYetError, eventually, require
 from simulation.timeouts import timeouts
 from simulation.world.loop import Process
-from simulation.world.network import Fault, network
+from simulation.world.network import LOCAL_LATENCY_SECONDS, Fault, network
 from vaylix_client.errors import ClientError, OutcomeUnknownError
 
 _ON_A_MEMBER = {"needs_cluster": True, "needs_running_node": True, "needs_writes": True}
 # Enough for a request to cross the cluster and back, also across regions.
 _REQUEST_SECONDS = 0.25
+# Three of one transaction, and one of those that have waited for it.
+_ROUND_TRIPS_MAX = 4
 _HOST = "198.51.100.4"
 
 
@@ -77,21 +80,27 @@ async def leave_reply_to_watch_unread(site, node):
 
 @action(weight=1, needs_running_node=True, needs_writes=True)
 async def lose_reply_to_transaction(site, node):
-    """The connection breaks after the commit. One client recovers the outcome, and one does not."""
+    """Concurrent transactions lose their connection in each of their round trips in turn.
+
+    One client recovers the outcomes, and one does not.
+    """
     counter = Counter(f"transactions/{next(site.numbers)}")
     node = node if node in site.nodes_for_writes else site.leader
-    for query in ("", "?recover=false"):
+    for query, count in product(("", "?recover=false"), range(1, _ROUND_TRIPS_MAX + 1)):
         async with _client_at(site, node, query) as (process, client):
-            await process.run(_transact(client, counter))
-            before = await _read(site, counter)
-            (endpoint,) = [each for each in process.resources if each in network.endpoints]
-            with endpoint.stalled():
-                running = process.run(_transact(client, counter))
-                await asyncio.sleep(_REQUEST_SECONDS)
-                # MULTI would wait for its reply.
-                reach(State.TRANSACTION_IN_ONE_REQUEST, when=await _read(site, counter) > before)
-                endpoint.reset(errno.ECONNRESET)
-            await running
+            endpoint = next((each for each in process.resources if each in network.endpoints), None)
+            skip_unless(endpoint)
+            running = [process.run(_transact(client, counter)) for _ in range(4)]
+            for _ in range(count):
+                # This delivers the replies that wait, and ends before the next ones can arrive.
+                await asyncio.sleep(LOCAL_LATENCY_SECONDS / 4)
+                with endpoint.stalled():
+                    before = counter.low
+                    await asyncio.sleep(0.02 + 6 * network.latency_seconds)
+                    applied_count = await _read(site, counter) - before
+                    reach(State.TRANSACTIONS_IN_FLIGHT_TOGETHER, when=applied_count > 1)
+            endpoint.reset(errno.ECONNRESET)
+            await asyncio.gather(*running)
             await _read(site, counter)
 
 
@@ -107,7 +116,7 @@ async def transact_without_majority(site, _node):
         heal = cut_off(site, node, Fault.DROP, from_applications=False, **directions)
         running = []
         for _ in range(6):
-            for process, client in (recovering, other):
+            for process, client in (recovering, other) * 2:
                 running.append(process.run(_transact(client, counter)))
             await asyncio.sleep(timeouts.election_seconds_max / 2)
         heal()
