@@ -12,7 +12,6 @@ from simulation.actions.registry import action, skip_unless
 from simulation.contest import Claim, Contest, EarlierProgram, Program
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
-from simulation.world.journal import journal
 from simulation.world.network import network
 
 _WORKERS, _JOBS, _JOB_SECONDS = 4, 48, 0.01
@@ -72,27 +71,43 @@ async def pass_lock_on_after_fault(site, node):
 
 @action(weight=1, needs_writes=True)
 async def take_lock_in_loops(site, _node):
-    """Workers at all nodes that serve loop at a lock. Then one of them is a client of 0.18."""
+    """Workers at the leader ask again as soon as they have released the lock."""
     async with _healthy_period(site, site.leader) as start:
-        for last_kind in (Program, EarlierProgram):
-            kinds = [*[Program] * (_WORKERS - 1), last_kind]
-            nodes = cycle(site.draw.sample(site.nodes_for_writes, len(site.nodes_for_writes)))
-            key, jobs = f"contest/{next(site.numbers)}", []
-            (gate,) = await _line_up([Contest(site, key)], start())
-            workers = [start(kind, node=next(nodes)) for kind in kinds]
-            working = [each.process.run(_work(each, key, jobs)) for each in workers]
-            await _let_requests_arrive()
-            await asyncio.gather(gate.release(), *working)
-            journal.note("operator", f"the longest wait lasted {max(jobs)} jobs")
+        await _take_turns(site, start(), [start() for _ in range(_WORKERS)])
+
+
+@action(weight=1, needs_cluster=True, needs_writes=True)
+async def take_lock_in_loops_at_all_nodes(site, _node):
+    """Each node has a queue of its own, and a follower hears of a release later."""
+    skip_unless(site.flags["follower-mode"] == "serve")
+    async with _healthy_period(site, site.leader) as start:
+        nodes = cycle(site.draw.sample(site.ready, len(site.ready)))
+        await _take_turns(site, start(), [start(node=next(nodes)) for _ in range(_WORKERS)])
+
+
+@action(weight=1, needs_writes=True)
+async def take_lock_in_loops_with_earlier_client(site, _node):
+    async with _healthy_period(site, site.leader) as start:
+        workers = [start(EarlierProgram), *(start() for _ in range(_WORKERS - 1))]
+        await _take_turns(site, start(), workers)
+
+
+async def _take_turns(site, first_holder, workers):
+    key, jobs = f"contest/{next(site.numbers)}", []
+    (claim,) = await _line_up([Contest(site, key)], first_holder)
+    working = [each.process.run(_work(each, key, jobs)) for each in workers]
+    await _let_requests_arrive()
+    await asyncio.gather(claim.release(), *working)
 
 
 async def _work(program, key, jobs):
     """Append to `jobs` for how many jobs each acquire has waited."""
     while (before := len(jobs)) < _JOBS:
         async with program.lock(key, None):
-            count, rule = len(jobs) - before, "no live waiter is passed over without bound"
-            require(count <= _ROUNDS_MAX * _WORKERS, rule, type(program).__name__, program.node)
-            jobs.append(count)
+            jobs.append(len(jobs) - before)
+            details = type(program).__name__, "at", program.node, "after the waits", jobs
+            rule = "no live waiter is passed over without bound"
+            require(jobs[-1] <= _ROUNDS_MAX * _WORKERS, rule, *details)
             await asyncio.sleep(_JOB_SECONDS)
         if isinstance(program, EarlierProgram):
             # Without a pause it would keep the lock, and no server can prevent that.
