@@ -14,9 +14,9 @@ from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
 from simulation.world.network import network
 
-_WORKERS, _JOBS, _JOB_SECONDS = 4, 48, 0.01
-# A waiter may see so many jobs of each other worker.
-_ROUNDS_MAX = 8
+_WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
+# A waiter may see so many jobs of the others. Without a common queue, they yield only at random.
+_JOBS_IN_QUEUE_MAX, _JOBS_MAX = 2 * _WORKERS, 600
 # In this time a client gives up a silent connection, and ends its longest backoff.
 _RECONNECT_SECONDS = 12
 
@@ -73,7 +73,7 @@ async def pass_lock_on_after_fault(site, node):
 async def take_lock_in_loops(site, _node):
     """Workers at the leader ask again as soon as they have released the lock."""
     async with _healthy_period(site, site.leader) as start:
-        await _take_turns(site, start(), [start() for _ in range(_WORKERS)])
+        await _take_turns(site, start(), [start() for _ in range(_WORKERS)], _JOBS_IN_QUEUE_MAX)
 
 
 @action(weight=1, needs_cluster=True, needs_writes=True)
@@ -92,22 +92,26 @@ async def take_lock_in_loops_with_earlier_client(site, _node):
         await _take_turns(site, start(), workers)
 
 
-async def _take_turns(site, first_holder, workers):
-    key, jobs = f"contest/{next(site.numbers)}", []
+async def _take_turns(site, first_holder, workers, jobs_max=_JOBS_MAX):
+    """Let the workers loop until each has had some jobs."""
+    key = f"contest/{next(site.numbers)}"
+    # For each worker, how many jobs of the others it has seen before each of its own, and since.
+    waits = {worker: [0] for worker in workers}
     (claim,) = await _line_up([Contest(site, key)], first_holder)
-    working = [each.process.run(_work(each, key, jobs)) for each in workers]
+    working = [each.process.run(_work(each, key, waits, jobs_max)) for each in workers]
     await _let_requests_arrive()
     await asyncio.gather(claim.release(), *working)
 
 
-async def _work(program, key, jobs):
-    """Append to `jobs` for how many jobs each acquire has waited."""
-    while (before := len(jobs)) < _JOBS:
+async def _work(program, key, waits, jobs_max):
+    while min(map(len, waits.values())) <= _JOBS_OF_EACH:
         async with program.lock(key, None):
-            jobs.append(len(jobs) - before)
-            details = type(program).__name__, "at", program.node, "after the waits", jobs
-            rule = "no live waiter is passed over without bound"
-            require(jobs[-1] <= _ROUNDS_MAX * _WORKERS, rule, *details)
+            waits[program].append(0)
+            for other in (each for each in waits if each is not program):
+                waits[other][-1] += 1
+                details = type(other).__name__, "at", other.node, "has waited for", waits[other]
+                rule = "no live waiter is passed over without bound"
+                require(waits[other][-1] <= jobs_max, rule, *details)
             await asyncio.sleep(_JOB_SECONDS)
         if isinstance(program, EarlierProgram):
             # Without a pause it would keep the lock, and no server can prevent that.
