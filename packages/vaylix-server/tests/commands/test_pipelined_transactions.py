@@ -7,6 +7,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_server import Settings
+from vaylix_server.commands import dispatcher
 from vaylix_server.testing import serve_in_memory
 
 # Stands for a MULTI with a sequence.
@@ -47,6 +48,22 @@ async def test_the_commands_behind_a_refused_multi_are_not_executed(tmp_path, en
         assert await answers(client, MULTI) == [IN_MAINTENANCE]
         await admin.ask(vtp.MaintenanceOff())
         assert await answers(client, INCR, end, GET) == [ABORTED, ABORTED, ABSENT]
+
+
+@pytest.mark.parametrize("failing", [vtp.Multi, vtp.Decr, vtp.Exec])
+async def test_a_request_that_raises_counts_as_refused(tmp_path, monkeypatch, failing):
+    def record_of(kind, real=dispatcher.record_of):
+        if kind is failing:
+            raise MemoryError
+        return real(kind)
+
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client = await connect(server)
+        with monkeypatch.context() as patches:
+            patches.setattr(dispatcher, "record_of", record_of)
+            # DBSIZE keeps the transaction off the native path.
+            await answers(client, MULTI, vtp.Decr(b"m"), vtp.DbSize(), INCR, vtp.Exec())
+        assert await answers(client, GET) == [ABSENT]
 
 
 async def test_a_pipelined_multi_within_a_transaction_discards_both(tmp_path):

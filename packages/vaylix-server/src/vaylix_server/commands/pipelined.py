@@ -62,25 +62,28 @@ class PipelinedTransactions:
         )
 
     def decide(self, request: Request, check: Callable[[Request], Action]) -> Action:
-        """Return the action for a request."""
-        if not self._caller.is_pipelining:
-            return self._begin(check(request))
-        kind = type(request.command)
-        is_aborted = self._caller.transaction is None or (self._has_refusal and kind is vtp.Exec)
-        action = _ABORTED if is_aborted else check(request)
-        if (kind is vtp.Exec or kind is vtp.Discard) and not isinstance(action, Retry):
-            self._end()
-        elif isinstance(action, ErrorReply):
-            self._has_refusal = True
+        """Return the action for a request. An exception of `check` counts as a refusal."""
+        caller, kind = self._caller, type(request.command)
+        is_aborted = caller.transaction is None or (self._has_refusal and kind is vtp.Exec)
+        action: Action = _ABORTED
+        try:
+            if not (caller.is_pipelining and is_aborted):
+                action = check(request)
+        finally:
+            if not isinstance(action, Retry):
+                self._note(kind, is_refused=isinstance(action, ErrorReply))
         return action
 
-    def _begin(self, action: Action) -> Action:
-        if isinstance(action, ErrorReply):
-            # The commands behind it must not join a transaction that was open already.
-            self._discard()
-        if not isinstance(action, Retry):
+    def _note(self, kind: type, *, is_refused: bool) -> None:
+        if not self._caller.is_pipelining:
+            if is_refused:
+                # The commands behind the MULTI must not join a transaction that was open already.
+                self._discard()
             self._caller.set_pipelining(is_pipelining=True)
-        return action
+        elif kind is vtp.Exec or kind is vtp.Discard:
+            self._end()
+        elif is_refused:
+            self._has_refusal = True
 
     def _end(self) -> None:
         self._discard()
