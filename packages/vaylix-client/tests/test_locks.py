@@ -474,6 +474,16 @@ async def test_a_held_lock_is_waited_for_only_as_long_as_asked(kind, wait):
         assert wait or not server.has_waiter
 
 
+async def test_the_last_wait_of_a_blocking_acquire_leaves_room_for_a_late_answer():
+    async with running("blocking") as (server, driver):
+        server.put(OTHER)
+        waiter = asyncio.create_task(driver.token(wait=4))
+        await until(lambda: server.has_waiter)
+        assert 3000 < server.received[-1].timeout_ms <= 3900
+        server.put(None)
+        await waiter
+
+
 async def test_a_waiter_does_not_poll_and_leaves_the_client_usable(kind):
     async with running(kind) as (server, driver):
         server.put(OTHER)
@@ -601,9 +611,29 @@ async def take_after(server, driver, holder, name=b"job"):
     server.received.clear()
 
 
-async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
+def noted_pauses(monkeypatch, yield_share):
     pauses = []
     monkeypatch.setattr(lock_steps, "Pause", lambda seconds: pauses.append(seconds) or Pause(0))
+    monkeypatch.setattr(lock_steps, "_YIELD_SHARE", yield_share)
+    return pauses
+
+
+async def test_a_loop_that_has_met_nobody_yields_without_a_request_unless_it_cannot_wait(
+    kind, monkeypatch, clock
+):
+    pauses = noted_pauses(monkeypatch, yield_share=10**6)
+    async with running(kind) as (server, driver):
+        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.001)
+        await driver.token()
+        server.received.clear()
+        for wait in (None, None, 0):
+            await driver.token(wait=wait)
+        assert list(map(type, server.received)) == [Atomic] * 6
+        assert pauses == pytest.approx([0.003] * 2)
+
+
+async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
+    pauses = noted_pauses(monkeypatch, yield_share=0)
     async with running(kind) as (server, driver):
         await take_after(server, driver, PEER)
         for _ in range(3):
@@ -644,10 +674,10 @@ async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monk
             return server.has_waiter
 
     async with running(kind) as (server, driver):
-        for names, expected in ((b"ab", [True, True]), (b"abc", [False, False, True])):
+        for names, expected in ((b"ab", [True, True]), (b"cde", [True, False, False])):
             for name in names:
                 await take_after(server, driver, PEER, b"%c" % name)
-            assert [await asks_first(b"%c" % name) for name in names] == expected
+            assert [await asks_first(b"%c" % name) for name in names[::-1]] == expected
 
 
 async def test_a_waiter_does_not_spin_at_a_server_without_turns(kind):

@@ -343,9 +343,9 @@ async def test_a_watch_that_is_dropped_after_a_timeout_releases_its_connection(k
         await sessions(server, 1)
 
 
-@pytest.mark.parametrize("idle_seconds", [600, 0], ids=["closed", "not read"])
-async def test_a_blocking_watch_keeps_its_thread_until_it_is(monkeypatch, idle_seconds):
-    monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", idle_seconds)
+@pytest.mark.parametrize("closed", ["watch", "client", None])
+async def test_a_blocking_watch_keeps_its_thread_until_it_is_closed_or_idle(monkeypatch, closed):
+    monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", 600 if closed else 0)
     others, threads = set(threading.enumerate()), set()
     async with ToyServer() as server, opened("blocking", server.url) as client:
         watch = client.watch("k")
@@ -356,9 +356,9 @@ async def test_a_blocking_watch_keeps_its_thread_until_it_is(monkeypatch, idle_s
             threads |= {each for each in threading.enumerate() if each.name == "vaylix-watch"}
             put(server, b"k", b"%d" % number)
             assert (await state).value == b"%d" % number
-        if idle_seconds:
+        if closed:
             assert len(threads - others) == 1
-            watch.close()
+            (watch if closed == "watch" else client).close()
         for thread in threads - others:
             await asyncio.to_thread(thread.join, 60)
             assert not thread.is_alive()
