@@ -632,6 +632,20 @@ async def test_a_loop_that_has_met_nobody_yields_without_a_request_unless_it_can
         assert pauses == pytest.approx([0.003] * 2)
 
 
+async def test_a_loop_does_not_yield_for_as_long_as_it_has_waited_for_an_older_client(
+    kind, monkeypatch, clock
+):
+    pauses = noted_pauses(monkeypatch, yield_share=10**6)
+    async with running(kind) as (server, driver):
+        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.01)
+        # Two attempts, so it has waited for 20 ms. The release takes 10 ms of these.
+        await take_after(server, driver, OTHER)
+        await driver.token()
+        assert not pauses
+        await driver.token()
+        assert len(pauses) == 1
+
+
 async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
     pauses = noted_pauses(monkeypatch, yield_share=0)
     async with running(kind) as (server, driver):
