@@ -10,7 +10,7 @@ import ssl
 import subprocess
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -215,16 +215,25 @@ def listening(answer):
     ready = threading.Event()
     end = asyncio.Event()
 
+    async def serve(reader, writer):
+        with closing(writer), suppress(asyncio.CancelledError):
+            await answer(reader, writer)
+
     async def listen():
         nonlocal port
-        async with await asyncio.start_server(answer, "127.0.0.1", 0) as listener:
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as listener:
             port = listener.sockets[0].getsockname()[1]
             ready.set()
             await end.wait()
 
+    def run_loop():
+        # The runner ends the sessions that are left, whose sockets would warn in a later test.
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(listen())
+
     port = None
     loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=lambda: loop.run_until_complete(listen()))
+    thread = threading.Thread(target=run_loop)
     thread.start()
     ready.wait()
     try:
@@ -232,7 +241,6 @@ def listening(answer):
     finally:
         loop.call_soon_threadsafe(end.set)
         thread.join()
-        loop.close()
 
 
 def test_a_redis_gets_the_same_load(server):
