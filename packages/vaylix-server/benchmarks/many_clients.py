@@ -46,9 +46,8 @@ ROWS = (
 CONNECTIONS_MAX = 10_000
 CHANGES = 10
 TRANSACTIONS = 2000
-# A client with the URL of a cluster repeats its WAIT after this time.
-WAIT_SECONDS = 1.5
-IDLE_SECONDS = 3 * WAIT_SECONDS
+# Each watcher repeats its WAIT of 5 s once within this time.
+IDLE_SECONDS = 4.5
 HOLD_SECONDS = 0.001
 LEASE_SECONDS = 600
 _serial = itertools.count()
@@ -98,12 +97,12 @@ User: TypeAlias = VaylixUser | EtcdUser
 
 
 async def connect(stack: AsyncExitStack, group: Group) -> User:
+    port = group.nodes[0][0]
     if group.protocol != "etcd":
-        hosts = ",".join(f"127.0.0.1:{port}" for port, _ in group.nodes)
-        client = await vaylix_client.connect(f"vaylix://{hosts}", authenticate=False)
+        client = await vaylix_client.connect(f"vaylix://127.0.0.1:{port}", authenticate=False)
         return VaylixUser(await stack.enter_async_context(client))
     loop = asyncio.get_running_loop()
-    transport, wire = await loop.create_connection(GrpcClient, "127.0.0.1", group.nodes[0][0])
+    transport, wire = await loop.create_connection(GrpcClient, "127.0.0.1", port)
     stack.callback(transport.close)
     lease = 1 + secrets.randbits(60)
     await wire.ask("Lease/LeaseGrant", field(1, LEASE_SECONDS) + field(2, lease))
@@ -159,8 +158,8 @@ async def measure_idle(group: Group, _: User, users: Sequence[User]) -> float:
         next_state = await user.watch(b"idle%d" % next(_serial))
         waiting.append(asyncio.ensure_future(next_state()))
         # Real clients do not begin together.
-        await asyncio.sleep(WAIT_SECONDS / len(users))
-    await asyncio.sleep(WAIT_SECONDS)
+        await asyncio.sleep(1.5 / len(users))
+    await asyncio.sleep(1.5)
     used = await cpu_seconds_during(group, asyncio.sleep(IDLE_SECONDS))
     assert not any(each.done() for each in waiting), "a watch has ended"
     for each in waiting:
