@@ -7,6 +7,8 @@ from collections import Counter
 import pytest
 
 from vaylix_protocol import Get, MetricsProm, Set
+from vaylix_server.settings import Settings
+from vaylix_server.status.uniform_settings import UniformSettings
 
 CLUSTER = """
 node_id group_id role current_term leader_node_id leader_advertise_addr commit_index
@@ -128,6 +130,7 @@ usage.memory_bytes                          \d+
 usage.memory_limit_bytes                    \d+|none
 usage.uptime_seconds                        \d+
 """
+UNIFORM = UniformSettings(Settings()).report(b"")
 # Requests, and what they add to counters other than those of connections and requests.
 COUNTED = {
     "auth vaylix wrong; auth vaylix vaylix": {"auth.failure": 1, "auth.success": 1},
@@ -169,6 +172,7 @@ def test_info_has_all_fields_sorted_and_follows_the_data(start):
     expected = {name: values[-1 if node.tls else 0] for name, *values in rows(INFO)}
     with node.login() as admin:
         expected |= {f"metrics.{name}": r"\d+" for name in admin.entries("metrics")}
+        expected = {f"runtime.{name}": ".+" for name in UNIFORM} | expected
         info = admin.entries("info")
         assert list(info) == sorted(expected)
         assert [pair for pair in info.items() if not re.fullmatch(expected[pair[0]], pair[1])] == []

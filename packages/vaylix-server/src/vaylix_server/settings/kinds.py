@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -108,6 +109,29 @@ def switch_value(text: str) -> bool | None:
     return _SWITCH_WORDS.get(text.lower())
 
 
+class Agreement(enum.Enum):
+    """Whether the nodes of a cluster should have the same value of a setting."""
+
+    PER_NODE = enum.auto()
+    UNIFORM = enum.auto()
+    UNIFORM_SECRET = enum.auto()
+
+
 def setting(kind: Kind, help_text: str) -> dict[str, object]:
-    """Return the metadata of a field."""
+    """Return the metadata that all fields have. `Settings` uses the three functions below."""
     return {"kind": kind, "help": help_text}
+
+
+def per_node(kind: Kind, help_text: str) -> dict[str, object]:
+    """Return the metadata of a setting in which nodes may differ, such as an address or a path."""
+    return setting(kind, help_text) | {"agreement": Agreement.PER_NODE}
+
+
+def uniform(kind: Kind, help_text: str) -> dict[str, object]:
+    """Return the metadata of a setting on which nodes should agree. INFO shows its value."""
+    return setting(kind, help_text) | {"agreement": Agreement.UNIFORM}
+
+
+def uniform_secret(kind: Kind, help_text: str) -> dict[str, object]:
+    """Do as `uniform`, for a value that may contain credentials. INFO shows only a fingerprint."""
+    return setting(kind, help_text) | {"agreement": Agreement.UNIFORM_SECRET}

@@ -4,14 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from vaylix_server.settings.kinds import (
-    U16,
-    U32,
-    Number,
-    Switch,
-    Text,
-    setting,
-)
+from vaylix_server.settings.kinds import U16, U32, Number, Switch, Text, per_node, uniform
 from vaylix_server.settings.listen import Endpoint, parse_endpoints
 
 
@@ -21,7 +14,7 @@ class Network:
 
     bind: str = field(
         default="127.0.0.1",
-        metadata=setting(
+        metadata=per_node(
             Text(1),
             "Hosts or addresses to listen on, comma separated; `::` means all, including IPv4.",
         )
@@ -29,11 +22,11 @@ class Network:
     )
     port: int = field(
         default=9173,
-        metadata=setting(Number(0, U16), "Port to listen on; 0 picks a free one and logs it."),
+        metadata=per_node(Number(0, U16), "Port to listen on; 0 picks a free one and logs it."),
     )
     local_socket: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=per_node(
             Text(1),
             "Path of the Unix socket, or `off`; `server.sock` in the data directory when unset. "
             "Root and the server's own user need no password on it. When unset, the socket only "
@@ -42,13 +35,13 @@ class Network:
     )
     transport: str = field(
         default="tcp",
-        metadata=setting(
+        metadata=uniform(
             Text(1), "Transport for client connections; `vaylix plugins list` shows the choices."
         ),
     )
     max_connections: int = field(
         default=4096,
-        metadata=setting(
+        metadata=uniform(
             Number(1, 65_536),
             "Maximum number of client connections. A further one replaces one that has not logged "
             "in, or else is refused. The default is lowered to what the limit of file descriptors "
@@ -57,14 +50,14 @@ class Network:
     )
     handshake_timeout_seconds: int = field(
         default=10,
-        metadata=setting(
+        metadata=uniform(
             Number(1, 3600),
             "Time a new connection has to complete the handshake and then log in or send PING.",
         ),
     )
     idle_timeout_seconds: int | None = field(
         default=None,
-        metadata=setting(
+        metadata=uniform(
             Number(1, U32),
             "Close a connection that has neither sent a complete request nor awaited a reply "
             "for this long; unset means never.",
@@ -72,15 +65,15 @@ class Network:
     )
     stop_timeout_seconds: int = field(
         default=5,
-        metadata=setting(Number(1, 3600), "Time limit for a graceful shutdown."),
+        metadata=per_node(Number(1, 3600), "Time limit for a graceful shutdown."),
     )
     disable_compression: bool = field(
         default=False,
-        metadata=setting(Switch(), "Never negotiate zstd compression."),
+        metadata=uniform(Switch(), "Never negotiate zstd compression."),
     )
     listen: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=uniform(
             Text(1),
             "Further wire protocols to serve, each as NAME=HOST:PORT, comma separated; "
             "`vaylix plugins list` shows the names.",
@@ -89,7 +82,7 @@ class Network:
     )
     protocol_options: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=per_node(
             Text(1),
             "Settings of the protocols in --listen, each as NAME=VALUE, comma separated. Each "
             "also has a flag of its own.",

@@ -6,14 +6,7 @@ import re
 from dataclasses import dataclass, field
 
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.kinds import (
-    U64,
-    Choice,
-    Number,
-    Switch,
-    Text,
-    setting,
-)
+from vaylix_server.settings.kinds import U64, Choice, Number, Switch, Text, per_node, uniform
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -22,7 +15,7 @@ class Operations:
 
     slow_command_threshold_ms: int = field(
         default=100,
-        metadata=setting(
+        metadata=uniform(
             Number(0, U64),
             "Latency at which a command counts as slow in the metrics and the audit log; 0 "
             "disables this.",
@@ -30,28 +23,28 @@ class Operations:
     )
     http_bind: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=per_node(
             Text(1), "HOST:PORT of an HTTP listener for /metrics, /livez, /readyz and /trafficz."
         ),
     )
     log_format: str = field(
         default="text",
-        metadata=setting(Choice(("text", "json")), "Format of the log on standard output."),
+        metadata=per_node(Choice(("text", "json")), "Format of the log on standard output."),
     )
     log_timestamps: str = field(
         default="auto",
-        metadata=setting(
+        metadata=per_node(
             Choice(("auto", "on", "off")),
             "Begin each text line of the log with its time; `auto` does so on a terminal only.",
         ),
     )
     log_requests: bool = field(
         default=False,
-        metadata=setting(Switch(), "Log every accepted request."),
+        metadata=per_node(Switch(), "Log every accepted request."),
     )
     state_machine_version_max: int | None = field(
         default=None,
-        metadata=setting(
+        metadata=uniform(
             Number(2, 2**32 - 1),
             "Highest state machine version (the rules for applying the log) to activate. Set it "
             "to the active version before an upgrade, so that the earlier release can still use "
@@ -60,11 +53,11 @@ class Operations:
     )
     disable_plugins: str = field(
         default="",
-        metadata=setting(Text(), "Names of plugins not to load, comma separated."),
+        metadata=uniform(Text(), "Names of plugins not to load, comma separated."),
     )
     strict_plugins: bool = field(
         default=False,
-        metadata=setting(Switch(), "Refuse to start when a plugin cannot be loaded."),
+        metadata=uniform(Switch(), "Refuse to start when a plugin cannot be loaded."),
     )
 
     def check(self) -> None:

@@ -15,7 +15,9 @@ from vaylix_server.settings.kinds import (
     Number,
     PathText,
     Text,
-    setting,
+    per_node,
+    uniform,
+    uniform_secret,
 )
 
 if TYPE_CHECKING:
@@ -30,7 +32,7 @@ class Replication:
 
     cluster_peers: str = field(
         default="",
-        metadata=setting(
+        metadata=per_node(
             Text(),
             "Initial members for bootstrapping a cluster: NODE_ID@HOST:PORT, comma separated; the "
             "same list on every node. After the bootstrap, the list only gives new addresses for "
@@ -40,11 +42,11 @@ class Replication:
     )
     node_id: str | None = field(
         default=None,
-        metadata=setting(Text(1), "ID of this node in the cluster, as in --cluster-peers."),
+        metadata=per_node(Text(1), "ID of this node in the cluster, as in --cluster-peers."),
     )
     replication_role: str = field(
         default="standalone",
-        metadata=setting(
+        metadata=per_node(
             Choice(("standalone", "leader", "follower")),
             "Role at bootstrap. `leader` is the first leader; without --cluster-peers it starts a "
             "single-node cluster. `follower` without --cluster-peers waits for CLUSTER JOIN.",
@@ -52,11 +54,11 @@ class Replication:
     )
     replication_group_id: str = field(
         default="default",
-        metadata=setting(Text(1), "Name of the cluster; the same on every node."),
+        metadata=uniform(Text(1), "Name of the cluster; the same on every node."),
     )
     replication_advertise_addr: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=per_node(
             Text(1),
             "HOST:PORT at which others reach this node; when unset its entry in --cluster-peers, "
             "or --bind and --port if they name one address.",
@@ -64,7 +66,7 @@ class Replication:
     )
     replication_upstream: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=per_node(
             Text(1),
             "Join as a non-voting read replica through the cluster member at this HOST:PORT; needs "
             "--replication-role follower.",
@@ -72,24 +74,24 @@ class Replication:
     )
     replication_user: str | None = field(
         default=None,
-        metadata=setting(
+        metadata=uniform_secret(
             Text(1), "User that nodes authenticate with during bootstrap; --user when unset."
         ),
     )
     replication_password: str | None = field(
         default=None,
         repr=False,
-        metadata=setting(
+        metadata=uniform_secret(
             Text(1), "Password of --replication-user; the administrator's password when unset."
         ),
     )
     replication_password_file: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "File whose first line is the replication password."),
+        metadata=per_node(PathText(), "File whose first line is the replication password."),
     )
     write_ack_mode: str = field(
         default="majority",
-        metadata=setting(
+        metadata=uniform(
             Text(1),
             "When a write is acknowledged: `local`, `majority` (or `replica`), `all`, or a "
             "plugin's mode. A cluster always waits for at least a majority.",
@@ -97,7 +99,7 @@ class Replication:
     )
     replication_ack_timeout_ms: int = field(
         default=ACK_TIMEOUT_MS,
-        metadata=setting(
+        metadata=uniform(
             Number(1, U32),
             "Time a request waits for the cluster or the data engine. After that, the outcome of "
             "a write that is under way is unknown.",
@@ -105,7 +107,7 @@ class Replication:
     )
     replication_outcome_cache_bytes: int | None = field(
         default=None,
-        metadata=setting(
+        metadata=uniform(
             Number(1, U64),
             "Memory for the results of recent writes, which clients recover after a failover; "
             "unset means 32 MiB, or 1/32 of the memory limit if that is less.",
@@ -113,37 +115,37 @@ class Replication:
     )
     replication_poll_interval_ms: int = field(
         default=250,
-        metadata=setting(
+        metadata=per_node(
             Number(1, U32), "Ignored, accepted for compatibility: the leader pushes entries."
         ),
     )
     replication_fetch_batch_size: int = field(
         default=256,
-        metadata=setting(
+        metadata=per_node(
             Number(1, U32), "Ignored, accepted for compatibility: batches are limited in bytes."
         ),
     )
     replication_stale_after_seconds: int = field(
         default=15,
-        metadata=setting(
+        metadata=uniform(
             Number(1, U32), "Time without contact after which a follower is reported as stale."
         ),
     )
     replication_heartbeat_interval_ms: int = field(
         default=300,
-        metadata=setting(Number(1, U32), "Interval between the leader's heartbeats."),
+        metadata=uniform(Number(1, U32), "Interval between the leader's heartbeats."),
     )
     replication_election_timeout_min_ms: int = field(
         default=1500,
-        metadata=setting(Number(1, U32), "Lower bound of the randomized election timeout."),
+        metadata=uniform(Number(1, U32), "Lower bound of the randomized election timeout."),
     )
     replication_election_timeout_max_ms: int = field(
         default=3000,
-        metadata=setting(Number(1, U32), "Upper bound of the randomized election timeout."),
+        metadata=uniform(Number(1, U32), "Upper bound of the randomized election timeout."),
     )
     data_check_interval_seconds: int = field(
         default=600,
-        metadata=setting(
+        metadata=uniform(
             Number(0, U32),
             "Interval at which nodes compare digests of their data; the same on every node. "
             "0 turns the comparison off.",
@@ -151,7 +153,7 @@ class Replication:
     )
     follower_mode: str = field(
         default="redirect",
-        metadata=setting(
+        metadata=uniform(
             Choice(("redirect", "serve")),
             "What a follower or read replica does for clients. `redirect` refuses writes, and its "
             "reads may be stale; `serve` forwards writes, and its reads are linearizable.",

@@ -79,6 +79,12 @@ class SecretKeeper:
         return "rotation_pending" if is_exposed or self._may_be_exposed else "current"
 
     @property
+    def current(self) -> bytes:
+        """The secret that this node uses; empty until the node belongs to a cluster."""
+        state = self._store.state
+        return b"" if state is None else state.secret
+
+    @property
     def awaited(self) -> list[str]:
         """The members that are not known to have the new secret, during a rotation."""
         applied, state = self._applied(), self._store.state
