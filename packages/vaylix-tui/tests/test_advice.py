@@ -24,7 +24,7 @@ def test_a_reason_that_warns_of_a_restart_is_not_contradicted():
     assert lines[-1] == "save the data before a restart"
 
 
-@pytest.mark.parametrize(("votes", "remedy"), [("true", "Remove it"), ("false", "by itself")])
+@pytest.mark.parametrize(("votes", "remedy"), [("true", "R replaces it"), ("false", "by itself")])
 def test_only_an_emptied_voter_is_to_be_removed(votes, remedy):
     leader = node("node-1")
     leader.replication.update({"member.node-3.state": "emptied", "member.node-3.voter": votes})

@@ -176,6 +176,22 @@ def test_only_what_should_be_equal_counts_as_different():
     assert [differs for *_, differs in found] == [True, False, False]
 
 
+@pytest.mark.parametrize(
+    ("values", "differs"),
+    [
+        (["a", "a", None], False),
+        (["a", "b", None], True),
+        (["#0000000a/00000001", "#0000000b/00000001"], True),
+        (["#0000000a/00000001", "#0000000b/00000002", "hidden"], False),
+        (["#0000000a/00000001", "none"], True),
+        (["hidden", "none"], True),
+    ],
+)
+def test_an_older_node_and_a_new_cluster_secret_are_no_difference(values, differs):
+    infos = [{"server.version": "1"} | ({"runtime.x": value} if value else {}) for value in values]
+    assert any(marked for *_, marked in compare(infos)) is differs
+
+
 @pytest.mark.parametrize("line", LINES)
 def test_every_destructive_command_says_what_it_does(line):
     command = parse_command(line)

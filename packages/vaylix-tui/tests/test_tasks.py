@@ -493,7 +493,30 @@ async def test_an_emptied_member_is_shown_with_its_remedy():
         toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(shown)
         await driver.see("node-3 has lost its data directory")
         assert "emptied" in driver.screen
-        assert "Remove it (d)" in driver.screen
+        assert "R replaces it" in driver.screen
+
+
+async def test_a_replacement_that_fails_after_the_removal_goes_on_with_the_join():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        replies, address = toys.nodes["node-1"].replies, toys.addresses["node-3"]
+        emptied = {"member.node-3.state": "emptied"}
+        shown = replication("node-1", addresses=toys.addresses)
+        replies[vtp.ShowReplication] = replies[vtp.ShowCluster] = entries(shown | emptied)
+        replies[vtp.ClusterRemove] = vtp.Ok()
+        replies[vtp.ClusterJoin] = vtp.ErrorReply("SRV-030", "Refused", "it was not found")
+        await driver.see("R Replace")
+        await driver.press("R", *"node-2", "enter")
+        await driver.see("does not match")
+        assert not asked(toys, "node-1")
+        await driver.press(*"node-3", "enter")
+        await driver.see("enter  try again")
+        assert f":cluster join node-3 {address}" in driver.screen
+        replies |= {vtp.ShowCluster: entries({}), vtp.ClusterJoin: vtp.Ok()}
+        toys.say("node-1", lags={"node-3": 4000})
+        await driver.press("enter")
+        await driver.see("node-3 has joined: catching up, lag 4 000 entries.")
+        join = vtp.ClusterJoin("node-3", address)
+        assert asked(toys, "node-1") == [vtp.ClusterRemove("node-3"), join, join]
 
 
 async def test_an_unnamed_cluster_is_called_by_its_own_name():

@@ -275,6 +275,8 @@ class Operations:
             return
         if node.name == self._console.fleet.cluster.leader_name:
             self._console.say(f"{node.name} is already the leader; select a follower")
+        elif node.name in self._console.fleet.cluster.read_replicas:
+            self._console.say(f"{node.name} is a read replica; join it (a) before it can lead")
         elif node.role != "follower":
             self._console.say(f"{node.name} is not a follower, so it cannot become the leader")
         else:

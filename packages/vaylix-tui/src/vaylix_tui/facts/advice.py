@@ -30,7 +30,7 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
 def emptied_remedy(cluster: ClusterFacts, node: NodeFacts) -> str:
     """Return what to do about a member that has lost its data directory."""
     if node.name in cluster.voters:
-        return "Remove it (d), and join it again (a)."
+        return "R replaces it."
     # A removal would fence a replica that has rejoined by then.
     return "A read replica rejoins by itself."
 

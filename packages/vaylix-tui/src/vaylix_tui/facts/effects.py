@@ -123,6 +123,8 @@ def _on_maintenance(command: vtp.Command, cluster: ClusterFacts, name: str, node
         lines = [f"WRITES AT {node} WOULD STOP; other servers of its database go on."]
     elif role == "standalone":
         lines = [f"{node} is standalone: ALL WRITES WOULD STOP."]
+    elif node in cluster.read_replicas:
+        lines = [f"{node} is a read replica of {name}."]
     else:
         lines = [f"{node} is a follower of {name}.", "If it is elected, all writes stop."]
     return [

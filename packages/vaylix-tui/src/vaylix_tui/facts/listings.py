@@ -25,8 +25,11 @@ _PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
     *("persistence.last_", "persistence.oldest_", "persistence.wal_segment_count"),
     *("persistence.wal_size_bytes", "security.storage_key_id", "usage."),
-    "persistence.backup_lag_seconds",
+    *("persistence.backup_lag_seconds", "runtime.locked_auth_records", "security.cert_"),
+    *("storage.key_count", "transport.listen"),
 )
+# How INFO shows a secret in a cluster: a digest, and the ID of the key that has made it.
+_FINGERPRINT: Final = re.compile(r"#[0-9a-f]{8}/([0-9a-f]{8})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +81,18 @@ def compare(infos: Sequence[Mapping[str, str]]) -> list[tuple[str, tuple[str, ..
     rows = []
     for name in sorted(names):
         values = tuple(info.get(name, "–") for info in infos)
-        known = {value for value, info in zip(values, infos, strict=True) if info}
-        rows.append((name, values, len(known) > 1 and not name.startswith(_PER_NODE)))
+        # An older node lacks some fields, which says nothing about its settings.
+        known = {info[name] for info in infos if name in info}
+        rows.append((name, values, _differ(known) and not name.startswith(_PER_NODE)))
     return sorted(rows, key=lambda row: (not row[2], row[0].startswith("metrics."), row[0]))
+
+
+def _differ(values: set[str]) -> bool:
+    """Whether these distinct texts prove a difference. Fingerprints of different keys do not."""
+    key_ids = [found[1] for value in values if (found := _FINGERPRINT.fullmatch(value))]
+    if len(key_ids) + ("hidden" in values) == len(values):
+        return len(set(key_ids)) < len(key_ids)
+    return len(values) > 1
 
 
 def shown_key(key: bytes) -> str:

@@ -132,12 +132,15 @@ class Confirm(ModalScreen[bool]):
             now = max(event.time, self._last_key_at)
             is_deliberate, self._last_key_at = now - self._last_key_at >= _PAUSE_SECONDS, now
             if event.key == "y" and is_deliberate:
-                self.dismiss(result=True)
+                self._accept()
+
+    def _accept(self) -> None:
+        self.dismiss(result=True)
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
         """Compare the name; a wrong one changes nothing."""
         if event.value == self._word:
-            self.dismiss(result=True)
+            self._accept()
         else:
             refusal = graded(Grade.BAD, f'"{event.value}" does not match. Nothing was changed.')
             self.query_one("#error", Lines).show([refusal])

@@ -72,7 +72,10 @@ class ServerScreen(TableScreen):
     def _fill(self) -> None:
         self.refresh_all()
         count = sum(differs for *_, differs in self._compared)
-        self.caption(f"INFO: {count} of {len(self._compared)} fields differ unexpectedly")
+        self.caption(
+            f"INFO: {count} of {len(self._compared)} fields differ unexpectedly",
+            "A dash is a field that the node does not report. # is a secret's fingerprint.",
+        )
         self.rows.empty_text = "No unexpected differences."
         self.rows.fill(
             _row(name, values, differs=differs)

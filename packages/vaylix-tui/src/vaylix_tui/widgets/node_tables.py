@@ -110,6 +110,8 @@ def _service(cluster: ClusterFacts, node: NodeFacts) -> list[_Cell]:
     role = "–" if node.role == "unknown" else node.role
     if role == "leader" and cluster.leader_name != node.name:
         role = "was leader"
+    elif node.name in cluster.read_replicas:
+        role = "read replica"
     state = (f"{grade.sign} {words}", GRADES[grade])
     contact = cluster.contact_seconds(node)
     progress = (entries(cluster.lag(node)), "–" if contact is None else duration(contact))

@@ -1,0 +1,111 @@
+"""The console on a cluster: differing settings, read replicas, and the replacement of a node."""
+
+import shutil
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
+from vaylix_tui.nodes import fleet
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import open_console
+
+pytestmark = pytest.mark.long
+
+
+@asynccontextmanager
+async def console_on(cluster, monkeypatch, **options):
+    monkeypatch.setattr(fleet, "INTERVAL_SECONDS", 0.5)
+    leader, *others = await cluster.roles()
+    login = {"user": "vaylix", "password": leader.settings.password} | options
+    addresses = tuple(f"127.0.0.1:{node.settings.port}" for node in (leader, *others))
+    settings = ConsoleSettings(name="here", addresses=addresses, **login)
+    async with open_console(settings, size=(100, 30)) as driver:
+        await driver.see(f"connected to {len(addresses)} nodes")
+        yield driver
+
+
+async def emptied_follower(cluster):
+    node = (await cluster.roles())[-1]
+    await node.stop()
+    shutil.rmtree(node.settings.data_dir)
+    await node.start()
+    return node
+
+
+async def test_only_the_settings_that_should_agree_are_marked(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster:
+        odd = (await cluster.roles())[-1]
+        await odd.stop()
+        changes = {"memory_quotas": "config/*=1MiB:evict", "replication_password": "Other-Gate-7"}
+        odd.settings = replace(odd.settings, log_format="json", **changes)
+        await odd.start()
+        async with console_on(cluster, monkeypatch) as driver:
+            await driver.press("6", "d")
+            await driver.see("INFO: 2 of ")
+            assert "▲ runtime.memory_quotas" in driver.screen
+            assert "▲ runtime.replication_password" in driver.screen
+            assert "Other" not in driver.screen
+
+
+@pytest.mark.parametrize("disable_auth", [False, True])
+async def test_its_screens_draw_no_error_from_an_idle_cluster(tmp_path, monkeypatch, disable_auth):
+    async with LocalCluster(tmp_path, disable_auth=disable_auth) as cluster:
+        await (await cluster.roles())[0].ask(vtp.Set(b"config/mode", b"on"))
+        async with console_on(cluster, monkeypatch) as driver:
+            for digit in "23560" if disable_auth else "234560":
+                await driver.press(digit)
+                await driver.see(" · as of ")
+        for node in cluster.nodes:
+            assert (await node.fields(vtp.Info()))["usage.error_replies"] == "0"
+
+
+async def test_a_read_replica_is_shown_as_such_and_a_joining_node_is_not(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, *_ = await cluster.roles()
+        await cluster.add("reader", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        async with console_on(cluster, monkeypatch) as driver:
+            await driver.see("reader  read replica")
+            assert driver.screen.count("read replica") == 1
+            # A paused node cannot catch up, so it stays without a vote.
+            reader = cluster.nodes[-1]
+            await reader.ask(vtp.PauseReplication())
+            await leader.ask(vtp.Set(b"k", b"v"))
+            await leader.ask(vtp.ClusterJoin("reader", f"127.0.0.1:{reader.settings.port}"))
+            await driver.see("reader  follower")
+            assert "reader" not in driver.console.fleet.cluster.voters
+
+
+async def test_one_dialog_replaces_an_emptied_node(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster, console_on(cluster, monkeypatch) as driver:
+        await (await cluster.roles())[0].ask(vtp.Set(b"kept", b"v"))
+        node = await emptied_follower(cluster)
+        await driver.see("R Replace")
+        await driver.press("R")
+        await driver.see(f":cluster join {node.name} 127.0.0.1:{node.settings.port}")
+        await driver.press(*node.name, "enter")
+        await driver.see(f"{node.name} is replaced: it has caught up, and votes.")
+        assert await node.ask(vtp.Get(b"kept")) == vtp.Value(b"v")
+
+
+async def test_a_node_that_was_replaced_meanwhile_is_not_removed_again(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster, console_on(cluster, monkeypatch) as driver:
+        leader, *_ = await cluster.roles()
+        node = await emptied_follower(cluster)
+        await driver.see("R Replace")
+        await driver.press("space", "R")
+        assert await leader.ask(vtp.ClusterRemove(node.name)) == vtp.Ok()
+        join = vtp.ClusterJoin(node.name, f"127.0.0.1:{node.settings.port}")
+        assert await leader.ask(join) == vtp.Ok()
+        await node.wait_for(ready="true")
+
+        async def is_ok():
+            return (await leader.fields(vtp.ShowCluster()))[f"member.{node.name}.state"] == "ok"
+
+        await until(is_ok)
+        await driver.press(*node.name, "enter")
+        await driver.see("done, by vaylix")
+        assert (await node.health())["ready"] == "true"
+        assert "is removed" not in driver.screen
