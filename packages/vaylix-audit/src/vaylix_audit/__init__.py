@@ -35,8 +35,10 @@ from vaylix_audit._event import (
 from vaylix_audit._files import File, FileSystem, RealFileSystem
 from vaylix_audit._inspection import LogCheck, check_log, verify_file
 from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
+from vaylix_audit._query import AuditQuery
 from vaylix_audit._reading import read_lines, read_records
 from vaylix_audit._rotation import finished_logs
+from vaylix_audit._search import SearchPage, search_records
 from vaylix_audit._template import EventTemplate, Occurrence, chain_occurrences
 
 __all__ = [
@@ -49,6 +51,7 @@ __all__ = [
     "SIGNATURE_BYTES_MAX",
     "AuditEvent",
     "AuditLog",
+    "AuditQuery",
     "AuditRecord",
     "AuditStatus",
     "ChainHead",
@@ -64,6 +67,7 @@ __all__ = [
     "Occurrence",
     "OpenReport",
     "RealFileSystem",
+    "SearchPage",
     "Signer",
     "chain_occurrences",
     "check_log",
@@ -75,6 +79,7 @@ __all__ = [
     "problem_error",
     "read_lines",
     "read_records",
+    "search_records",
     "verify_chain",
     "verify_copy",
     "verify_file",
