@@ -136,7 +136,7 @@ MATRIX: list[Row] = [
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowLocks(), vtp.UnlockUser("bob")),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowSlow()),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowClients(), vtp.CloseClient(0)),
-    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit()),
+    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit(), vtp.SearchAudit()),
     *rows(P.BACKUP, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowBackups(), vtp.DumpDownload(0)),
     # Only the first part is authorized, by either of two permissions.
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.DumpUpload(1, b"")),

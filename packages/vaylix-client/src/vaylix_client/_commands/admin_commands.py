@@ -43,6 +43,7 @@ from vaylix_protocol import (
     RevokePermission,
     RevokeRole,
     Save,
+    SearchAudit,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -358,6 +359,31 @@ class AdminCommands:
         `count` says how many: by default 20, and at most 1000.
         """
         return call_of(ShowAudit(after, count), reply.text_entries)
+
+    @command
+    @staticmethod
+    def search_audit(
+        text: str = "",
+        *,
+        is_key: bool = False,
+        user: str | None = None,
+        with_logins: bool = True,
+        since_ms: int = 0,
+        cursor: str | None = None,
+        count: int | None = None,
+    ) -> Call[dict[str, str]]:
+        """Return a page of the connected node's audit records that match, the newest first.
+
+        `text` is a part of a value in the record, or with `is_key` the whole key that was changed.
+        `user` has sent the request, or is named in it. `with_logins=False` leaves out successful
+        logins. `since_ms` is the earliest Unix time.
+
+        The result has up to `count` records as JSON texts, by serial number: by default 100, and at
+        most 1000. Call again with its entry `cursor` until that is empty, also after a page without
+        records. The entry `skipped` has a line for each part of the log that could not be read.
+        """
+        search = SearchAudit(text, is_key, user, with_logins, since_ms, 0, cursor, count)
+        return call_of(search, reply.text_entries)
 
     @command
     @staticmethod

@@ -86,6 +86,7 @@ from vaylix_protocol.commands._extensions import (
     Recover,
     RecoverAfter,
     ScanSizes,
+    SearchAudit,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -208,6 +209,7 @@ __all__ = [
     "Save",
     "Scan",
     "ScanSizes",
+    "SearchAudit",
     "Set",
     "SetNx",
     "SetTyped",
@@ -319,6 +321,7 @@ Command: TypeAlias = (
     | ShowSlow
     | CloseClient
     | ShowAudit
+    | SearchAudit
     | ShowBackups
     | ReplicationStatus
     | ReplicationSnapshot

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable
 
     from vaylix_protocol import ConnectionSettings
@@ -80,6 +80,8 @@ class Services:
     slow_log: SlowLog
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
+    # One thread at a time searches the audit log, since each competes with the loop for the GIL.
+    audit_search_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     # What this server is to the other nodes of a cluster; None if it is standalone.
     cluster: ClusterNode | None = None
     # Whose path `direct_path` is, where another database keeps the keys.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, get_args
 import vaylix_protocol as vtp
 from vaylix_server.commands.handlers import (
     atomic,
+    audit,
     backups,
     clients,
     cluster,
@@ -54,6 +55,7 @@ COMMANDS: Final[Records] = {
     **recover.COMMANDS,
     **transactions.COMMANDS,
     **session.COMMANDS,
+    **audit.COMMANDS,
     **users.COMMANDS,
     **clients.COMMANDS,
     **backups.COMMANDS,

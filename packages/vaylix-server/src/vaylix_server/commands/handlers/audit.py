@@ -1,0 +1,70 @@
+"""SEARCH AUDIT: one page of a search in the audit log, read on a thread."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_audit import AuditQuery, encode_record, search_records
+from vaylix_audit.errors import AuditError
+from vaylix_protocol import ErrorCode, error_reply
+from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.spec import Records, unlogged
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_server.commands.caller import Caller
+
+
+_COUNT_DEFAULT: Final = 100
+_COUNT_MAX: Final = 1000
+
+
+def _search_audit(caller: Caller, request: vtp.Request) -> Action:
+    command, services = request.command, caller.services
+    assert isinstance(command, vtp.SearchAudit)
+    audit = services.audit
+    if audit is None:
+        return ErrorCode.UNSUPPORTED_COMMAND.reply("this server keeps no audit log")
+    is_audited = False
+
+    async def search() -> vtp.Reply:
+        async with services.audit_search_lock:
+            return await asyncio.to_thread(_page, audit.path, command, is_audited=is_audited)
+
+    return Start(lambda answer: services.tasks.start(search(), answer))
+
+
+def _page(path: Path, command: vtp.SearchAudit, *, is_audited: bool) -> vtp.Reply:
+    query = AuditQuery(
+        text=command.text,
+        is_key=command.is_key,
+        user=command.user,
+        with_logins=command.with_logins,
+        since_ms=command.since_ms,
+        after=command.after,
+    )
+    count = _COUNT_DEFAULT if command.count is None else min(command.count, _COUNT_MAX)
+    try:
+        page = search_records(path, query, cursor=command.cursor, count=count)
+    except ValueError as error:
+        return ErrorCode.INVALID_ARGUMENTS.reply(str(error))
+    except AuditError as error:
+        return error_reply(ErrorCode.SERVER_IO_FAILED, err=error.what)
+    fields: dict[str, object] = {
+        "cursor": page.cursor or "",
+        "skipped": "\n".join(page.skipped),
+        "is_audited_key": str(is_audited).lower(),
+    }
+    if page.searched:
+        fields.update(newest=page.searched[-1], oldest=page.searched[0], oldest_ms=page.oldest_ms)
+    pairs = [(name.encode(), str(text).encode(errors="replace")) for name, text in fields.items()]
+    pairs += [(b"%d" % each.sequence, encode_record(each).rstrip(b"\n")) for each in page.records]
+    return vtp.Entries(tuple(pairs))
+
+
+COMMANDS: Final[Records] = {
+    vtp.SearchAudit: unlogged(_search_audit, in_maintenance=True),
+}
