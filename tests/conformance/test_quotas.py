@@ -45,6 +45,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"source": Q.KEY, "destination": Q.KEY}, (vtp.Rename, vtp.RenameNx)),
     ({"pattern": Q.KEY}, (vtp.Scan, vtp.ScanSizes)),
     ({"message": Q.NONE}, (vtp.Ping,)),
+    ({"text": Q.NONE, "user": Q.NONE}, (vtp.SearchAudit,)),
     (
         {"username": Q.KEY, "password": Q.SHORT_VALUE},
         (vtp.Auth, vtp.CreateUser, vtp.AlterUserPassword),
@@ -89,11 +90,14 @@ OPTIONS = frozenset(
         "count",
         "expiration",
         "if_version",
+        "is_key",
         "keep_ttl",
         "known",
         "persist",
         "return_previous",
+        "since_ms",
         "ttl_ms",
+        "with_logins",
     ]
 )
 # Their operands are nested; see test_atomic.py and test_wait.py of the server.

@@ -159,7 +159,7 @@ def test_health_has_its_fields_in_order_and_new_ones_behind(admin):
         "maintenance_on_for,show_locks,unlock_user,show_clients,close_client,"
         "show_audit,show_backups,read,read_prefix,wait,atomic,add,read_changes,recover,"
         "cluster_maintenance_on,cluster_maintenance_off,dump_download,dump_upload,recover_after,"
-        "set_typed,show_slow,scan_sizes,search_audit"
+        "set_typed,show_slow,scan_sizes"
     )
 
 

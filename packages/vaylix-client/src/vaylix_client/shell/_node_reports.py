@@ -6,7 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from vaylix_client import reports
 from vaylix_client.blocking import Client
@@ -42,35 +42,53 @@ _TOPICS: Final[Mapping[str, tuple[Callable[[], Call[dict[str, str]]], _Merge]]] 
 }
 
 
+class Answer(NamedTuple):
+    """The reply of a node, with the settings of a client that stays at that node."""
+
+    reply: reports.NodeReply
+    settings: Settings
+
+
 def show_report(topic: str, settings: Settings, screen: Screen) -> None:
     """Write a report. Raise `ClientError` if the first node fails; others only get a note."""
     call, merge = _TOPICS[topic]
-    replies, notes = _ask_all(settings, call())
+    answers, notes = ask_all(settings, call())
+    replies = [answer.reply for answer in answers]
     report = merge(replies)
     notes += report.notes
     tables = {topic: [row._asdict() for row in report.rows]}
     if topic == "backups":
         tables["dumps"] = [row._asdict() for row in reports.dump_rows(replies)]
     parts = [report.summary, *(_table(name, rows) for name, rows in tables.items() if rows)]
-    parts.append("\n".join(f"NOTE: {escape_controls(note)}" for note in notes))
+    parts.append(note_lines(notes))
     document = {"type": topic, "summary": report.summary, **tables, "notes": notes}
     screen.show_document(document, "\n\n".join(filter(None, parts)))
 
 
-def _ask_all(
-    settings: Settings, call: Call[dict[str, str]]
-) -> tuple[list[reports.NodeReply], list[str]]:
-    """Ask the servers of the settings, then the other members of their cluster."""
+def note_lines(notes: Sequence[str]) -> str:
+    """Return the notes of a report as text."""
+    return "\n".join(f"NOTE: {escape_controls(note)}" for note in notes)
+
+
+def ask_all(
+    settings: Settings, call: Call[dict[str, str]] | None
+) -> tuple[list[Answer], list[str]]:
+    """Ask the servers of the settings, then the other members of their cluster.
+
+    Return their answers, and notes. Without a call, the nodes are asked only for their HEALTH.
+    """
     # Such a client stays at its node.
     first = replace(settings, other_hosts=(), recover=False)
     members, notes = {}, []
     with Client(first) as client:
         health = client.health()
         name = health.get("node_id", first.address)
-        if call.command.opcode.name.lower() in health.get("extensions", "").split(","):
-            replies = [reports.NodeReply(name, health, client.execute(call))]
+        if call is None or call.command.opcode.name.lower() in health.get("extensions", "").split(
+            ","
+        ):
+            reply = reports.NodeReply(name, health, {} if call is None else client.execute(call))
         else:
-            replies = [reports.NodeReply(name, health, {}, "unsupported")]
+            reply = reports.NodeReply(name, health, {}, "unsupported")
         try:
             if health.get("role") != "standalone":
                 members = member_addresses(client.show_cluster())
@@ -79,28 +97,33 @@ def _ask_all(
     named = [replace(first, host=host, port=port).address for host, port in settings.other_hosts]
     names = {address: name for name, address in members.items()}
     ask = partial(_ask, first, call)
+    answers = [Answer(reply, first)]
     with ThreadPoolExecutor() as pool:
-        replies += pool.map(ask, [names.get(address, address) for address in named], named)
-        rest = sorted(members.keys() - {reply.node for reply in replies})
-        replies += pool.map(ask, rest, [members[name] for name in rest])
+        answers += pool.map(ask, [names.get(address, address) for address in named], named)
+        rest = sorted(members.keys() - {answer.reply.node for answer in answers})
+        answers += pool.map(ask, rest, [members[name] for name in rest])
     # Several addresses may lead to one node.
-    distinct = {reply.node: reply for reply in sorted(replies, key=lambda each: not each.failure)}
+    answers.sort(key=lambda answer: not answer.reply.failure)
+    distinct = {answer.reply.node: answer for answer in answers}
     return [distinct[name] for name in sorted(distinct)], notes
 
 
-def _ask(first: Settings, call: Call[dict[str, str]], name: str, address: str) -> reports.NodeReply:
+def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address: str) -> Answer:
     if first.socket_path is not None:
-        return reports.NodeReply(name, {}, {}, "a local socket leads to one node; use --url")
+        why = "a local socket leads to one node; use --url"
+        return Answer(reports.NodeReply(name, {}, {}, why), first)
     health: dict[str, str] = {}
     try:
         host, port = split_address(address)
         node = replace(first, host=host, port=port, connect_timeout_seconds=_TIMEOUT_SECONDS)
-        with Client(replace(node, call_timeout_seconds=_TIMEOUT_SECONDS)) as client:
+        node = replace(node, call_timeout_seconds=_TIMEOUT_SECONDS)
+        with Client(node) as client:
             health = client.health()
             name = health.get("node_id", name)
-            return reports.NodeReply(name, health, client.execute(call))
+            entries = {} if call is None else client.execute(call)
+            return Answer(reports.NodeReply(name, health, entries), node)
     except ClientError as error:
-        return reports.NodeReply(name, health, {}, f"{error.message} ({error.code})")
+        return Answer(reports.NodeReply(name, health, {}, f"{error.message} ({error.code})"), first)
 
 
 def _table(name: str, rows: Sequence[Mapping[str, object]]) -> str:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
@@ -24,8 +26,13 @@ T = TypeVar("T")
 
 WATCH_OPERANDS: Final = "[--prefix] <key>"
 _DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
-_REPORTS: Final = ("clients", "slow", "backups")
+_REPORTS: Final = ("clients", "slow", "backups", "audit")
 _REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
+_AUDIT_USAGE: Final = "report audit [text] [option ...]"
+_AUDIT_COUNT: Final = 100
+_AUDIT_COUNT_MAX: Final = 100_000
+_DURATION: Final = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?(ms|s|min|m|h|d) ?")
+_UNIT_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 _HOLDER_USAGE: Final = "holder <lock> | holder --prefix [prefix]"
 _TREE_USAGE: Final = "usage [prefix]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
@@ -68,7 +75,18 @@ watch {WATCH_OPERANDS}
     clients  the connections, by their requests per second
     slow     the recent commands that took --slow-command-threshold-ms or longer
     backups  the lag and the restorable times of the continuous backup, and the dumps
-  Example: vaylix-client --output json report clients""",
+    audit    the records of the audit logs, the newest first
+  Example: vaylix-client --output json report clients
+
+{_AUDIT_USAGE}
+  List the records that contain the text, such as a key, a user or a command. Case matters.
+  CLEAR, RESTORE and deletions of a prefix of the text are listed, too. Ctrl-C stops the search.
+    --since <time>    such as "2d ago", "1h30m ago" or "2027-01-02 18:40" (local time)
+    --key             the text is a whole key
+    --of-user <name>  only requests of this user, and those that name this user
+    --no-logins       leave out successful logins
+    --count <number>  list at most so many records; default {_AUDIT_COUNT}
+  Example: vaylix-client report audit config/mode --since "2d ago\"""",
     "usage": f"""\
 {_TREE_USAGE}
   Show what takes the memory: keys and bytes as a tree by / and :, and the largest keys.
@@ -139,6 +157,17 @@ class ReportRequest(msgspec.Struct, frozen=True, kw_only=True):
     topic: str
 
 
+class AuditRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of `report audit`."""
+
+    text: str
+    is_key: bool
+    user: str | None
+    hides_logins: bool
+    since_ms: int | None
+    count: int
+
+
 class UsageRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The arguments of `usage`."""
 
@@ -187,7 +216,7 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 # The commands that run within a session, on a client of their own.
 SessionRequest: TypeAlias = (
-    WatchRequest | ReportRequest | DeleteRequest | UsageRequest | HolderRequest
+    WatchRequest | ReportRequest | AuditRequest | DeleteRequest | UsageRequest | HolderRequest
 )
 
 
@@ -257,9 +286,23 @@ def parse_watch(words: Sequence[str]) -> WatchRequest:
     return _parse(WatchRequest, parameters, words, f"watch {WATCH_OPERANDS}")
 
 
-def _parse_report(words: Sequence[str]) -> ReportRequest:
+def _parse_report(words: Sequence[str]) -> ReportRequest | AuditRequest:
+    if words and words[0].lower() == "audit":
+        return _parse_audit(words[1:])
     topic = click.Argument(["topic"], type=click.Choice(_REPORTS, case_sensitive=False))
     return _parse(ReportRequest, [topic], words, _REPORT_USAGE)
+
+
+def _parse_audit(words: Sequence[str]) -> AuditRequest:
+    parameters = [
+        click.Argument(["text"], type=_search_text, default=""),
+        click.Option(["--since", "since_ms"], type=_time_ms),
+        click.Option(["--key", "is_key"], is_flag=True),
+        click.Option(["--of-user", "user"], type=_search_text),
+        click.Option(["--no-logins", "hides_logins"], is_flag=True),
+        click.Option(["--count"], type=click.IntRange(1, _AUDIT_COUNT_MAX), default=_AUDIT_COUNT),
+    ]
+    return _parse(AuditRequest, parameters, words, _AUDIT_USAGE)
 
 
 def parse_lock(words: Sequence[str]) -> LockRequest:
@@ -350,6 +393,27 @@ def _key_text(text: str) -> bytes:
         return os.fsencode(text).decode().encode()
     except UnicodeError:
         raise click.BadParameter("keys are UTF-8 text") from None
+
+
+def _search_text(text: str) -> str:
+    return _key_text(text).decode()
+
+
+def _time_ms(text: str) -> int:
+    """Return a past time as Unix time. A time without a UTC offset is local, as in the reports."""
+    now, duration = time.time(), text.removesuffix(" ago")
+    if duration != text and duration and not _DURATION.sub("", duration):
+        parts = _DURATION.findall(duration)
+        seconds = now - sum(float(number) * _UNIT_SECONDS[unit] for number, unit in parts)
+    else:
+        try:
+            seconds = datetime.fromisoformat(text).timestamp()
+        except (ValueError, OverflowError, OSError):
+            forms = "such as '2027-01-02 18:40' (ISO 8601), or '1h30m ago' with d, h, m or s"
+            raise click.BadParameter(f"{text!r} is not a time {forms}") from None
+    if seconds > now:
+        raise click.BadParameter(f"{text!r} is in the future")
+    return max(0, round(seconds * 1000))
 
 
 def _kinds(text: str) -> frozenset[int]:

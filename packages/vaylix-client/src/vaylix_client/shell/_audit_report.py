@@ -1,0 +1,77 @@
+"""The command `report audit`: searches the audit logs of all nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client.aio import Client
+from vaylix_client.errors import UnsupportedCommandError
+from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
+from vaylix_client.shell._node_reports import ask_all, note_lines
+from vaylix_client.shell._progress import progress_bar
+from vaylix_client.shell._reports import aligned
+from vaylix_protocol.grammar import escape_controls
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_client._base.settings import Settings
+    from vaylix_client.internal.audit_search import AuditRow
+    from vaylix_client.shell._node_reports import Answer
+    from vaylix_client.shell._own_commands import AuditRequest
+    from vaylix_client.shell._screen import Screen
+
+
+_TITLES: Final = ("TIME", "NODE", "USER", "FROM", "EVENT", "RESULT", "DETAILS")
+
+
+def show_audit_report(request: AuditRequest, settings: Settings, screen: Screen) -> None:
+    """Write the report; after Ctrl-C, the part so far. Raise `ClientError` if all nodes refuse."""
+    answers, notes = ask_all(settings, None)
+    search = AuditSearch(
+        request.text,
+        is_key=request.is_key,
+        user=request.user,
+        with_logins=not request.hides_logins,
+        since_ms=request.since_ms or 0,
+        count=request.count,
+    )
+    try:
+        asyncio.run(_search(search, answers))
+    except KeyboardInterrupt:
+        _show(search, notes, screen)
+        raise
+    if len(search.errors) == sum(not answer.reply.failure for answer in answers):
+        for error in search.errors.values():
+            if not isinstance(error, UnsupportedCommandError):
+                raise error
+    _show(search, notes, screen)
+
+
+async def _search(search: AuditSearch, answers: Sequence[Answer]) -> None:
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for reply, settings in answers:
+            client = await stack.enter_async_context(Client(settings))
+            nodes.append(AuditNode(reply.node, reply.health, client.execute, reply.failure))
+        with progress_bar("Searching records (Ctrl-C: stop)", None) as advance:
+            await search.run(nodes, advance)
+
+
+def _show(search: AuditSearch, notes: Sequence[str], screen: Screen) -> None:
+    report = search.report()
+    notes = [*notes, *report.notes]
+    records = [{"node": row.node, **json.loads(row.text)} for row in report.rows]
+    document = {"type": "audit", "summary": report.summary, "audit": records, "notes": notes}
+    table = aligned([_TITLES, *map(_cells, report.rows)]) if report.rows else ""
+    parts = (table, escape_controls(report.summary), note_lines(notes))
+    screen.show_document(document, "\n\n".join(filter(None, parts)))
+
+
+def _cells(row: AuditRow) -> list[str]:
+    host = (row.address or "").rpartition(":")[0] or row.address
+    cells = (shown_time(row.time_ms), row.node, row.user, host, row.event, row.result)
+    return [escape_controls(cell or "-") for cell in (*cells, shown_details(row))]
