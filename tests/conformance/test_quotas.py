@@ -160,6 +160,9 @@ def with_field(kind: type[vtp.Command], name: str, chosen: object) -> vtp.Comman
         other: small.get(quota) or content(kind, other, 1) for other, quota in FIELDS[kind].items()
     }
     arguments |= {other: NEEDED[other] for other in kind.__struct_fields__ if other in NEEDED}
+    if kind is vtp.SearchAudit:
+        # Its cursor is text.
+        del arguments["cursor"]
     make: Callable[..., vtp.Command] = kind
     return make(**{**arguments, name: chosen})
 

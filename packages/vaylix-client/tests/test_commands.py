@@ -37,6 +37,7 @@ from vaylix_protocol import (
     Set,
     SetCondition,
     SetTyped,
+    SearchAudit,
     ShowAudit,
     TimeUnit,
 )
@@ -120,6 +121,13 @@ _add_once = update_wrapper(partial(Client.add, once="o"), Client.add)
 # Every option of every method, alone, and the command that leaves.
 _OPTIONS: list[tuple[Callable[..., Call[object]], tuple[object, ...], str, object, Command]] = [
     (Client.ping, (), "message", "hi", Ping(b"hi")),
+    (Client.search_audit, (), "text", "k", SearchAudit(text="k")),
+    (Client.search_audit, (), "is_key", True, SearchAudit(is_key=True)),
+    (Client.search_audit, (), "user", "ann", SearchAudit(user="ann")),
+    (Client.search_audit, (), "with_logins", False, SearchAudit(with_logins=False)),
+    (Client.search_audit, (), "since_ms", 7, SearchAudit(since_ms=7)),
+    (Client.search_audit, (), "cursor", "7.0", SearchAudit(cursor="7.0")),
+    (Client.search_audit, (), "count", 7, SearchAudit(count=7)),
     (Client.show_audit, (), "after", 7, ShowAudit(after=7)),
     (Client.show_audit, (), "count", 7, ShowAudit(count=7)),
     (Client.add, ("k",), "delta", -7, Add(b"k", -7)),
