@@ -28,6 +28,8 @@ class Quota(enum.Enum):
     # Many of them, whose number is limited as well.
     KEYS = enum.auto()
     PAIRS = enum.auto()
+    # Its length field of 16 bits is the only limit.
+    SHORT = enum.auto()
     # The size of the whole request is the only limit.
     NONE = enum.auto()
 
@@ -45,7 +47,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"source": Q.KEY, "destination": Q.KEY}, (vtp.Rename, vtp.RenameNx)),
     ({"pattern": Q.KEY}, (vtp.Scan, vtp.ScanSizes)),
     ({"message": Q.NONE}, (vtp.Ping,)),
-    ({"text": Q.NONE, "user": Q.NONE}, (vtp.SearchAudit,)),
+    ({"text": Q.SHORT, "user": Q.SHORT}, (vtp.SearchAudit,)),
     (
         {"username": Q.KEY, "password": Q.SHORT_VALUE},
         (vtp.Auth, vtp.CreateUser, vtp.AlterUserPassword),
@@ -128,6 +130,8 @@ def cases(settings: Settings) -> Iterator[tuple[vtp.Command, vtp.Command | None]
         for name, quota in fields.items():
             if quota is Quota.NONE:
                 yield with_field(kind, name, content(kind, name, key + value + 1)), None
+            elif quota is Quota.SHORT:
+                yield with_field(kind, name, content(kind, name, key + 1)), None
             elif quota is Quota.SHORT_VALUE and value > SHORT_BYTES_MAX:
                 yield with_field(kind, name, content(kind, name, SHORT_BYTES_MAX)), None
             elif quota in {Quota.KEY, Quota.VALUE, Quota.SHORT_VALUE}:

@@ -1,0 +1,57 @@
+"""SEARCH AUDIT reads the log in bounded pages, beside other requests."""
+
+import asyncio
+import threading
+
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_audit import search_records
+from vaylix_server import Settings
+from vaylix_server.testing import serve_in_memory
+
+
+async def test_a_reply_has_at_most_1000_records_and_a_cursor_for_the_rest(tmp_path):
+    async with serve_in_memory(tmp_path, Settings(audit_commands=True)) as server:
+        await (await server.login()).ask_all([vtp.Ping()] * 1001)
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        first = dict((await client.ask(vtp.SearchAudit("PING", count=2**64 - 1))).pairs)
+        rest = vtp.SearchAudit("PING", cursor=first[b"cursor"].decode())
+        second = dict((await client.ask(rest)).pairs)
+    assert [sum(map(bytes.isdigit, page)) for page in (first, second)] == [1000, 1]
+    assert second[b"cursor"] == b""
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [({"cursor": "7"}, "the cursor is not from a search"), ({"count": 0}, "at least 1")],
+)
+async def test_a_bad_cursor_or_count_is_explained(tmp_path, fields, message):
+    async with serve_in_memory(tmp_path) as server:
+        reply = await (await server.login()).ask(vtp.SearchAudit(**fields))
+    assert reply.code == vtp.ErrorCode.INVALID_ARGUMENTS.code
+    assert message in reply.message
+
+
+async def test_searches_take_turns_on_a_thread_while_other_requests_are_served(
+    tmp_path, monkeypatch
+):
+    loop, begun, may_end = asyncio.get_running_loop(), asyncio.Queue(), threading.Event()
+    only_one = threading.Lock()
+
+    def held_search(*arguments, **options):
+        assert only_one.acquire(blocking=False)
+        loop.call_soon_threadsafe(begun.put_nowait, None)
+        assert may_end.wait(30)
+        only_one.release()
+        return search_records(*arguments, **options)
+
+    monkeypatch.setattr("vaylix_server.commands.handlers.audit.search_records", held_search)
+    async with serve_in_memory(tmp_path) as server:
+        other, *clients = [await server.login() for _ in range(3)]
+        searches = asyncio.gather(*(client.ask(vtp.SearchAudit()) for client in clients))
+        await begun.get()
+        assert await other.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        may_end.set()
+        assert [type(reply) for reply in await searches] == [vtp.Entries] * 2
