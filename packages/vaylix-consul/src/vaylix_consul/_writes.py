@@ -31,6 +31,7 @@ _STORING: Final = frozenset((Verb.SET, Verb.CAS))
 _WITH_VALUE: Final = _STORING | {Verb.LOCK, Verb.UNLOCK}
 # These may store nothing, so only their commit can meet the memory limit.
 _OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
+_KEY_WRITES: Final = _STORING | _OTHER_WRITES
 # How often an acquire looks whether a renewal still has priority.
 _PRIORITY_POLL_SECONDS: Final = 0.01
 _TRUE: Final = Response(200, b"true")
@@ -61,6 +62,7 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
     await store.turns.take(4 * len(body))
     operations = operations_of(body)
     await store.turns.take(KEY_WORK_BYTES * len(operations))
+    store.announce_write([each.key for each in operations if each.verb in _KEY_WRITES])
     for operation in operations:
         # The index in the result of a `set` shows whether the key had that value.
         await _admit(store, operation, reveals_key=operation.verb is not Verb.DELETE)
@@ -74,6 +76,7 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
 
 
 async def _write(store: Store, operation: Operation) -> Response:
+    store.announce_write((operation.key,))
     await _admit(store, operation, reveals_key=operation.verb not in UNCONDITIONAL)
     evaluation, _ = await _carry_out(store, (operation,))
     if (failure := evaluation.failures.get(0)) is None:

@@ -163,7 +163,11 @@ def deletions(page: Items, now_ms: int, name_bytes_max: int) -> list[vtp.Atomic]
             else:
                 guards = vtp.RevisionGuard(key, 0), vtp.RevisionGuard(name, item.revision)
                 guarded.append(vtp.Atomic(guards, (vtp.Del((name,)),)))
-    return [vtp.Atomic((), (vtp.Del(tuple(names)),)), *guarded] if names else guarded
+    # The count of a DEL tells the audit log which keys have existed only if it is all or none.
+    present = tuple([name for name in names if name in page])
+    absent = tuple([name for name in names if name not in page])
+    commands = tuple([vtp.Del(keys) for keys in (present, absent) if keys])
+    return [vtp.Atomic((), commands), *guarded] if names else guarded
 
 
 def stored(name: bytes, value: bytes, expires_at_ms: int) -> list[vtp.AtomicPart]:

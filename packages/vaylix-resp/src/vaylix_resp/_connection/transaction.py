@@ -18,7 +18,7 @@ from vaylix_resp._commands.sizes import explained, over_quota
 from vaylix_resp._direct.hash_costs import is_too_slow
 from vaylix_resp._direct.translation import direct_transaction
 from vaylix_resp._jobs.job import Call, Fixed, Job, size_of
-from vaylix_resp._jobs.pending import audited, refusal_of
+from vaylix_resp._jobs.pending import announce_writes, audited, refusal_of
 from vaylix_resp._wire.values import OK, QUEUED, Error, error_of
 from vaylix_server.wire_protocols import BoundedRead
 
@@ -186,6 +186,7 @@ class Transaction:
         refusal = refusal or self._excess(step)
         if refusal is not None:
             self._is_aborted = True
+            announce_writes(self._status, self._client, step)
             self._client.record(step.name, refusal)
             error = error_of(refusal)
             if isinstance(step, Call):

@@ -28,7 +28,16 @@ class Pending:
     `status` is given if all commands are audited.
     """
 
-    __slots__ = ("_done", "_status", "client", "deadline", "is_answered", "job", "username")
+    __slots__ = (
+        "_done",
+        "_status",
+        "client",
+        "deadline",
+        "is_answered",
+        "is_audited",
+        "job",
+        "username",
+    )
 
     def __init__(
         self,
@@ -44,8 +53,21 @@ class Pending:
         self.deadline = 0.0
         # Whether its reply is decided. The generator that sends it may still have to run.
         self.is_answered = False
+        # Whether it may write a key of `--audit-keys`, and so needs a batch of its own.
+        self.is_audited = False
         self._done = done
         self._status = status
+
+    def prepare_key_audit(self, status: ServerStatus) -> None:
+        """Keep the commands of a pipeline that may write audited keys apart, and announce them.
+
+        A batch writes each key once, so commands that share one would share a record.
+        """
+        while self.job.may_write and status.audits_any(self.job.keys):
+            if not self.shorten():
+                self.is_audited = True
+                announce_writes(status, self.client, self.job)
+                return
 
     def authorize(self) -> Iterator[None]:
         """Ask the server about each step. A refusal is that step's reply, or aborts an EXEC."""
@@ -176,6 +198,17 @@ def _aborted(refusal: ErrorReply) -> Error:
 def audited(value: Value) -> ErrorReply | None:
     """Return the failure that the audit log shows for a reply; it keeps only the code."""
     return (value.refusal or _INVALID_COMMAND) if isinstance(value, Error) else None
+
+
+def announce_writes(status: ServerStatus, client: Client, step: Step) -> None:
+    """Tell the server which keys a step is about to write, for `--audit-keys`."""
+    if isinstance(step, Job):
+        for queued in step.steps:
+            announce_writes(status, client, queued)
+    elif not isinstance(step, Fixed) and _may_write(step):
+        # COPY only reads its first key.
+        keys = step.keys[1:] if step.name == "COPY" else step.keys
+        status.announce_write(client, step.name, keys, is_possible=isinstance(step, Script))
 
 
 def refusal_of(client: Client, step: Step) -> ErrorReply | None:

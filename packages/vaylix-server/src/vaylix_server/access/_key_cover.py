@@ -31,6 +31,7 @@ class KeyCover:
         self._exact = frozenset(exact)
         # Bytes can be compared with all of them in one call.
         self.prefixes = tuple(prefixes)
+        self.has_only_prefixes = not (exact or self._ends)
         # Tested first: rights on all keys need no matching of patterns.
         self.is_everything = b"" in prefixes
 

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_protocol import ConnectionSettings
-    from vaylix_server.access import AccessState, Principal
+    from vaylix_server.access import AccessState, KeyCover, Principal
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.backups.dumps.service import Backups
@@ -80,6 +80,8 @@ class Services:
     slow_log: SlowLog
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
+    # The keys of `--audit-keys`; None without that setting.
+    audited_keys: KeyCover | None = None
     # What this server is to the other nodes of a cluster; None if it is standalone.
     cluster: ClusterNode | None = None
     # Whose path `direct_path` is, where another database keeps the keys.

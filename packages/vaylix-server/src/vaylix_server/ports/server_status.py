@@ -11,7 +11,7 @@ from vaylix_storage.commands import SetTyped
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from vaylix_protocol import Selector
     from vaylix_server.commands.services import Services
@@ -112,6 +112,17 @@ class LiveStatus(ServerStatus):
     def audit_clear(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""
         cast("CodecClient", client).audit_clear(name)
+
+    def audits_any(self, keys: Iterable[bytes]) -> bool:
+        """See `ServerStatus`."""
+        audited = self._services.audited_keys
+        return audited is not None and any(audited.has_all((key,)) for key in keys)
+
+    def announce_write(
+        self, client: Client, name: str, keys: Iterable[bytes], *, is_possible: bool = False
+    ) -> None:
+        """See `ServerStatus`."""
+        cast("CodecClient", client).announce_write(name, keys, is_possible=is_possible)
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
