@@ -337,9 +337,9 @@ async def test_any_key_stays_one_line_of_text(data):
         await (await server.redis()).ask(["SET", b"c/\xff", SECRET])
     assert (data / "audit.log").read_text().replace("\n", "").isprintable()
     details = [event["details"] for event in events(data)]
-    shown = [keys[0], r"c/\u007f\u0085\u009b\u2028", keys[2], keys[3][:513]]
+    shown = [keys[0], r"c/\u007f\u0085\u009b\u2028", keys[2], keys[3][:513], "c/␛ff"]
     assert [each["key"] for each in details] == shown
-    assert details[-1]["key_bytes"] == "2000"
+    assert details[3]["key_bytes"] == "2000"
 
 
 @pytest.mark.medium
