@@ -28,6 +28,7 @@ def test_each_setting_says_whether_nodes_should_agree_and_no_secret_is_shown(fie
     [
         ({"memory_quotas": "a*=1KiB:evict, b*=9"}, {"memory_quotas": "b*=9,a*=1024:evict"}),
         ({"listen": "resp=10.0.0.1:6379"}, {"listen": "resp=10.0.0.2:6380"}),
+        ({"audit_keys": "b/*, a/*"}, {"audit_keys": "a/*,b/*"}),
         ({"disable_plugins": "a, b"}, {"disable_plugins": "b,a"}),
         ({"ssl": False, "port": 1, "node_id": "a"}, {}),
         ({"write_ack_mode": "replica"}, {}),

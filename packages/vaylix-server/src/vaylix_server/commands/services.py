@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable
 
     from vaylix_protocol import ConnectionSettings
-    from vaylix_server.access import AccessState, Principal
+    from vaylix_server.access import AccessState, KeyCover, Principal
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.backups.dumps.service import Backups
@@ -80,6 +80,10 @@ class Services:
     slow_log: SlowLog
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
+    # One thread at a time searches the audit log, since each competes with the loop for the GIL.
+    audit_search_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    # The keys of `--audit-keys`; None without that setting.
+    audited_keys: KeyCover | None = None
     # What this server is to the other nodes of a cluster; None if it is standalone.
     cluster: ClusterNode | None = None
     # Whose path `direct_path` is, where another database keeps the keys.

@@ -10,6 +10,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING
 
 from vaylix_server.settings import Settings
+from vaylix_server.settings.audit import parse_key_patterns
 from vaylix_server.settings.kinds import Agreement
 from vaylix_server.settings.limits import parse_caches, parse_quotas
 
@@ -62,6 +63,7 @@ def _normalized(settings: Settings) -> dict[str, object]:
         ),
         # The addresses belong to the node.
         "listen": _listed(endpoint.name.lower() for endpoint in settings.endpoints),
+        "audit_keys": _listed(parse_key_patterns(settings.audit_keys)),
         "disable_plugins": _listed(settings.disabled_plugins),
         "ssl": bool(settings.ssl),
         "write_ack_mode": "majority" if mode == "replica" else mode,
