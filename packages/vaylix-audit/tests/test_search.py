@@ -53,7 +53,7 @@ def skipped(log, **conditions):
     return [part for page in pages(log, AuditQuery(**conditions)) for part in page.skipped]
 
 
-@pytest.mark.parametrize("key", ["a/b", "a\nb", "\x1b[2J", 'q"\\', "ключ", '"},"prefix":"'])
+@pytest.mark.parametrize("key", ["a/b", "a\nb", "\x1b[2J", 'q"\\', "ключ", '"},"key":"'])
 def test_a_text_is_found_whatever_its_escapes(log, key):
     log.append([event(key="other"), event(key=f"<{key}>"), event(key=key)])
     assert found(log, text=key) == [3, 2]
@@ -68,13 +68,12 @@ def test_hashes_field_names_and_escapes_are_no_hits(log):
         assert found(log, text=text) == [1]
 
 
-def test_a_search_for_a_key_finds_the_commands_that_change_many_keys(log):
+def test_a_search_for_a_key_finds_the_commands_that_change_all_keys(log):
     names = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
     log.append([event("command", name) for name in names])
-    log.append([event(prefix=prefix) for prefix in ("", "config/", "config/mode")])
-    log.append([event(prefix="flags/"), event(prefix="config/mode/"), event(key="CLEAR")])
+    log.append([event(key="CLEAR"), event(opcode="FLUSHDB", key="other")])
     log.append([event("command", "RESTORE_CHECK"), event("slow_command", "CLEAR")])
-    assert found(log, text="config/mode", is_key=True) == [8, 7, 6, 5, 4, 3, 2, 1]
+    assert found(log, text="config/mode", is_key=True) == [5, 4, 3, 2, 1]
 
 
 def test_a_user_and_the_successful_logins_narrow_a_search(log):

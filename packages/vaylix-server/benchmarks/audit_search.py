@@ -58,17 +58,23 @@ def main() -> None:
 
 
 def measure_cluster(directory: Path, logins: int) -> None:
-    for name in ("n1", "n2", "n3"):
-        write_log(directory / name, logins)
     with ClusterProcesses(directory) as cluster:
+        cluster.wait_for_leader()
+        ports = {name: node.port for name, node in cluster.nodes.items()}
+    for name in ports:
+        write_log(directory / name, logins)
+    with ClusterProcesses(directory, ports=ports) as cluster:
         leader = cluster.wait_for_leader()
-        url = f"vaylix://vaylix:{cluster.password}@127.0.0.1:{cluster.nodes[leader].port}"
+        url = f"vaylix://vaylix:{cluster.password}@127.0.0.1:{ports[leader]}"
         for words in ([KEY], ["--of-user", "ann"], ["SET", "--no-logins"]):
             seconds = sorted(search(url, 3 * CHANGES, *words) for _ in range(3))[1]
             print(f"three nodes with {logins} logins each, {' '.join(words)}: {seconds:.2f} s")
 
 
 def measure_large_log(directory: Path, logins: int, seconds: int) -> None:
+    server, _ = start_server(directory)
+    server.terminate()
+    server.wait()
     write_log(directory / "data", logins)
     size_bytes = sum(file.stat().st_size for file in directory.glob("data/audit*.log"))
     binary = build_load_generator(directory)
@@ -97,8 +103,7 @@ def measure_large_log(directory: Path, logins: int, seconds: int) -> None:
 
 
 def write_log(data: Path, logins: int) -> None:
-    """Write the audit log of a data directory, rotated as by a server."""
-    data.mkdir(mode=0o700)
+    """Extend the audit log of a stopped server, and rotate it as the server would."""
     now_ms, encode = time.time_ns() // 1_000_000, partial(chain, yield_seconds=0.0)
     login, change = (
         (EventTemplate(each), now_ms, NIL_REQUEST.bytes, 0) for each in (LOGIN, CHANGE)

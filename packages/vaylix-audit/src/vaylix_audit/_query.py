@@ -12,8 +12,8 @@ from vaylix_audit._json import quote
 _TEXT_FIELDS: Final = ("peer", "username", "opcode", "status", "error_code", "event_type")
 # The commands whose records name no key, although they change all keys.
 _ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
-# The line of such a command, or of a deletion by prefix, contains one of these.
-_BULK_MARKS: Final = (b'"CLEAR"', b'"FLUSH', b'"RESTORE', b'"prefix"')
+# The line of such a command contains one of these.
+_BULK_MARKS: Final = (b'"CLEAR"', b'"FLUSH', b'"RESTORE')
 _LOGIN: Final = re.compile(rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"auth"')
 
 
@@ -22,8 +22,8 @@ class AuditQuery:
     """The conditions of `search_records`. A record must meet all of them."""
 
     # A part of the address, user, command, status, error code or event type, or of a value in
-    # `details`. Case matters. Since the text may be a key, it also selects CLEAR, RESTORE and the
-    # deletion of a prefix of the text.
+    # `details`. Case matters. Since the text may be a key, it also selects the commands that
+    # change all keys: CLEAR, FLUSHALL, FLUSHDB, RESTORE and RESTORE_FROM.
     text: str = ""
     # Whether `text` is a whole key, which only the detail `key` is compared with.
     is_key: bool = False
@@ -62,8 +62,6 @@ class Matcher:
             if query.user is not None and query.user not in users:
                 return False
             if fields["event_type"] == "command" and fields["opcode"] in _ON_ALL_KEYS:
-                return True
-            if "prefix" in details and query.text.startswith(details["prefix"]):
                 return True
             if query.is_key:
                 return bool(details.get("key") == query.text)

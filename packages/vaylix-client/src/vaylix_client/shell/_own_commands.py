@@ -80,7 +80,7 @@ watch {WATCH_OPERANDS}
 
 {_AUDIT_USAGE}
   List the records that contain the text, such as a key, a user or a command. Case matters.
-  CLEAR, RESTORE and deletions of a prefix of the text are listed, too. Ctrl-C stops the search.
+  CLEAR and RESTORE, which change all keys, are listed too. Ctrl-C stops the search.
     --since <time>    such as "2d ago", "1h30m ago" or "2027-01-02 18:40" (local time)
     --key             the text is a whole key
     --of-user <name>  only requests of this user, and those that name this user

@@ -28,7 +28,8 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
     audit = services.audit
     if audit is None:
         return ErrorCode.UNSUPPORTED_COMMAND.reply("this server keeps no audit log")
-    is_audited = False
+    cover = services.audited_keys
+    is_audited = cover is not None and cover.has_all([command.text.encode()])
 
     async def search() -> vtp.Reply:
         async with services.audit_search_lock:
