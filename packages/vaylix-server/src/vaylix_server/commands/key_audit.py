@@ -18,6 +18,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, port_commands
+from vaylix_server.audit.key_text import RECORDED_KEY_BYTES_MAX, recorded_key
 from vaylix_server.commands.actions import Action, Retry, Submit
 from vaylix_server.commands.audited import UNWRITABLE, name_of
 from vaylix_server.commands.key_changes import Result, Write, result_of, writes_of
@@ -36,11 +37,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
 
 _EVENT_TYPE: Final = "key_change"
-# Bounds the memory of the queue. Even with JSON escapes a record fits a syslog message of 8 kB.
-_KEY_BYTES_MAX: Final = 1024
 _BACKLOG_POLL_SECONDS: Final = 0.01
-# JSON escapes the other control characters. Terminals and `str.splitlines` act on these, too.
-_ESCAPES: Final = {code: f"\\u{code:04x}" for code in (*range(0x7F, 0xA0), 0x2028, 0x2029)}
 # The opcodes of the log commands that MULTI and ATOMIC can hold.
 _PART_NAMES: Final = {
     record.logged_as: kind.opcode.name
@@ -162,9 +159,8 @@ class KeyAudit:
         if is_failure and not self._trail.sample(user, _EVENT_TYPE, code):
             return
         caller = self._caller
-        text = key[:_KEY_BYTES_MAX].decode(errors="backslashreplace").translate(_ESCAPES)
-        details = {"key": text, "result": result.value, "port": caller.port_name}
-        if len(key) > _KEY_BYTES_MAX:
+        details = {"key": recorded_key(key), "result": result.value, "port": caller.port_name}
+        if len(key) > RECORDED_KEY_BYTES_MAX:
             details["key_bytes"] = str(len(key))
         if repeat is not None:
             details["repeat"] = repeat.value

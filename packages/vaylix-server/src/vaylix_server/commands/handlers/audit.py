@@ -9,6 +9,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import AuditQuery, encode_record, search_records
 from vaylix_audit.errors import AuditError
 from vaylix_protocol import ErrorCode, error_reply
+from vaylix_server.audit.key_text import recorded_key
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, unlogged
 
@@ -39,8 +40,9 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
 
 
 def _page(path: Path, command: vtp.SearchAudit, *, is_audited: bool) -> vtp.Reply:
+    is_key = is_audited or command.is_key
     query = AuditQuery(
-        text=command.text,
+        text=recorded_key(command.text.encode()) if is_key else command.text,
         is_key=command.is_key,
         user=command.user,
         with_logins=command.with_logins,
