@@ -20,7 +20,7 @@ from vaylix_audit import NIL_REQUEST, AuditEvent, AuditLog, EventTemplate, HmacS
 from vaylix_server import Settings
 from vaylix_server.audit.encoding import chain
 from vaylix_server.audit.key import KEY_NAME, signing_key
-from vaylix_server.testing import ClusterProcesses
+from vaylix_server.testing import ClusterProcesses, free_ports
 
 KEY = "config/mode"
 KEYS = 1000
@@ -58,9 +58,9 @@ def main() -> None:
 
 
 def measure_cluster(directory: Path, logins: int) -> None:
-    with ClusterProcesses(directory) as cluster:
+    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    with ClusterProcesses(directory, ports=ports) as cluster:
         cluster.wait_for_leader()
-        ports = {name: node.port for name, node in cluster.nodes.items()}
     for name in ports:
         write_log(directory / name, logins)
     with ClusterProcesses(directory, ports=ports) as cluster:

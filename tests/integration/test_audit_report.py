@@ -1,0 +1,189 @@
+"""`report audit` says who changed a key, and what it could not search."""
+
+import asyncio
+import json
+import time
+from contextlib import asynccontextmanager, closing
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.http_port import PASSWORD, HttpClient
+from support.local_cluster import LocalCluster, LocalNode, until
+from support.resp import RespClient
+from vaylix_audit import finished_logs
+from vaylix_client import connect
+from vaylix_client.internal.audit_search import AuditSearch
+from vaylix_client.shell import main
+from vaylix_server import Settings
+from vaylix_server.testing import free_ports
+
+KEY = "config/mode"
+
+
+async def report(node, *words, login=None, output="table"):
+    login = login or f"{node.settings.user}:{node.settings.password}"
+    flags = ["--url", f"vaylix://{login}@127.0.0.1:{node.settings.port}", "--output", output]
+    return await asyncio.to_thread(CliRunner().invoke, main, [*flags, "report", "audit", *words])
+
+
+async def document(node, *words):
+    result = await report(node, *words, output="json")
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+async def written(*nodes):
+    """Return when the earlier events of these nodes are in their files."""
+    for node in nodes:
+        await node.ask(vtp.UnlockUser(mark := f"m{time.monotonic_ns() % 10**9}"))
+        await until(lambda: has_record(node, mark))  # noqa: B023
+
+
+async def has_record(node, text):
+    return any(map(str.isdecimal, await node.fields(vtp.SearchAudit(text))))
+
+
+async def add_users(node, *names):
+    commands = [vtp.CreateRole("app"), vtp.GrantPermission("write", "*", "app")]
+    commands.append(vtp.GrantPermission("read", "*", "app"))
+    for name in names:
+        commands += [vtp.CreateUser(name, PASSWORD), vtp.GrantRole("app", name)]
+    assert set(await node.client.ask_all(commands)) == {vtp.Ok()}
+
+
+async def set_key(node, port, user):
+    if port == "vtp2":
+        url = f"vaylix://{user}:{PASSWORD}@127.0.0.1:{node.settings.port}"
+        async with await connect(url) as client:
+            await client.set(KEY, "a secret")
+        return
+    reader, writer = await asyncio.open_connection(
+        *node.server.listener_of(port).address.split(":")
+    )
+    with closing(writer):
+        if port == "resp":
+            commands = (["AUTH", user, PASSWORD], ["SET", KEY, "a secret"])
+            assert await RespClient(reader, writer).ask_all(*commands) == ["OK", "OK"]
+        else:
+            assert await HttpClient(reader, writer, f"{user}:{PASSWORD}").put(
+                f"kv/{KEY}", b"secret"
+            )
+
+
+@pytest.mark.medium
+async def test_each_change_is_listed_once_across_ports_a_handover_and_a_rotation(tmp_path):
+    settings = {"listen": "resp=127.0.0.1:0,consul=127.0.0.1:0", "audit_rotate_bytes": 4096}
+    settings |= {"disable_auth": False, "password": PASSWORD, "audit_keys": "config/*"}
+    settings["follower_mode"] = "serve"
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, successor, third = await cluster.roles()
+        await add_users(leader, "ann", "bob")
+        expected = []
+
+        async def change(user, ports):
+            for node, port in zip(cluster.nodes, ports, strict=True):
+                await set_key(node, port, user)
+                await written(node)
+                expected.insert(0, (node.name, user, port, "applied"))
+
+        await change("ann", ("vtp2", "resp", "consul"))
+        for node in cluster.nodes:
+            await node.client.ask_all([vtp.Auth("vaylix", PASSWORD)] * 20)
+            await written(node)
+            assert finished_logs(node.settings.data_dir / "audit.log")
+        assert await successor.ask(vtp.PromoteFollower()) == vtp.Ok()
+        assert (await cluster.roles())[0] is successor
+        await change("bob", ("consul", "vtp2", "resp"))
+
+        found = await document(third, KEY, "--key", "--since", "2d ago")
+        assert [
+            (row["node"], row["username"], row["details"]["port"], row["details"]["result"])
+            for row in found["audit"]
+        ] == expected
+        assert found["summary"].startswith("6 records. Searched n1, n2 and n3 since 20")
+        assert all("the log begins at" in note for note in found["notes"])
+        assert "secret" not in str(found)
+        assert len((await document(third, KEY, "--key", "--of-user", "bob"))["audit"]) == 3
+
+        await leader.stop()
+        found = await document(third, KEY, "--key")
+        assert len(found["audit"]) == 4
+        assert found["notes"][0].startswith(f"{leader.name}: not searched: ")
+
+
+@asynccontextmanager
+async def serve(tmp_path, **settings):
+    node = LocalNode(Settings(port=free_ports(1)[0], data_dir=tmp_path / "data", **settings), ())
+    await node.start()
+    try:
+        yield node
+    finally:
+        await node.stop()
+
+
+@pytest.mark.medium
+async def test_any_key_is_found_and_stays_one_line_of_text(tmp_path):
+    async with serve(tmp_path, audit_keys="c/*", max_key_bytes=2000) as node:
+        keys = ["c/\n\x1b[2J", "c/\x9b\u2028\u202e", "c/[red] result=applied", "c/" + "é" * 999]
+        await node.client.ask_all([vtp.Set(key.encode(), b"v") for key in keys])
+        await written(node)
+        for key in keys:
+            assert len((await document(node, key))["audit"]) == 1
+        titles, *rows = (await report(node, "c/")).stdout.split("\n\n")[0].split("\n")
+        assert titles.split() == ["TIME", "NODE", "USER", "FROM", "EVENT", "RESULT", "DETAILS"]
+        assert [row.isprintable() for row in rows] == [True] * 4
+        assert rows[0].split()[3:7] == ["vaylix", "127.0.0.1", "SET", "applied"]
+        assert rows[1].endswith('key="c/[red] result=applied" port=vtp2')
+        assert rows[3].endswith(r'key="c/\n\u001b[2J" port=vtp2')
+
+
+@pytest.mark.medium
+async def test_a_key_that_no_pattern_covers_gets_a_note_and_shows_clear(tmp_path):
+    async with serve(tmp_path, audit_keys="c/*") as node:
+        await node.client.ask_all([vtp.Set(b"other", b"v"), vtp.Clear()])
+        await written(node)
+        found = await document(node, "other")
+        assert [row["opcode"] for row in found["audit"]] == ["CLEAR"]
+        assert "no pattern of --audit-keys covers it" in found["notes"][-1]
+        assert "--audit-keys" not in str(await document(node, "c/a"))
+        assert "AUTH" in (await report(node)).stdout
+        assert "AUTH" not in (await report(node, "--no-logins")).stdout
+
+
+@pytest.mark.medium
+async def test_a_server_without_an_audit_log_gets_a_note(tmp_path):
+    async with serve(tmp_path, storage_backend="memory") as node:
+        assert "not searched: this server keeps no audit log" in (await document(node))["notes"][0]
+
+
+@pytest.mark.medium
+async def test_bad_times_and_missing_permissions_are_errors(tmp_path):
+    async with serve(tmp_path) as node:
+        await add_users(node, "ann")
+        assert (await report(node, login=f"ann:{PASSWORD}")).exit_code == 4
+        for since in ("yesterday", "2 ago", " ago", "1w ago", "2027-13-01", "9999-01-01"):
+            result = await report(node, "--since", since)
+            assert (result.exit_code, repr(since) in result.stderr) == (2, True)
+        found = await document(node, "--since", "2020-01-02 03:04")
+        assert found["summary"].endswith("since 2020-01-02 03:04:00.")
+        found = await document(node, "--since", "1d 12h ago")
+        assert (
+            time.strftime("%Y-%m-%d", time.localtime(time.time() - 36 * 3600)) in found["summary"]
+        )
+
+
+@pytest.mark.medium
+async def test_ctrl_c_shows_the_records_so_far(tmp_path, monkeypatch):
+    async with serve(tmp_path) as node:
+        run = AuditSearch.run
+
+        async def interrupted(*arguments):
+            await run(*arguments)
+            raise KeyboardInterrupt
+
+        await written(node)
+        monkeypatch.setattr(AuditSearch, "run", interrupted)
+        result = await report(node)
+        assert (result.exit_code, "UNLOCK_USER" in result.stdout) == (130, True)
