@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from vaylix_client._call import call_of, text_entries
 from vaylix_client.errors import ClientError, RateLimitedError
 from vaylix_client.reports import Report, _grouped, _offers
-from vaylix_protocol import ErrorCode, SearchAudit
+from vaylix_protocol import ErrorCode, SearchAudit, ShowAudit
 from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
@@ -70,10 +70,16 @@ class _Progress:
     is_audited_key: bool = True
     failure: str = ""
     skipped: list[str] = field(default_factory=list)
+    # Of a node that cannot search: the time of the first record that was read, and the last number.
+    read_from_ms: int | None = None
+    read_to: int | None = None
 
 
 class AuditSearch:
-    """One search, which keeps the newest `count` rows. `SearchAudit` explains the conditions."""
+    """One search, which keeps the newest `count` rows. `SearchAudit` explains the conditions.
+
+    Of a node that is too old to search, it reads and filters the newest `old_node_count` records.
+    """
 
     def __init__(
         self,
@@ -84,9 +90,11 @@ class AuditSearch:
         with_logins: bool = True,
         since_ms: int = 0,
         count: int = 100,
+        old_node_count: int = 0,
     ) -> None:
         self._query = SearchAudit(text, is_key, user, with_logins, since_ms)
         self._count = count
+        self._old_node_count = old_node_count
         self._nodes: dict[str, _Progress] = {}
         # The newest first. One row beyond `count` shows that there are older ones.
         self._rows: list[AuditRow] = []
@@ -139,9 +147,9 @@ class AuditSearch:
     async def _search(self, node: AuditNode, advance: Callable[[int], object]) -> None:
         progress = self._nodes[node.name]
         progress.failure = node.failure
-        if not (node.failure or _offers(node.health, "search_audit")):
-            progress.failure = "too old to search its audit log; use `show audit` there"
         try:
+            if not (node.failure or _offers(node.health, "search_audit")):
+                progress.failure = await self._read_old_node(node)
             while not progress.failure:
                 page = await _execute(node, self._next_command(progress))
                 has_more = self._accept(node.name, page)
@@ -154,6 +162,24 @@ class AuditSearch:
             if error.code == ErrorCode.INVALID_ARGUMENTS.code:
                 # The log of the cursor was replaced.
                 progress.cursor = None
+
+    async def _read_old_node(self, node: AuditNode) -> str:
+        """Merge the newest records of a node that cannot search. Return what is not searched."""
+        progress = self._nodes[node.name]
+        if self._old_node_count and _offers(node.health, "show_audit"):
+            page = await _execute(node, ShowAudit(progress.read_to, self._old_node_count))
+            rows = [_row(node.name, page[key]) for key in sorted(page, key=int)]
+            self._merge(row for row in rows if _matches(row, self._query))
+            if rows:
+                progress.read_from_ms = progress.read_from_ms or rows[0].time_ms
+                progress.read_to, progress.is_audited_key = rows[-1].number, False
+        if progress.read_from_ms is None:
+            return "too old to search its audit log; use `show audit` there"
+        return f"records before {shown_time(progress.read_from_ms)}; too old to search its log"
+
+    def _merge(self, rows: Iterable[AuditRow]) -> None:
+        found = {(row.time_ms, row.node, row.number): row for row in (*self._rows, *rows)}
+        self._rows = [found[key] for key in sorted(found, reverse=True)[: self._count + 1]]
 
     def _next_command(self, node: _Progress) -> SearchAudit:
         return replace(
@@ -173,10 +199,7 @@ class AuditSearch:
             # The node has begun a new log.
             node.after, node.oldest_ms, node.is_complete, node.skipped = 0, None, False, []
             return True
-        found = {(row.time_ms, row.node, row.number): row for row in self._rows}
-        for row in (_row(name, page[key]) for key in page if key.isdecimal()):
-            found[row.time_ms, row.node, row.number] = row
-        self._rows = [found[key] for key in sorted(found, reverse=True)[: self._count + 1]]
+        self._merge(_row(name, page[key]) for key in page if key.isdecimal())
         if "oldest_ms" in page and not node.is_complete:
             node.oldest_ms = int(page["oldest_ms"])
         skipped = dict.fromkeys((*node.skipped, *page["skipped"].splitlines()))
@@ -203,7 +226,7 @@ def _word(text: str) -> str:
     return text if is_word else escape_controls(json.dumps(text, ensure_ascii=False))
 
 
-async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:
+async def _execute(node: AuditNode, command: SearchAudit | ShowAudit) -> dict[str, str]:
     """Send a command, and wait while the rate limit refuses it."""
     call = call_of(command, text_entries)
     for seconds in _PAUSES_SECONDS:
@@ -228,6 +251,19 @@ def _row(node: str, text: str) -> AuditRow:
     number, user, address = record["sequence"], record["username"], record["peer"]
     return AuditRow(
         record["timestamp_ms"], node, number, user, address, event, result, details, text
+    )
+
+
+def _matches(row: AuditRow, query: SearchAudit) -> bool:
+    """Whether a record of an old node, which records no keys, meets the conditions."""
+    users = (row.user, row.details.get("username"), row.details.get("target_user"))
+    texts = (row.user or "", row.address or "", row.event, row.result, *row.details.values())
+    return (
+        not query.is_key
+        and row.time_ms >= query.since_ms
+        and (query.with_logins or (row.event, row.result) != ("AUTH", "ok"))
+        and (query.user is None or query.user in users)
+        and any(query.text in text for text in texts)
     )
 
 
