@@ -1,4 +1,4 @@
-"""The console on a cluster: differing settings, read replicas, and the replacement of a node."""
+"""The console on a cluster: settings, read replicas, the replacement of a node, audit logs."""
 
 import shutil
 from contextlib import asynccontextmanager
@@ -13,6 +13,8 @@ from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import open_console
 
 pytestmark = pytest.mark.long
+
+PASSWORD = "Garden-Gate-77"
 
 
 @asynccontextmanager
@@ -109,3 +111,50 @@ async def test_a_node_that_was_replaced_meanwhile_is_not_removed_again(tmp_path,
         await driver.see("done, by vaylix")
         assert (await node.health())["ready"] == "true"
         assert "is removed" not in driver.screen
+
+
+async def test_one_key_lists_who_has_changed_a_key_through_any_node(tmp_path, monkeypatch):
+    key = b"config/[b]x[/b]\n\x1b[31m"
+    settings = {"audit_keys": "config/*", "follower_mode": "serve", "disable_auth": False}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        first, second, third = await cluster.roles()
+        for node in (first, second):
+            assert await node.ask(vtp.MSet(((key, b"v"), (key + b"2", b"v")))) == vtp.Ok()
+        async with console_on(cluster, monkeypatch) as driver:
+            await driver.press("2")
+            await driver.see("2 found")
+            await driver.press("w")
+            await driver.see("2 records. Searched n1, n2 and n3.")
+            assert r"Changes of the key config/[b]x[/b]\n\u001b[31m" in driver.screen
+            assert f"{second.name}    vaylix  MSET" in driver.screen
+            await third.ask(vtp.Del((key,)))
+            await driver.see(f"{third.name}    vaylix  DEL")
+            await driver.press("escape")
+            await driver.see("All keys")
+
+
+async def test_the_records_of_a_user_are_found_behind_many_logins_but_only_by_an_administrator(
+    tmp_path, monkeypatch
+):
+    async with LocalCluster(tmp_path, disable_auth=False, audit_rotate_bytes=20_000) as cluster:
+        leader, *_ = await cluster.roles()
+        commands = [vtp.CreateUser("ann", PASSWORD), vtp.CreateRole("desk")]
+        commands += [vtp.GrantPermission(each, "*", "desk") for each in ("monitor", "read")]
+        commands += [vtp.GrantRole("desk", "ann")]
+        commands += [vtp.Auth("vaylix", leader.settings.password)] * 300
+        for command in commands:
+            assert await leader.ask(command) == vtp.Ok()
+        async with console_on(cluster, monkeypatch) as driver:
+            await driver.press("4")
+            await driver.see("2 users")
+            await driver.press("w")
+            await driver.see("Records of the user ann")
+            await driver.see("CREATE_USER")
+            driver.console.run_line("report audit desk")
+            await driver.see("CREATE_ROLE")
+        async with console_on(cluster, monkeypatch, user="ann", password=PASSWORD) as driver:
+            await driver.press("2")
+            await driver.see("All keys")
+            assert "Who" not in driver.screen
+            await driver.press("5")
+            await driver.see("The audit logs need the admin permission")

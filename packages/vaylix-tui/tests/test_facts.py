@@ -15,7 +15,7 @@ from vaylix_tui.facts.danger import consent_for
 from vaylix_tui.facts.effects import effects
 from vaylix_tui.facts.history import SAMPLES_MAX, History
 from vaylix_tui.facts.journal import LINES_MAX, Journal
-from vaylix_tui.facts.listings import audit_line, compare, shown_value
+from vaylix_tui.facts.listings import compare, shown_value
 from vaylix_tui.facts.rights import Rights
 from vaylix_tui.facts.text import Grade, bars, duration, fit, in_ascii, join_names, number, size
 from vaylix_tui.testing import cluster, node
@@ -159,11 +159,6 @@ def test_json_is_indented_and_otherwise_shown_as_it_is_stored():
 def test_a_text_that_is_cut_within_a_character_is_not_binary():
     assert shown_value("xéé".encode(), bytes_max=4) == ("text", ["xé"])
     assert shown_value("xéé".encode()[:4])[0] == "binary"
-
-
-@given(text=st.text() | st.just("[]") | st.just('{"details": 3}'))
-def test_any_record_of_the_audit_log_can_be_shown(text):
-    assert audit_line("7", text).number == 7
 
 
 def test_only_what_should_be_equal_counts_as_different():

@@ -445,8 +445,8 @@ async def test_a_command_is_unsupported_only_if_the_node_reports_so():
             await driver.see("connected to 2 nodes")
             await driver.press("3")
             await driver.see("0 dumps; 2 nodes searched")
-            await driver.press("1", "down", "5")
-            await driver.see("node-2 does not support SHOW AUDIT")
+            await driver.press("1", "down", "0")
+            await driver.see("node-2 does not support SHOW CLIENTS")
 
 
 async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
@@ -547,7 +547,11 @@ async def test_in_an_outage_screens_ask_a_survivor_and_enter_leads_to_the_recove
         await driver.see("vaylix cluster recover --data-dir DIR --yes")
         assert "Stop node-3." in driver.screen
         await driver.press("escape")
-        for digit, text in (("2", "1 found at node-3"), ("4", "at node-3"), ("5", "log of node-3")):
+        for digit, text in (
+            ("2", "1 found at node-3"),
+            ("4", "at node-3"),
+            ("5", "node-3: not searched"),
+        ):
             await driver.press(digit)
             await driver.see(text)
             assert "QUORUM LOST" in driver.screen

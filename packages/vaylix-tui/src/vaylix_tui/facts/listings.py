@@ -1,4 +1,4 @@
-"""Replies that list things, as rows of a table: backups, users, records of the audit log, INFO."""
+"""Replies that list things, as rows of a table: INFO, keys and values."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ import codecs
 import json
 import re
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
-
-from vaylix_tui.facts.node import as_number
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -18,8 +15,6 @@ if TYPE_CHECKING:
 # A string, an empty object or array, punctuation, or another literal.
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
 
-# Details that have columns of their own.
-_IN_COLUMNS: Final = frozenset(("opcode", "result"))
 # INFO fields that are expected to differ between nodes.
 _PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
@@ -30,49 +25,6 @@ _PER_NODE: Final = (
 )
 # How INFO shows a secret in a cluster: a digest, and the ID of the key that has made it.
 _FINGERPRINT: Final = re.compile(r"#[0-9a-f]{8}/([0-9a-f]{8})")
-
-
-@dataclass(frozen=True, slots=True)
-class AuditLine:
-    """A record of the audit log."""
-
-    number: int
-    time: float | None
-    user: str
-    peer: str
-    what: str
-    result: str
-    details: str
-
-
-def audit_line(number: str, text: str) -> AuditLine:
-    """Parse an audit record for display; a malformed one is shown verbatim."""
-    try:
-        record = json.loads(text)
-        details = dict(record.get("details") or {})
-        if details.get("username") == record.get("username"):
-            details.pop("username", None)
-        milliseconds = record.get("timestamp_ms")
-        code = record.get("error_code")
-        result = str(record.get("status", "")) + (f" {code}" if code else "")
-        return AuditLine(
-            as_number(number) or 0,
-            None if milliseconds is None else float(milliseconds) / 1000,
-            str(record.get("username") or "–"),
-            str(record.get("peer") or "–"),
-            _event(str(record.get("opcode") or ""), str(record.get("event_type") or "–")),
-            result,
-            " ".join(f"{key}={value}" for key, value in details.items() if key not in _IN_COLUMNS),
-        )
-    except (ValueError, TypeError, AttributeError):
-        return AuditLine(as_number(number) or 0, None, "–", "–", "unreadable", "", text)
-
-
-def _event(opcode: str, event_type: str) -> str:
-    """Name a record by its command; the server's own events have none."""
-    if opcode in {"", "RUNTIME"}:
-        return event_type
-    return f"slow {opcode}" if event_type.startswith("slow") else opcode
 
 
 def compare(infos: Sequence[Mapping[str, str]]) -> list[tuple[str, tuple[str, ...], bool]]:

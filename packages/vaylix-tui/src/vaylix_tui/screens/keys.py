@@ -16,6 +16,7 @@ from vaylix_tui.facts.text import Grade, duration, number, size
 from vaylix_tui.facts.user_input import InputError, parse_lifetime
 from vaylix_tui.nodes import keys
 from vaylix_tui.screens.acts import Action
+from vaylix_tui.screens.audit import Query, open_records
 from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
 from vaylix_tui.screens.locks import LocksScreen
 from vaylix_tui.screens.table import TableScreen
@@ -58,6 +59,7 @@ class KeysScreen(TableScreen):
         Action("t", "TTL", "Set the time to live of the key", "expire", "write", changes=True),
         Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
         Action("D", "", "Delete all keys with a prefix", "delete_prefix", "write", changes=True),
+        Action("w", "Who", "Show who has changed the key", "who", "admin"),
         Action("L", "Locks", "List the held locks", "locks", "read"),
         Action("c", "Copy", "Copy the value", "copy", "read"),
         Action("x", "Hex", "Toggle between hex and text", "hex", "read"),
@@ -387,6 +389,11 @@ class KeysScreen(TableScreen):
         """Show the tree."""
         self.console.say("")
         self.app.switch_screen(UsageScreen(self.console.fleet.rights.first_prefix))
+
+    def do_who(self) -> None:
+        """Show the audit records of the selected key."""
+        if (key := self.rows.selected) is not None:
+            open_records(self.console, Query(key, is_key=True), back=self.title_text)
 
     def do_locks(self) -> None:
         """List the held locks."""

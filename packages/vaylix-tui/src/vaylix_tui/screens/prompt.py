@@ -24,7 +24,7 @@ _HISTORY_MAX: Final = 100
 # Completions of the commands that open a screen, by the words before them.
 _SCREEN_WORDS: Final = {
     "": ("holder", "report", "usage", "watch"),
-    "report": ("backups", "clients", "slow"),
+    "report": ("audit", "backups", "clients", "slow"),
 }
 
 

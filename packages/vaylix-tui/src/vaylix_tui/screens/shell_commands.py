@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from vaylix_protocol import CommandError
 from vaylix_protocol.grammar import help_text, tokenize
 from vaylix_tui.facts.text import Grade
+from vaylix_tui.screens.audit import AuditScreen, Query
 from vaylix_tui.screens.backups import BackupsScreen
 from vaylix_tui.screens.clients import ClientsScreen
 from vaylix_tui.screens.keys import KeysScreen
@@ -25,7 +26,7 @@ _USAGES: Final = {
     "watch": "watch [--prefix] <key>",
     "usage": "usage [prefix]",
     "holder": "holder [lock] | holder --prefix [prefix]",
-    "report": "report <clients|slow|backups>",
+    "report": "report <clients|slow|backups> | report audit [text]",
 }
 _SHELL_ONLY: Final = ("lock", "export", "import", "completion")
 
@@ -58,7 +59,8 @@ def _screen_of(console: ScreenContext, name: str, words: list[str]) -> ConsoleSc
     is_prefix = "--prefix" in words
     operands = [word for word in words if word != "--prefix"]
     text = operands[0] if operands else ""
-    if len(operands) > 1:
+    is_audit = name == "report" and text.lower() == "audit"
+    if len(operands) > 1 + is_audit:
         return None
     if name == "usage":
         return UsageScreen(text or console.fleet.rights.first_prefix)
@@ -70,11 +72,19 @@ def _screen_of(console: ScreenContext, name: str, words: list[str]) -> ConsoleSc
         keys = _tab(console, KeysScreen)
         keys.choose(text + "*" * is_prefix)
         return keys
-    if text.lower() in {"clients", "slow"}:
+    return _report_screen(console, text.lower(), "".join(operands[1:]))
+
+
+def _report_screen(console: ScreenContext, topic: str, text: str) -> ConsoleScreen | None:
+    if topic == "audit":
+        audit = _tab(console, AuditScreen)
+        audit.choose(Query(text))
+        return audit
+    if topic in {"clients", "slow"}:
         clients = _tab(console, ClientsScreen)
-        clients.choose(shows_slow=text.lower() == "slow")
+        clients.choose(shows_slow=topic == "slow")
         return clients
-    return _tab(console, BackupsScreen) if text.lower() == "backups" else None
+    return _tab(console, BackupsScreen) if topic == "backups" else None
 
 
 def _tab(console: ScreenContext, kind: type[_Screen]) -> _Screen:

@@ -10,6 +10,7 @@ from vaylix_client import Client
 from vaylix_tui.facts.text import Grade, counted
 from vaylix_tui.screens import user_forms
 from vaylix_tui.screens.acts import Action
+from vaylix_tui.screens.audit import Query, open_records
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, line
 from vaylix_tui.widgets.rows import Column, Row
@@ -42,6 +43,7 @@ class UsersScreen(TableScreen):
         Action("v", "Revoke", "Revoke a role or permission", "revoke", "role_admin", changes=True),
         Action("u", "", "Unlock the user", "unlock", "admin", changes=True),
         Action("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
+        Action("w", "Who", "Show the audit records of the user or role", "who", "admin"),
     )
     columns: ClassVar = (Column("NAME", 20), Column("LOGIN", 14), Column("ROLES OR GRANTS"))
 
@@ -107,6 +109,12 @@ class UsersScreen(TableScreen):
             for act in acts
             if act.method not in {"password", "unlock"}
         )
+
+    def do_who(self) -> None:
+        """Show the audit records of the selected row."""
+        if (name := self.rows.selected) is not None:
+            query = Query(name) if self._shows_roles else Query(user=name)
+            open_records(self.console, query, back=self.title_text)
 
     def do_new(self) -> None:
         """Create a user or role."""

@@ -1,0 +1,105 @@
+"""The audit screen on nodes that are too old to search, and during a search that does not end."""
+
+import json
+
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import ToyCluster, entries, open_console
+
+pytestmark = pytest.mark.long
+
+# At noon in UTC, so that its local date is in the same month everywhere.
+TIME_MS = 1_781_524_800_000
+
+
+def record(number, opcode, event_type="command", **details):
+    fields = {"sequence": number, "timestamp_ms": TIME_MS + number, "details": details}
+    fields |= {"username": "ann", "peer": "10.0.0.7:1", "status": "ok", "error_code": None}
+    return {str(number): json.dumps(fields | {"opcode": opcode, "event_type": event_type})}
+
+
+def page(cursor="", **records):
+    fields = {"newest": "9000", "oldest": "1", "oldest_ms": str(TIME_MS), "cursor": cursor}
+    return entries(fields | {"skipped": "", "is_audited_key": "true"} | records)
+
+
+def console_on(toys):
+    addresses = tuple(toys.addresses.values())
+    return open_console(ConsoleSettings(name="x", addresses=addresses, user="ada", password="ada"))
+
+
+def let_search(toys, reply):
+    for name, toy in toys.nodes.items():
+        toys.say(name, said={"extensions": "show_audit,search_audit"})
+        toy.replies[vtp.SearchAudit] = reply
+
+
+def searches(toy):
+    return [each for each in toy.received if isinstance(each, vtp.SearchAudit)]
+
+
+async def test_old_nodes_show_their_newest_records_and_the_caption_says_so():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        for toy in toys.nodes.values():
+            toy.replies[vtp.ShowAudit] = entries({})
+        records = record(7, "CLUSTER_MAINTENANCE_OFF") | record(8, "AUTH", "auth")
+        records |= record(9, "DROP_USER", target_user="billing")
+        toys.nodes["node-2"].replies[vtp.ShowAudit] = entries(records)
+        await driver.see("All 3 nodes are healthy")
+        await driver.press("5")
+        await driver.see("node-2: not searched: records before 2026-06-")
+        assert "node-2  ann   CLUSTER_MAI…_OFF" in driver.screen
+        assert "AUTH" not in driver.screen
+        await driver.press("L")
+        await driver.see("AUTH")
+        await driver.press("slash", *"bill", "enter")
+        await driver.see("1 record.")
+        assert "target_user=billing" in driver.screen
+
+
+async def test_a_long_search_shows_progress_and_can_be_stopped_and_continued():
+    async with ToyCluster() as toys:
+        let_search(toys, page("5.5", **record(9, "SET", key="k")))
+        async with console_on(toys) as driver:
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("5")
+            await driver.see(" 000 searched; esc stops")
+            await driver.press("escape")
+            await driver.see("stopped; r continues")
+            assert "searched only back to 2026-06-" in driver.screen
+            assert "key=k" in driver.screen
+            let_search(toys, page())
+            count = len(searches(toys.nodes["node-1"]))
+            await driver.press("r")
+            await driver.see("3 records. Searched node-1, node-2 and node-3.")
+            assert searches(toys.nodes["node-1"])[count].cursor == "5.5"
+
+
+async def test_older_records_are_fetched_up_to_a_bound():
+    records = {key: text for n in range(1, 2201) for key, text in record(n, "SET").items()}
+    async with ToyCluster() as toys:
+        let_search(toys, page(**records))
+        async with console_on(toys) as driver:
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("5")
+            for count in (200, 400, 800, 1600, 3200, 6400):
+                await driver.see(f"{count} records. Searched node-1, node-2 and node-3")
+                await driver.press("o")
+            await driver.see("The list is full")
+
+
+async def test_a_refused_search_is_not_repeated_by_the_polls():
+    async with ToyCluster() as toys:
+        let_search(toys, page())
+        refusing, other = toys.nodes["node-1"], toys.nodes["node-2"]
+        refusing.replies[vtp.SearchAudit] = vtp.error_reply(vtp.ErrorCode.PERMISSION_DENIED)
+        async with console_on(toys) as driver:
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("minus", "minus", "5")
+            await driver.see("node-1: not searched: ")
+            count = len(searches(refusing))
+            other.replies[vtp.SearchAudit] = page(**record(9, "DROP_ROLE"))
+            await driver.see("DROP_ROLE")
+            assert len(searches(refusing)) == count
