@@ -252,9 +252,10 @@ class AuditScreen(TableScreen):
 
 def _row(key: str, row: AuditRow, event_width: int, *, has_year: bool) -> Row:
     when, event, details = shown_time(row.time_ms), row.event, shown_details(row)
-    if len(event) > event_width:
-        # The end tells events apart, as in CLUSTER_MAINTENANCE_ON and CLUSTER_MAINTENANCE_OFF.
-        event = fit(event, event_width - 4) + event[-4:]
+    # Only the ending distinguishes such events as CLUSTER_MAINTENANCE_ON from their opposites.
+    start, joint, end = event.rpartition("_")
+    if end in {"ON", "OFF"}:
+        event = fit(start, event_width - len(joint + end)) + joint + end
     style = ""
     if row.result not in {"ok", "applied"}:
         details, style = f"{row.result} {details}", GRADES[Grade.WARNING]
