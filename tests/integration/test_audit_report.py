@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from contextlib import asynccontextmanager, closing
+from functools import partial
 
 import pytest
 from click.testing import CliRunner
@@ -38,11 +39,15 @@ async def written(*nodes):
     """Return when the earlier events of these nodes are in their files."""
     for node in nodes:
         await node.ask(vtp.UnlockUser(mark := f"m{time.monotonic_ns() % 10**9}"))
-        await until(lambda: has_record(node, mark))  # noqa: B023
+        await until(partial(has_record, node, mark))
 
 
 async def has_record(node, text):
     return any(map(str.isdecimal, await node.fields(vtp.SearchAudit(text))))
+
+
+async def has_rotated(node):
+    return finished_logs(node.settings.data_dir / "audit.log")
 
 
 async def add_users(node, *names):
@@ -54,21 +59,22 @@ async def add_users(node, *names):
 
 
 async def set_key(node, port, user):
+    value = f"secret of {user} on {port}"
     if port == "vtp2":
         url = f"vaylix://{user}:{PASSWORD}@127.0.0.1:{node.settings.port}"
         async with await connect(url) as client:
-            await client.set(KEY, "a secret")
+            await client.set(KEY, value)
         return
     reader, writer = await asyncio.open_connection(
         *node.server.listener_of(port).address.split(":")
     )
     with closing(writer):
         if port == "resp":
-            commands = (["AUTH", user, PASSWORD], ["SET", KEY, "a secret"])
+            commands = (["AUTH", user, PASSWORD], ["SET", KEY, value])
             assert await RespClient(reader, writer).ask_all(*commands) == ["OK", "OK"]
         else:
             assert await HttpClient(reader, writer, f"{user}:{PASSWORD}").put(
-                f"kv/{KEY}", b"secret"
+                f"kv/{KEY}", value.encode()
             )
 
 
@@ -91,8 +97,7 @@ async def test_each_change_is_listed_once_across_ports_a_handover_and_a_rotation
         await change("ann", ("vtp2", "resp", "consul"))
         for node in cluster.nodes:
             await node.client.ask_all([vtp.Auth("vaylix", PASSWORD)] * 20)
-            await written(node)
-            assert finished_logs(node.settings.data_dir / "audit.log")
+            await until(partial(has_rotated, node))
         assert await successor.ask(vtp.PromoteFollower()) == vtp.Ok()
         assert (await cluster.roles())[0] is successor
         await change("bob", ("consul", "vtp2", "resp"))

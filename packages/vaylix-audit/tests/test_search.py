@@ -86,6 +86,7 @@ def test_a_user_and_the_successful_logins_narrow_a_search(log):
             event("command", "CLEAR", user="bob"),
         ]
     )
+    assert found(log, with_logins=False) == [5, 4, 3, 2]
     assert found(log, user="ann") == [3, 2, 1]
     assert found(log, user="ann", with_logins=False) == [3, 2]
     assert found(log, user="ann", text="DROP") == [3]

@@ -12,8 +12,9 @@ from vaylix_audit._json import quote
 _TEXT_FIELDS: Final = ("peer", "username", "opcode", "status", "error_code", "event_type")
 # The commands whose records name no key, although they change all keys.
 _ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
-# The line of such a command contains one of these.
-_BULK_MARKS: Final = (b'"CLEAR"', b'"FLUSH', b'"RESTORE')
+# The line of such a command contains `_COMMAND`, and one of `_NAMES`.
+_COMMAND: Final = b'"event_type":"command"'
+_NAMES: Final = (b"CLEAR", b"FLUSH", b"RESTORE")
 _LOGIN: Final = re.compile(rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"auth"')
 
 
@@ -42,17 +43,21 @@ class Matcher:
 
     def __init__(self, query: AuditQuery) -> None:
         self._query = query
-        self._marks = (_escaped(query.text), *_BULK_MARKS)
+        self._text = _escaped(query.text)
         self._user = _escaped(query.user or "")
 
-    def may_match(self, lines: bytes) -> bool:
-        """Return False if none of the lines matches. This decodes nothing."""
-        return self._user in lines and any(map(lines.__contains__, self._marks))
+    def may_match(self, lines: bytes, count: int) -> bool:
+        """Return False if none of `count` lines matches. This decodes nothing."""
+        return (
+            self._user in lines
+            and (self._text in lines or (_COMMAND in lines and any(n in lines for n in _NAMES)))
+            and (self._query.with_logins or len(_LOGIN.findall(lines)) < count)
+        )
 
     def matches(self, line: bytes) -> bool:
         """Return whether a line matches, or has to be decoded since it is damaged."""
         query = self._query
-        if not self.may_match(line) or (not query.with_logins and _LOGIN.search(line)):
+        if not self.may_match(line, 1):
             return False
         try:
             # Several times faster than `decode_record`, and a short text occurs in most hashes.

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from vaylix_audit._files import File
 
 
-# A scan of a block holds the GIL, for about 0.1 ms.
+# A scan of a block holds the GIL, for up to 0.7 ms.
 _BLOCK_BYTES: Final = 256 * 1024
 _READ_BYTES_MAX: Final = 16 * 1024 * 1024
 _FOUND_BYTES_MAX: Final = 1024 * 1024
@@ -164,8 +164,9 @@ class _Search:
         first, last = _HEAD.match(block), _HEAD.match(block, block.rfind(b"\n", 0, -1) + 1)
         is_regular = False
         if first and last and block.endswith(b"}}\n"):
-            is_regular = block.count(_BETWEEN_LINES) == int(last[1]) - int(first[1])
-            if is_regular and not self._matcher.may_match(block):
+            count = block.count(_BETWEEN_LINES) + 1
+            is_regular = count == int(last[1]) - int(first[1]) + 1
+            if is_regular and not self._matcher.may_match(block, count):
                 self._advance(int(last[1]), int(first[1]), int(first[2]))
                 return self._ends_at(start, is_block_start=True)
         *lines, rest = block.split(b"\n")

@@ -112,10 +112,9 @@ class AuditSearch:
         """Return the rows so far, the newest first, with the nodes and periods that they cover."""
         rows, since_ms = self._rows[: self._count], self._since_ms()
         whole = [name for name, node in self._nodes.items() if node.is_complete]
-        summary = f"{len(rows)} record{'s' * (len(rows) != 1)}."
-        if whole:
-            since = f" since {shown_time(since_ms)}" if since_ms else ""
-            summary += f" Searched {_listed(whole)}{since}."
+        since = f" since {shown_time(since_ms)}" if since_ms else ""
+        extent = f"Searched {_listed(whole)}{since}" if whole else "No node was searched in full"
+        summary = f"{len(rows)} record{'s' * (len(rows) != 1)}. {extent}."
         notes = []
         if len(self._rows) > self._count:
             notes.append(f"Only the newest {self._count} records are listed; older ones match too")

@@ -16,6 +16,7 @@ from click.shell_completion import CompletionItem, get_completion_class
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import KINDS
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
+from vaylix_protocol import KEY_BYTES_MAX
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
 
 if TYPE_CHECKING:
@@ -396,6 +397,8 @@ def _key_text(text: str) -> bytes:
 
 
 def _search_text(text: str) -> str:
+    if len(_key_text(text)) > KEY_BYTES_MAX:
+        raise click.BadParameter(f"give at most {KEY_BYTES_MAX} bytes")
     return _key_text(text).decode()
 
 
