@@ -89,3 +89,11 @@ async def test_the_commands_behind_an_expiry_are_not_executed(tmp_path):
         await asyncio.sleep(1.05)
         replies = await answers(client, INCR, INCR, vtp.Exec(), GET)
         assert replies == ["SRV-034", ABORTED, ABORTED, ABSENT]
+
+
+async def test_only_a_client_with_the_capability_gets_a_stop_notice(tmp_path):
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client, without_capability = await connect(server), await server.handshake()
+    assert await client.receive() == OK
+    with pytest.raises(ConnectionError):
+        await without_capability.receive()

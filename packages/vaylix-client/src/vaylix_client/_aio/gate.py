@@ -42,12 +42,12 @@ class Share:
 
 
 class _Waiter:
-    __slots__ = ("admitted", "places", "share")
+    __slots__ = ("admitted", "share", "slots")
 
-    def __init__(self, admitted: asyncio.Future[None], places: int, share: Share | None) -> None:
+    def __init__(self, admitted: asyncio.Future[None], slots: int, share: Share | None) -> None:
         self.admitted = admitted
         # How many calls it counts as; 0 for an owner.
-        self.places = places
+        self.slots = slots
         self.share = share
 
 
@@ -101,10 +101,10 @@ class Gate:
         if not self.try_enter():
             await self._wait(1, None)
 
-    def leave(self, places: int = 1) -> None:
+    def leave(self, slots: int = 1) -> None:
         """Undo one `enter`, or a `Share` of so many requests."""
-        assert self._inside >= places, "left more often than entered"
-        self._inside -= places
+        assert self._inside >= slots, "left more often than entered"
+        self._inside -= slots
         self._wake()
 
     async def own(self, share: Share | None = None) -> None:
@@ -134,10 +134,10 @@ class Gate:
             if not waiter.admitted.done():
                 waiter.admitted.set_exception(refusal())
 
-    async def _wait(self, places: int, share: Share | None) -> None:
+    async def _wait(self, slots: int, share: Share | None) -> None:
         if self._refusal is not None:
             raise self._refusal()
-        waiter = _Waiter(asyncio.get_running_loop().create_future(), places, share)
+        waiter = _Waiter(asyncio.get_running_loop().create_future(), slots, share)
         self._queue[waiter] = None
         try:
             await waiter.admitted
@@ -159,8 +159,8 @@ class Gate:
         self._wake()
 
     def _give_back(self, waiter: _Waiter) -> None:
-        if waiter.places:
-            self.leave(waiter.places)
+        if waiter.slots:
+            self.leave(waiter.slots)
         else:
             self.disown()
 
@@ -176,13 +176,13 @@ class Gate:
             waiter = next(iter(self._queue))
             if (share := waiter.share) is not None:
                 share.is_granted = self._grants(share)
-                waiter.places = share.request_count if share.is_granted else 0
-            if self._inside + waiter.places > self._inside_max:
+                waiter.slots = share.request_count if share.is_granted else 0
+            if self._inside + waiter.slots > self._inside_max:
                 return
             del self._queue[waiter]
             if waiter.admitted.done():
                 continue
-            self._owned = not waiter.places
-            self._inside += waiter.places
+            self._owned = not waiter.slots
+            self._inside += waiter.slots
             self._resuming += 1
             waiter.admitted.set_result(None)

@@ -20,7 +20,7 @@ the server drops an open transaction.
 The first burst also finds a connection that is dead while the transaction is still "not sent".
 
 A server with `Capabilities.PIPELINED_MULTI` takes these three precautions itself, so one burst is
-enough there: see `take_pipelined`. A driver sends that only if another transaction has just shown
+enough there: see `handle_pipelined`. A driver sends that only if another transaction has just shown
 that the server works.
 
 One gap remains in three bursts: a transaction that expires on the server (SRV-034) takes
@@ -32,7 +32,7 @@ run; where there are such commands, the outcome is unknown, and "not sent" stays
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_client._quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.errors import (
@@ -68,6 +68,11 @@ if TYPE_CHECKING:
     Steps: TypeAlias = Generator[tuple[Command, ...], Sequence[Outcome], None]
 
 
+_SMALL_RESULTS: Final = frozenset(
+    (ReplyKind.OK, ReplyKind.BOOL, ReplyKind.COUNT, ReplyKind.INTEGER, ReplyKind.SUM)
+)
+
+
 class TransactionPlan:
     """What to send for one transaction, and what the answers mean. Used once."""
 
@@ -85,6 +90,11 @@ class TransactionPlan:
         self._may_have_run = False
         self.must_close = False
         """Whether the state of the connection is unknown."""
+
+    @property
+    def has_small_results(self) -> bool:
+        """Whether no command returns a stored value or a list."""
+        return _SMALL_RESULTS.issuperset(map(reply_kind_of, self.commands))
 
     def first_burst(self) -> tuple[Command, ...]:
         """Return what to send first."""
@@ -131,7 +141,7 @@ class TransactionPlan:
         else:
             yield from self._discard(_refused(executed))
 
-    def take_pipelined(self, replies: Sequence[Reply], last: Outcome) -> None:
+    def handle_pipelined(self, replies: Sequence[Reply], last: Outcome) -> None:
         """End a transaction that was sent in one burst.
 
         `replies` are those to MULTI and the commands. `last` is the outcome of EXEC. If a command
