@@ -33,10 +33,10 @@ from vaylix_node import Node, NodeStoppedError
 from vaylix_protocol.hashes import KIND, decode_hash
 from vaylix_server import Settings, StartupError, compose
 from vaylix_server.audit.key import signing_key
-from vaylix_server.backups.continuous.choice import lifetimes
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.backups.continuous.recovery.choice import lifetimes
+from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.testing import ServerProcess, WireClient, free_ports, serve_in_memory
 from vaylix_storage import Store, StoreDict

@@ -32,10 +32,14 @@ from vaylix_node import Node, NodeStoppedError
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 from vaylix_storage import Store, StoreDict, make_entry
+
+try:
+    from vaylix_server.backups.continuous.recovery.restore import read_databases
+except ModuleNotFoundError:  # The installed release is 0.18.
+    from vaylix_server.backups.continuous.restore import read_databases
 
 POSTGRES_SUPPORT = Path(__file__).parents[1] / "support/postgres.py"
 COCKROACH_SUPPORT = Path(__file__).parents[1] / "support/cockroach.py"

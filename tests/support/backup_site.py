@@ -17,10 +17,11 @@ import vaylix_protocol as vtp
 from support.local_cluster import until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
-from vaylix_server.backups.continuous import waiting, writer
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.backups.continuous.recovery import waiting
+from vaylix_server.backups.continuous.recovery.restore import read_databases
+from vaylix_server.backups.continuous.upload import writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.interfaces import BackupScheme

@@ -16,13 +16,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from vaylix_server.backups.continuous.catalog import Database, databases_in
-from vaylix_server.backups.continuous.choice import candidates
-from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import BackupKey
-from vaylix_server.backups.continuous.restore import read_heads, rebuild
-from vaylix_server.backups.continuous.source import NodeSource
-from vaylix_server.backups.continuous.writer import BackupWriter
+from vaylix_server.backups.continuous.recovery.choice import candidates
+from vaylix_server.backups.continuous.recovery.fetching import RetryingFiles
+from vaylix_server.backups.continuous.recovery.restore import read_heads, rebuild
+from vaylix_server.backups.continuous.upload.source import NodeSource
+from vaylix_server.backups.continuous.upload.writer import BackupWriter
 from vaylix_server.interfaces import StoredFile
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version

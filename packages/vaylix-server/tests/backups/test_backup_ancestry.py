@@ -18,7 +18,7 @@ from support.backup_origins import (
     write,
 )
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from vaylix_server.backups.continuous import choice
+from vaylix_server.backups.continuous.recovery import choice
 from vaylix_server.cli import tools
 from vaylix_server.state.ancestry import read_ancestry, record_ancestry
 

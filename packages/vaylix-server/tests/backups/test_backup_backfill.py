@@ -13,8 +13,8 @@ import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.backup_site import wait_for_reason
 from support.local_cluster import LocalCluster, until
-from vaylix_server.backups.continuous import full_store, source, writer
 from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.upload import full_store, source, writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
 pytestmark = pytest.mark.medium

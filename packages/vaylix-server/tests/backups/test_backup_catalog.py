@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from vaylix_server.backups.continuous.catalog import databases_in
-from vaylix_server.backups.continuous.choice import candidates, likeliest, survivors
 from vaylix_server.backups.continuous.files import Origin, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
+from vaylix_server.backups.continuous.recovery.choice import candidates, likeliest, survivors
 from vaylix_server.interfaces import StoredFile
 from vaylix_server.state.ancestry import Ancestry
 

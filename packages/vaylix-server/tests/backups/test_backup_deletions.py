@@ -9,8 +9,12 @@ import pytest
 from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.deletions import LOOKBACK_MS, OWN_PAUSE_MS, WIDER_PAUSE_MS
-from vaylix_server.backups.continuous.key_history import BRIEF_MS
+from vaylix_server.backups.continuous.undo.deletions import (
+    LOOKBACK_MS,
+    OWN_PAUSE_MS,
+    WIDER_PAUSE_MS,
+)
+from vaylix_server.backups.continuous.undo.key_history import BRIEF_MS
 from vaylix_storage import commands as c
 
 pytestmark = pytest.mark.medium

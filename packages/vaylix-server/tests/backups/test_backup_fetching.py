@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from vaylix_server.backups.continuous import fetching
-from vaylix_server.backups.continuous.fetching import RetryingFiles, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError, StoreError
 from vaylix_server.backups.continuous.names import BackupKey, FileName
+from vaylix_server.backups.continuous.recovery import fetching
+from vaylix_server.backups.continuous.recovery.fetching import RetryingFiles, concurrently
 from vaylix_server.interfaces import PermanentStoreError
 
 FILE = FileName("database", "chain", 1, 1, 1, 1, is_base=True)
@@ -99,7 +99,7 @@ def test_the_files_that_are_read_ahead_are_bounded(size, ahead) -> None:
 
 HANGING_READ = """
 import signal, threading
-from vaylix_server.backups.continuous.fetching import concurrently
+from vaylix_server.backups.continuous.recovery.fetching import concurrently
 from vaylix_server.cli import command, entry
 
 def read(*_):

@@ -13,11 +13,12 @@ from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol.reach import describe_reach
-from vaylix_server.backups.continuous import files, source
+from vaylix_server.backups.continuous import files
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.suspects import mark_suspects
+from vaylix_server.backups.continuous.upload import source
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_storage import commands as c
 

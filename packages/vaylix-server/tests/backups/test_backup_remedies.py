@@ -16,7 +16,7 @@ from support.local_cluster import LocalCluster, until
 from vaylix_server.backups.continuous import files
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.restore import read_databases
+from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.suspects import mark_suspects
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.errors import SettingsError

@@ -7,8 +7,8 @@ import pytest
 import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import until
-from vaylix_server.backups.continuous import writer
 from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.upload import writer
 
 pytestmark = pytest.mark.medium
 

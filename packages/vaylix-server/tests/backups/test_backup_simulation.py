@@ -7,13 +7,12 @@ import os
 import pytest
 
 from support.simulated_backup import World
-from vaylix_server.backups.continuous import (
-    catalog,
-    fetching,
+from vaylix_server.backups.continuous import catalog
+from vaylix_server.backups.continuous.recovery import fetching, restore
+from vaylix_server.backups.continuous.upload import (
     full_store,
     gaps,
     history,
-    restore,
     retention,
     source,
     writer,

@@ -20,8 +20,8 @@ from support.backup_site import health, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol import hashes
-from vaylix_server.backups.continuous import source, writer
 from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_server.backups.continuous.upload import source, writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.errors import SettingsError, StartupError

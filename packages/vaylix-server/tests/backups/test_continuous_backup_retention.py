@@ -9,7 +9,7 @@ import pytest
 from vaylix_server.backups.continuous.catalog import is_fork
 from vaylix_server.backups.continuous.files import BackupFiles, DamagedFileError, Origin, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
-from vaylix_server.backups.continuous.retention import prune, survey
+from vaylix_server.backups.continuous.upload.retention import prune, survey
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
 KEY = BackupKey(bytes(32))

@@ -21,7 +21,7 @@ from support.remedies import (
 )
 from support.resp import RespClient
 from vaylix_node.internal.network.wire import TransferLeader
-from vaylix_server.backups.continuous import writer
+from vaylix_server.backups.continuous.upload import writer
 from vaylix_server.cli import tools
 from vaylix_server.cluster.monitors import data_check, view
 from vaylix_server.errors import StartupError

@@ -27,7 +27,7 @@ import msgspec
 
 from vaylix_server.app import backend_filling as filling
 from vaylix_server.app.backend_marker import finish_restore, mark_restoring, restoring_backend
-from vaylix_server.backups.continuous.restore import new_history, report_of
+from vaylix_server.backups.continuous.recovery.restore import new_history, report_of
 from vaylix_server.errors import SettingsError
 from vaylix_server.interfaces import StorageRequest
 from vaylix_server.state.restore_report import read_restore_report, write_restore_report
@@ -49,7 +49,7 @@ from vaylix_storage.offline.internal import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_server.interfaces import KeySource, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.state.restore_report import RestoreReport

@@ -1,1 +1,1 @@
-"""The continuous backup: its files, the writer in a server, retention, and the restore."""
+"""The continuous backup: names, files and catalog, which upload, recovery and undo share."""

@@ -10,7 +10,7 @@ import click
 
 from vaylix_server.app.backend_restore import BackendRestore
 from vaylix_server.app.plugins import load_plugins
-from vaylix_server.backups.continuous.restore import install
+from vaylix_server.backups.continuous.recovery.restore import install
 from vaylix_server.cli.tools._backup_output import note, say
 from vaylix_server.cli.tools._common import provider_for
 from vaylix_server.cli.tools._config_file import (
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_server.app.plugins import Plugins
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_server.interfaces import StorageBackend
     from vaylix_storage import KeyProvider
     from vaylix_storage.offline import Progress

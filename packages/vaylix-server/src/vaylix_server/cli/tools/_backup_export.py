@@ -13,12 +13,12 @@ import msgspec
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import survivors
-from vaylix_server.backups.continuous.deletions import Deletions
-from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
-from vaylix_server.backups.continuous.key_history import KeyHistory, Kind
-from vaylix_server.backups.continuous.removed_keys import RemovedKeys
-from vaylix_server.backups.continuous.waiting import end_ms
+from vaylix_server.backups.continuous.recovery.choice import survivors
+from vaylix_server.backups.continuous.recovery.waiting import end_ms
+from vaylix_server.backups.continuous.undo.deletions import Deletions
+from vaylix_server.backups.continuous.undo.exported_keys import belongs_to_holder, entries
+from vaylix_server.backups.continuous.undo.key_history import KeyHistory, Kind
+from vaylix_server.backups.continuous.undo.removed_keys import RemovedKeys
 from vaylix_server.cli.tools._backup_output import (
     emit_lines,
     erase_progress,
@@ -53,8 +53,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from vaylix_server.backups.continuous.key_history import Change
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
+    from vaylix_server.backups.continuous.undo.key_history import Change
     from vaylix_storage import Entry
 
 

@@ -10,16 +10,16 @@ import click
 from vaylix_protocol.grammar import escape_controls
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.shortfalls import DIVERGED
+from vaylix_server.backups.continuous.recovery.shortfalls import DIVERGED
 from vaylix_server.cli.tools._common import (
     emit,
     now_ms,
 )
 
 if TYPE_CHECKING:
-    from vaylix_server.backups.continuous.deletions import Deletion
-    from vaylix_server.backups.continuous.restore import Restored
-    from vaylix_server.backups.continuous.shortfalls import Shortfall
+    from vaylix_server.backups.continuous.recovery.restore import Restored
+    from vaylix_server.backups.continuous.recovery.shortfalls import Shortfall
+    from vaylix_server.backups.continuous.undo.deletions import Deletion
 
 
 def emit_lines(*lines: str) -> None:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import click
 
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import candidates
-from vaylix_server.backups.continuous.deletions import Deletions
+from vaylix_server.backups.continuous.recovery.choice import candidates
+from vaylix_server.backups.continuous.undo.deletions import Deletions
 from vaylix_server.cli.tools._backup_backend import (
     backend_option,
     choose_destination,

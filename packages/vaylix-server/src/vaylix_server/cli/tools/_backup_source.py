@@ -8,15 +8,19 @@ import click
 
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import candidates, choose
-from vaylix_server.backups.continuous.fetching import RetryingFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.overview import describe
-from vaylix_server.backups.continuous.periods import MissingChangesError
-from vaylix_server.backups.continuous.predecessors import is_continued
-from vaylix_server.backups.continuous.restore import read_databases, rebuild
-from vaylix_server.backups.continuous.shortfalls import DIVERGED, list_bases, newest_shortfall
-from vaylix_server.backups.continuous.waiting import await_upload
+from vaylix_server.backups.continuous.recovery.choice import candidates, choose
+from vaylix_server.backups.continuous.recovery.fetching import RetryingFiles
+from vaylix_server.backups.continuous.recovery.overview import describe
+from vaylix_server.backups.continuous.recovery.periods import MissingChangesError
+from vaylix_server.backups.continuous.recovery.predecessors import is_continued
+from vaylix_server.backups.continuous.recovery.restore import read_databases, rebuild
+from vaylix_server.backups.continuous.recovery.shortfalls import (
+    DIVERGED,
+    list_bases,
+    newest_shortfall,
+)
+from vaylix_server.backups.continuous.recovery.waiting import await_upload
 from vaylix_server.cli.tools._backup_output import (
     note,
     say,
@@ -38,10 +42,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_server.backups.continuous.catalog import Database
-    from vaylix_server.backups.continuous.choice import Selector
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.restore import Restored
-    from vaylix_server.backups.continuous.shortfalls import Shortfall
+    from vaylix_server.backups.continuous.recovery.choice import Selector
+    from vaylix_server.backups.continuous.recovery.restore import Restored
+    from vaylix_server.backups.continuous.recovery.shortfalls import Shortfall
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage import Batch
 

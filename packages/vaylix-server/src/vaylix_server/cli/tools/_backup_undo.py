@@ -9,10 +9,14 @@ import click
 from click.core import ParameterSource
 
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.periods import LateBeginningError, periods_between
-from vaylix_server.backups.continuous.predecessors import Predecessor, predecessors, written_since
+from vaylix_server.backups.continuous.recovery.periods import LateBeginningError, periods_between
+from vaylix_server.backups.continuous.recovery.predecessors import (
+    Predecessor,
+    predecessors,
+    written_since,
+)
+from vaylix_server.backups.continuous.recovery.waiting import end_ms
 from vaylix_server.backups.continuous.suspects import find_suspects
-from vaylix_server.backups.continuous.waiting import end_ms
 from vaylix_server.cli.tools._config_file import config_path
 
 if TYPE_CHECKING:
@@ -20,7 +24,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.periods import MissingChangesError
+    from vaylix_server.backups.continuous.recovery.periods import MissingChangesError
 
 
 def remedy_with_exports(

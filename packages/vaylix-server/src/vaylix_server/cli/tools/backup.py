@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from vaylix_server.backups.continuous.choice import likeliest
-from vaylix_server.backups.continuous.overview import describe
-from vaylix_server.backups.continuous.restore import install, rebuild
-from vaylix_server.backups.continuous.verify import find_damage
+from vaylix_server.backups.continuous.recovery.choice import likeliest
+from vaylix_server.backups.continuous.recovery.overview import describe
+from vaylix_server.backups.continuous.recovery.restore import install, rebuild
+from vaylix_server.backups.continuous.recovery.verify import find_damage
 from vaylix_server.cli.tools._backup_export import export_command, history_command
 from vaylix_server.cli.tools._backup_output import (
     emit_lines,
@@ -41,7 +41,7 @@ from vaylix_storage.errors import RestorePointError
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
 
 
 _FRESH_SECONDS: Final = 600

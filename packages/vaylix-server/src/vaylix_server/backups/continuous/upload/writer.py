@@ -22,26 +22,26 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_node.internal.system import timeouts
 from vaylix_node.internal.system.background import start_task
-from vaylix_server.backups.continuous.backfill import Backfiller
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.files import DamagedFileError, Origin, PieceHead, StoreError
-from vaylix_server.backups.continuous.full_store import FullStoreWatch
-from vaylix_server.backups.continuous.gaps import open_gaps
-from vaylix_server.backups.continuous.history import StoredHistory
-from vaylix_server.backups.continuous.inheritance import Inheritance
 from vaylix_server.backups.continuous.names import FileName, chain_number
-from vaylix_server.backups.continuous.retention import prune, survey
-from vaylix_server.backups.continuous.store_calls import StoreCalls, in_daemon_thread
 from vaylix_server.backups.continuous.suspects import mark_suspects
+from vaylix_server.backups.continuous.upload.backfill import Backfiller
+from vaylix_server.backups.continuous.upload.full_store import FullStoreWatch
+from vaylix_server.backups.continuous.upload.gaps import open_gaps
+from vaylix_server.backups.continuous.upload.history import StoredHistory
+from vaylix_server.backups.continuous.upload.inheritance import Inheritance
+from vaylix_server.backups.continuous.upload.retention import prune, survey
+from vaylix_server.backups.continuous.upload.store_calls import StoreCalls, in_daemon_thread
 from vaylix_server.telemetry.problems import Problems, task_failure_reporter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.retention import Survey
-    from vaylix_server.backups.continuous.source import Entries, NodeSource, Position
-    from vaylix_server.backups.continuous.store_calls import Runner
+    from vaylix_server.backups.continuous.upload.retention import Survey
+    from vaylix_server.backups.continuous.upload.source import Entries, NodeSource, Position
+    from vaylix_server.backups.continuous.upload.store_calls import Runner
     from vaylix_server.state.ancestry import Ancestry
     from vaylix_server.state.restore_report import RestoreReport
 

@@ -16,9 +16,9 @@ import re
 from typing import TYPE_CHECKING, Any, Final
 
 from vaylix_protocol.consul_keys import META
-from vaylix_server.backups.continuous.exported_keys import belongs_to_holder, entries
-from vaylix_server.backups.continuous.removals import Removals
-from vaylix_server.backups.continuous.restore import apply_batch, reclaim_after
+from vaylix_server.backups.continuous.recovery.restore import apply_batch, reclaim_after
+from vaylix_server.backups.continuous.undo.exported_keys import belongs_to_holder, entries
+from vaylix_server.backups.continuous.undo.removals import Removals
 from vaylix_server.state.evictions import is_eviction
 from vaylix_server.state.keyspace_payload import decode_payload, encode_items
 from vaylix_storage import AtomicResult, BatchKind, CommandFailure, Entry, Keyspace
@@ -28,7 +28,7 @@ from vaylix_storage.operations import OPERATIONS, is_write, keys_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from vaylix_server.backups.continuous.removals import Removal
+    from vaylix_server.backups.continuous.undo.removals import Removal
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage import Batch
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import reasons
 from vaylix_server.backups.continuous.catalog import Span, time_text
-from vaylix_server.backups.continuous.retention import Survey
+from vaylix_server.backups.continuous.upload.retention import Survey
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.source import Position
+    from vaylix_server.backups.continuous.upload.source import Position
     from vaylix_server.telemetry.problems import Problems
 
 

@@ -7,7 +7,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.backups.continuous.catalog import databases_in, time_text
-from vaylix_server.backups.continuous.restore import read_heads
+from vaylix_server.backups.continuous.recovery.restore import read_heads
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_server.backups.continuous.catalog import databases_in
-from vaylix_server.backups.continuous.fetching import concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
-from vaylix_server.backups.continuous.restore import byte_counter
+from vaylix_server.backups.continuous.recovery.fetching import concurrently
+from vaylix_server.backups.continuous.recovery.restore import byte_counter
 from vaylix_storage.errors import CorruptionError
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_storage.offline import Progress
 
 

@@ -15,7 +15,7 @@ from vaylix_server.backups.continuous.files import DamagedFileError, Origin, Sto
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.retention import Survey
+    from vaylix_server.backups.continuous.upload.retention import Survey
 
 
 class Inheritance:

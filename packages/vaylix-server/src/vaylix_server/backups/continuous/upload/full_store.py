@@ -20,16 +20,16 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.files import StoreError
-from vaylix_server.backups.continuous.retention import survey
+from vaylix_server.backups.continuous.upload.retention import survey
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.retention import Survey
-    from vaylix_server.backups.continuous.source import NodeSource
-    from vaylix_server.backups.continuous.store_calls import StoreCalls
+    from vaylix_server.backups.continuous.upload.retention import Survey
+    from vaylix_server.backups.continuous.upload.source import NodeSource
+    from vaylix_server.backups.continuous.upload.store_calls import StoreCalls
 
 
 _TASK: Final = "full store"

@@ -17,7 +17,7 @@ import re
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.restore import apply_batch, read_batches
+from vaylix_server.backups.continuous.recovery.restore import apply_batch, read_batches
 from vaylix_server.state.evictions import evicted_keys
 from vaylix_server.state.keyspace_payload import decode_payload
 from vaylix_storage import BatchKind
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage import Batch
 

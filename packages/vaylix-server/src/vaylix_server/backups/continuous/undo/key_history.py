@@ -10,10 +10,9 @@ import itertools
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.deletions import Deletion, Deletions
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
-from vaylix_server.backups.continuous.restore import (
+from vaylix_server.backups.continuous.recovery.restore import (
     apply_batch,
     byte_counter,
     needed_files,
@@ -21,6 +20,7 @@ from vaylix_server.backups.continuous.restore import (
     refuse_fork,
 )
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
+from vaylix_server.backups.continuous.undo.deletions import Deletion, Deletions
 from vaylix_server.state.evictions import evicted_keys
 from vaylix_storage.errors import RestorePointError
 

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_server.backups.continuous.catalog import backfills_after
 from vaylix_server.backups.continuous.names import chain_number, is_cluster
-from vaylix_server.backups.continuous.retention import by_state
+from vaylix_server.backups.continuous.upload.retention import by_state
 from vaylix_storage.errors import StorageError
 from vaylix_storage.internal import lacks_descriptors
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.retention import Survey
-    from vaylix_server.backups.continuous.source import Entries, NodeSource
+    from vaylix_server.backups.continuous.upload.retention import Survey
+    from vaylix_server.backups.continuous.upload.source import Entries, NodeSource
 
 
 # A node that crashes in a loop begins thousands of chains. Only the gaps of the newest are filled.

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_server.backups.continuous.catalog import databases_in, is_fork, time_text
-from vaylix_server.backups.continuous.choice import reaching
-from vaylix_server.backups.continuous.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
-from vaylix_server.backups.continuous.periods import missing_changes
+from vaylix_server.backups.continuous.recovery.choice import reaching
+from vaylix_server.backups.continuous.recovery.fetching import AHEAD_BYTES, concurrently
+from vaylix_server.backups.continuous.recovery.periods import missing_changes
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import candidates, lifetimes
+from vaylix_server.backups.continuous.recovery.choice import candidates, lifetimes
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from vaylix_server.backups.continuous.catalog import Chain, Database
-    from vaylix_server.backups.continuous.choice import Lifetime
     from vaylix_server.backups.continuous.names import BackupKey
+    from vaylix_server.backups.continuous.recovery.choice import Lifetime
 
 
 def describe(

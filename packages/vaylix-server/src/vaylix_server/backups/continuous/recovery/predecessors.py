@@ -9,13 +9,13 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
 from vaylix_server.backups.continuous.catalog import EPOCH
-from vaylix_server.backups.continuous.choice import lifetimes
+from vaylix_server.backups.continuous.recovery.choice import lifetimes
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from vaylix_server.backups.continuous.catalog import Database
-    from vaylix_server.backups.continuous.choice import Lifetime
+    from vaylix_server.backups.continuous.recovery.choice import Lifetime
 
 
 class Predecessor(NamedTuple):

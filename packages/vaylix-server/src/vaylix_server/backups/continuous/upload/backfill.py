@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.files import DamagedFileError, PieceHead, StoreError
-from vaylix_server.backups.continuous.full_store import LARGE_GAP_BYTES
-from vaylix_server.backups.continuous.gaps import is_in_log, read_entries
+from vaylix_server.backups.continuous.upload.full_store import LARGE_GAP_BYTES
+from vaylix_server.backups.continuous.upload.gaps import is_in_log, read_entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_server.backups.continuous.files import BackupFiles, Origin
-    from vaylix_server.backups.continuous.full_store import FullStoreWatch
-    from vaylix_server.backups.continuous.gaps import Gap
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.source import NodeSource
-    from vaylix_server.backups.continuous.store_calls import StoreCalls
+    from vaylix_server.backups.continuous.upload.full_store import FullStoreWatch
+    from vaylix_server.backups.continuous.upload.gaps import Gap
+    from vaylix_server.backups.continuous.upload.source import NodeSource
+    from vaylix_server.backups.continuous.upload.store_calls import StoreCalls
 
 
 _TASK: Final = "backfill"

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.choice import Lifetime
 from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.recovery.choice import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.restore import Restored
+    from vaylix_server.backups.continuous.recovery.restore import Restored
 
 
 # Most recoveries begin within a day of the loss.

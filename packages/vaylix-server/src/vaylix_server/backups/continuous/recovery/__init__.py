@@ -1,0 +1,1 @@
+"""Lists, restores and verifies a backup, for `vaylix backup`."""

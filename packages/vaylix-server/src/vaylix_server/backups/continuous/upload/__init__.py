@@ -1,0 +1,1 @@
+"""What a running node does for its backup: uploads, backfills and retention."""
