@@ -230,7 +230,7 @@ class PasswordPolicyError(ServerError):
 
 
 class BackupError(ServerError):
-    """A dump, which is a JSON file with all keys, could not be written, verified or restored.
+    """A dump could not be written, verified or restored.
 
     SRV-027 the server refuses the file's path; SRV-029 the dump is damaged; ENG-004, ENG-009 its
     content cannot be read.

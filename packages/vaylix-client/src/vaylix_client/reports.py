@@ -113,7 +113,7 @@ class BackupRow(NamedTuple):
 
 
 class DumpRow(NamedTuple):
-    """A dump (a JSON file with all keys) in the backup directory of a node.
+    """A dump in the backup directory of a node.
 
     `manifest` is `fits` if the dump has the length that the file `NAME.manifest.json` beside it
     states, `differs` if not, and `missing` if that file is absent, inaccessible or malformed.

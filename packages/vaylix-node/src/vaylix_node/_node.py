@@ -1,8 +1,7 @@
 """`Node`, the public interface: the lifetime of a node, and its coroutines.
 
-A *voter* is a member that takes part in elections, and a *majority* is more than half of the
-voters. The elected *leader* orders all commands in a log. It *commits* a command once a majority
-has stored it, and each node then passes the command to the `apply` of its state machine.
+The elected *leader* orders all commands in a log. It *commits* a command once a majority has stored
+it, and each node then passes the command to the `apply` of its state machine.
 """
 
 from __future__ import annotations

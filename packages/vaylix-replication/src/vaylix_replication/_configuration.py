@@ -100,7 +100,7 @@ class Join(msgspec.Struct, frozen=True):
 
 
 class JoinAsLearner(msgspec.Struct, frozen=True):
-    """Add a learner (a non-voting member); or change the address of a learner."""
+    """Add a learner, or change the address of a learner."""
 
     node_id: str
     address: str

@@ -1,8 +1,6 @@
 """The work that a node hands to its driver: the value that `RaftNode.ready` returns.
 
 The *driver* is the program that calls `RaftNode` and does its disk and network I/O.
-
-A *batch* is a run of log entries that is stored, committed and applied as a whole.
 """
 
 import msgspec

@@ -1,11 +1,6 @@
 """Settings and restored state of a node.
 
-The *driver* is the program that calls `RaftNode` and does its I/O. A *lease* is a period in which
-the leader answers reads without asking a majority. The *state machine version* numbers the
-application's rules for applying entries.
-
-A *tick* is one call of `RaftNode.tick`. A *batch* is a run of log entries that is stored and sent
-as a whole. A *group* is one Raft cluster.
+`RaftNode` defines the terms. A *tick* is one call of `RaftNode.tick`.
 """
 
 import sys

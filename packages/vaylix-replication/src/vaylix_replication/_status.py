@@ -1,7 +1,6 @@
 """What a node reports about itself.
 
-A *tick* is one call of `RaftNode.tick`. The *state machine version* numbers the application's rules
-for applying log entries.
+A *tick* is one call of `RaftNode.tick`.
 """
 
 from enum import IntEnum

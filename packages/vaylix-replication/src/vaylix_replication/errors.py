@@ -3,8 +3,7 @@
 The class of an exception says what a caller can do next. A broken invariant of the algorithm is a
 failed assertion instead: the node must stop.
 
-A *group* is one Raft cluster. The *state machine version* numbers the application's rules for
-applying log entries.
+A *group* is one Raft cluster.
 """
 
 from __future__ import annotations

@@ -24,8 +24,8 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
 `u32` is an unsigned integer of 32 bits, `i64` a signed one of 64, and so on. If a command fails, or
 an item holds a hash, `Span.execute` returns all its results as Python objects instead.
 
-A *state machine version* numbers the rules for applying the log. A cluster may use a command only
-after it has activated the version that introduced the command.
+A cluster may use a command only after it has activated the state machine version that introduced
+the command.
 
 `executor_capsule()` lets another native module apply a command to an entry that it holds itself.
 It returns a PyCapsule named `vaylix_storage.execute.1`, with a C function that needs the GIL:

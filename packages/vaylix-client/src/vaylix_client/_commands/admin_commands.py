@@ -114,13 +114,13 @@ class AdminCommands:
     @command
     @staticmethod
     def backup() -> Call[str]:
-        """Return a *dump*: a JSON document with all keys and values, which `restore` accepts."""
+        """Return a dump of all keys, which `restore` accepts."""
         return call_of(Backup(), reply.text)
 
     @command
     @staticmethod
     def backup_to(path: str) -> Call[None]:
-        """Have the server write a dump, a JSON document with all keys, to the file `path`.
+        """Have the server write a dump to the file `path`.
 
         `path` is relative to the server's `--backup-dir`.
         """

@@ -244,7 +244,7 @@ class DataCommands:
     @command
     @staticmethod
     def set_typed(key: Key, value: bytes, kind: int, *, keep_ttl: bool = False) -> Call[None]:
-        """Store an encoded Redis hash (a map of fields to values) under `key`.
+        """Store an encoded Redis hash under `key`.
 
         `value` is the encoded hash, and `kind` is the number of its data type. Take both from an
         `Item` that a client with `kinds=True` has read; `vaylix_protocol.hashes` decodes and
@@ -310,10 +310,10 @@ class DataCommands:
         not an integer, and `NumericOverflowError` if the sum does not fit into a signed 64-bit
         integer.
 
-        `once` makes the call safe to repeat. It names a second key, the *once key*, under which the
-        server records the result for `once_ttl` seconds. During that time, an identical call by
-        the same user returns the recorded result and adds nothing. Raise `OnceKeyInUseError` if
-        the once key holds the record of a different request, or another value.
+        `once` makes the call safe to repeat. It names the once key under which the server records
+        the result for `once_ttl` seconds. During that time, an identical call by the same user
+        returns the recorded result and adds nothing. Raise `OnceKeyInUseError` if the once key
+        holds the record of a different request, or another value.
 
         If the answer to a call with `once` is lost, the client or pool repeats the call for up to
         half of `once_ttl` (30 minutes by default), and then raises `OutcomeUnknownError`.

@@ -3,9 +3,7 @@
 A command is declared once, as a static method that returns `Call[T]`. Call it on an instance: a
 client or pool returns a `T`, and a pipeline or transaction a `Pending[T]`.
 
-`vaylix_client` has the options, items and errors. A *once key* is an idempotency key: the server
-records the outcome of a write under it, so that a repeat of the write returns that outcome. ATOMIC
-is the server's command for a transaction with checks or a once key.
+`vaylix_client` has the options, items and errors.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Commands about the session, transactions, diagnostics, snapshots and backups.
-
-A *snapshot* is a file with all data in the server's data directory, which the server loads at its
-start. A *dump*, or *logical dump*, is a JSON document with all keys, without users and roles. In
-*maintenance* mode, a node refuses writes.
-"""
+"""Commands about the session, transactions, diagnostics, snapshots and backups."""
 
 from __future__ import annotations
 

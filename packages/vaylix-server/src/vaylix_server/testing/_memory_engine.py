@@ -1,8 +1,6 @@
 """A data engine in memory, for testing the layers above an engine.
 
-A *data engine* keeps a server's keys in an external database; here a dict stands in for that
-database. An *entry* is the value of a key with its metadata, including the *revision*, a number
-that rises with each new value.
+A dict stands in for the external database.
 """
 
 from __future__ import annotations

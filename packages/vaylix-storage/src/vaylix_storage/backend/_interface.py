@@ -6,9 +6,7 @@ is applied. From time to time a snapshot is taken, so that the log before it can
 
 Errors are subclasses of StorageError; their text is shown to the operator.
 
-A *batch* is a group of log entries that is written as one unit, and a *segment* is one file of the
-log. *History* is the part of the log that the current snapshot already covers. A snapshot is
-*regular* unless it is interim; see `InterimSnapshotPort`.
+A snapshot is *regular* unless it is interim; see `InterimSnapshotPort`.
 
 The *index* of an entry is its number in the log, from 1. A *term* is the number of a Raft election
 period, and the *hard state* is a node's term, vote and commit index. A snapshot *covers* the

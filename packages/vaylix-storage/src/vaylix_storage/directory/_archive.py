@@ -10,9 +10,6 @@ hexadecimal digits, has directories of its own, each with the files of one histo
 under a temporary name, synced, compared with its original and renamed, and its directory is synced.
 Only then may the original be removed. Files with other names are not part of the archive.
 
-A *segment* is one file of the log; it is *sealed* once it accepts no more entries. A *timeline* is
-the id of one history of a log; a point-in-time recovery begins a new one.
-
 The *storage keys* are the keys that encrypt the log and the snapshots.
 """
 

@@ -9,8 +9,6 @@
 `node.json` is the first file that is made. A directory without it that holds files of an older
 format, or anything that is not ours, is refused before anything is created in it.
 
-The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
-*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 The *timeline* is an id that all log files and snapshots of a directory carry; a restored directory
 gets a new one.
 """

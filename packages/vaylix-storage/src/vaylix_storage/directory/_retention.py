@@ -28,8 +28,7 @@ _Limit = Annotated[int, msgspec.Meta(ge=0)] | None
 class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on the old segments and snapshots that are kept; None means no such limit.
 
-    A segment is one file of the log. The limits count only sealed segments, which accept no more
-    entries.
+    The limits count only sealed segments, which accept no more entries.
 
     - `segments_max`, `segment_bytes_max`: the number of segments, and their total size.
     - `segment_age_ms_max`: the age of a segment's last entry.

@@ -2,9 +2,6 @@
 
 A provider never sees data, only the 32-byte storage keys of the keyring, and never makes a new
 wrapping key once a keyring exists: a key that cannot be found is an error, not a fresh start.
-
-The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
-*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 """
 
 from __future__ import annotations

@@ -17,9 +17,6 @@ When a key file is replaced under its own name, the new key waits under `<name>.
 is on the disk, and takes its place before state 3. So the file opens the keyring at any moment. To
 complete a rewrap that was interrupted, do it again; if its new key was in place already, that makes
 another one.
-
-The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
-*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
 """
 
 from __future__ import annotations

@@ -8,10 +8,8 @@ Invariants:
   not logged.
 - Nothing costs a pass over all keys, except LIST, which is asked for one and refused when large.
 
-A key is *live* until it expires. Its *version* counts its writes since it was created. A value is a
-*string* of bytes or a hash. A *batch* is a list of commands that are logged together, with one
-timestamp. A *restore* builds a second set of keys from a backup, which replaces the present keys at
-its commit; see `commands.RestoreBegin`.
+A *restore* builds a second set of keys from a backup, which replaces the present keys at its
+commit; see `commands.RestoreBegin`.
 """
 
 from __future__ import annotations

@@ -14,10 +14,8 @@
 | CHANGES | `Changes` |
 | ERROR | `CommandFailure` |
 
-The left column names the replies of VTP2, the server's wire protocol. A *revision* is a number that
-a key gets with each new value, above all its earlier ones. A *guard* is a condition on a key that
-must hold for an ATOMIC transaction to run. `now_ms` is the Unix time in ms at which the command was
-carried out.
+The left column names the replies of VTP2, the server's wire protocol. `now_ms` is the Unix time in
+ms at which the command was carried out.
 """
 
 from __future__ import annotations
@@ -176,10 +174,10 @@ def make_item(
 class Tag(msgspec.Struct, frozen=True, gc=False):
     """Stands for the state of one key, or of all keys with a prefix.
 
-    `count` is the number of these keys, and `revision` the highest of their revisions, a number
-    that rises with each write of a value. Equal tags mean equal keys and values: a write raises the
-    highest revision, and without a write keys can only disappear, which lowers `count`. So a delete
-    or an expiry changes the tag, although no record of the removed key is kept.
+    `count` is the number of these keys, and `revision` the highest of their revisions. Equal tags
+    mean equal keys and values: a write raises the highest revision, and without a write keys can
+    only disappear, which lowers `count`. So a delete or an expiry changes the tag, although no
+    record of the removed key is kept.
     """
 
     revision: int

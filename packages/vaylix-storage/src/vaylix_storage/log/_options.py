@@ -34,8 +34,7 @@ class SyncPolicy(Enum):
 class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a log.
 
-    The log begins a new *segment*, or file, once the present one has `segment_bytes_max`; 0 means
-    never.
+    The log begins a new segment once the present one has `segment_bytes_max`; 0 means never.
 
     `must_exist` says that the log has been begun before, so that finding none is corruption and not
     a fresh start. `base` is the current snapshot: the log must hold all entries after the
@@ -58,7 +57,7 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of `Log.open`. *History* is the log files that the current snapshot covers.
+    """The result of `Log.open`.
 
     - `left_out_bytes`, `left_out_offset`, `left_out_path`: the incomplete write that a crash has
       left at the end of the log, if `outcome` is TORN_TAIL.

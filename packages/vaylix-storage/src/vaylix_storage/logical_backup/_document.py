@@ -89,9 +89,9 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     `source_sequence` is the log index of the dumped state. `warning` is what its writer wants a
     reader to know, such as that the data may be old. `source_revision` is at or above the revisions
-    of all keys in the dumped database. A *revision* is a rising number that a key gets with each
-    new value, and is derived from the time of the write. So `created_at_ms` usually gives such a
-    bound, and the field is set only if the source's revisions are ahead of its wall clock.
+    of all keys in the dumped database. A revision is derived from the time of the write. So
+    `created_at_ms` usually gives such a bound, and the field is set only if the source's revisions
+    are ahead of its wall clock.
     """
 
     version: int = VERSION_WRITTEN
@@ -194,8 +194,8 @@ class ContentChecksum:
 class DocumentWriter:
     """Writes one document: `begin`, `feed` in key order any number of times, `end`.
 
-    `source_node_id` is recorded in the *sidecar*, the file `NAME.manifest.json` beside the dump. If
-    it is given, `BackupDirectory.write` refuses to replace a dump of another node.
+    `source_node_id` is recorded in the sidecar. If it is given, `BackupDirectory.write` refuses to
+    replace a dump of another node.
     """
 
     __slots__ = (

@@ -1,14 +1,10 @@
 """Backup files: where they may be, and how they are made durable.
 
-The *sidecar* of a dump is the file `NAME.manifest.json` beside it, with its length and checksum.
-
 Paths are validated before anything is touched. A dump is written under a temporary name, synced and
 renamed, so a file with its name is always whole. Its sidecar follows it; the old one is removed
 first. So a crash leaves the old dump or the new one, with the sidecar that belongs to it or with
 none, never with one of the other. A lock file keeps other processes from writing the same name
 meanwhile; on a file system without locks, only the writers of one `BackupDirectory` are kept apart.
-
-A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
 
 RESTORE FROM, RESTORE CHECK FROM and BACKUP VERIFY FROM are the server's commands that read a dump
 from a file.

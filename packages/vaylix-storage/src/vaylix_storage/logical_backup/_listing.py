@@ -1,7 +1,4 @@
-"""The dumps of a backup directory, by what their sidecars say of them.
-
-A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
-"""
+"""The dumps of a backup directory, by what their sidecars say of them."""
 
 from __future__ import annotations
 

@@ -9,8 +9,7 @@ The order of checks is fixed, since it decides which error a client sees. RESTOR
 CHECK: JSON, version given, version known, the rest. VERIFY: JSON and header, version known, the
 sidecar, the entries. The checksum is compared as soon as the entries have been read.
 
-A *document* is a JSON dump of all keys. Its *sidecar* is the file `NAME.manifest.json` beside it,
-with its length and checksum.
+A *document* is a JSON dump of all keys.
 """
 
 from __future__ import annotations

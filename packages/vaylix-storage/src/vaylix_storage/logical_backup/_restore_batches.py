@@ -1,7 +1,6 @@
 """A document as the batches of the log that restore it.
 
-A *document*, or *dump*, is the JSON text of a backup, with one *entry* for each key. A *batch* is a
-group of consecutive log entries that are written together, with one payload.
+A *document*, or *dump*, is the JSON text of a backup, with one *entry* for each key.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The sidecar: what a dump has to be, in a small file beside it.
-
-A *dump*, or logical backup, is a JSON file with all keys and values of one moment.
-"""
+"""The sidecar: what a dump has to be, in a small file beside it."""
 
 from __future__ import annotations
 

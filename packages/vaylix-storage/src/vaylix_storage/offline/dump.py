@@ -3,8 +3,6 @@
 Only unreadable and missing parts are reported as damage: entries that a cut has superseded are not
 shown, those after the known commit are. What a payload means is up to the application that wrote
 it, so the caller passes a decoder; that of a plain `Store` is the default.
-
-A *batch* is a group of consecutive log entries that are written together, with one payload.
 """
 
 from __future__ import annotations
@@ -56,7 +54,7 @@ _GAP_REMEDY: Final = "bring the segment back from a copy, or see `vaylix storage
 
 
 class DumpSegment(msgspec.Struct, frozen=True, tag_field="record", tag="segment"):
-    """Marks the beginning of a segment, which is one file of the log."""
+    """Marks the beginning of a segment."""
 
     path: str
     number: int

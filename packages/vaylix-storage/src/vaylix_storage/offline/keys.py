@@ -1,10 +1,6 @@
 """The keys of a data directory: what they are needed for, and their change, offline.
 
 The steps, and why a crash between any two of them is harmless, are in `_keyring_changes`.
-
-The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
-*active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
-The *archive* is a separate directory that keeps old log files and snapshots for restores.
 """
 
 from __future__ import annotations

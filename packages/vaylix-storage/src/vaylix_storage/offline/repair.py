@@ -20,8 +20,8 @@ what would then be clean or torn is offered. The steps, each on the disk before 
 A crash before 4 leaves a directory as corrupt as it was, after it one that is repaired a little
 more with each step; in each case the same work can be done again.
 
-A *segment* is one file of the log. A log entry is *committed* once no change of the leader can undo
-it; without a cluster, every synced entry is.
+A log entry is *committed* once no change of the leader can undo it; without a cluster, every synced
+entry is.
 """
 
 from __future__ import annotations

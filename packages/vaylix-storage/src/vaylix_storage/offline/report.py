@@ -3,8 +3,6 @@
 All numbers cover live data only, read from the records themselves: segments that a cut has
 superseded and snapshots that the manifest does not name are excluded, as is space that is only
 reserved.
-
-A *segment* is one file of the log.
 """
 
 from __future__ import annotations

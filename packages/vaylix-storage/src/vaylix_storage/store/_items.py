@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 class StoreItem(msgspec.Struct, frozen=True, gc=False):
     """A key with the value, revision and time to live that it had when it was read.
 
-    The revision is a number that rises with each new value of the key. An absent key has the value
-    None and revision 0. `ttl` is the ms that the key had left, or None if it does not expire.
+    An absent key has the value None and revision 0. `ttl` is the ms that the key had left, or None
+    if it does not expire.
     """
 
     key: bytes

@@ -1,8 +1,7 @@
 """What a restore is asked for, and what it reports.
 
-A *batch* is a group of consecutive log entries that are written together, with one payload. A log
-entry is *committed* once no change of the leader can undo it; without a cluster, every synced entry
-is.
+A log entry is *committed* once no change of the leader can undo it; without a cluster, every synced
+entry is.
 
 A restore reads a data directory, the *source*, and builds a new one, the *target*, with the state
 at an earlier *point*.

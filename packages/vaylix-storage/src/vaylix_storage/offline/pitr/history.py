@@ -8,10 +8,8 @@ A durable entry need not be committed. With a single voter it is: there a sync i
 history that has held a change of the membership is that of a cluster, where the commit index that
 was written last decides.
 
-A *segment* is one file of the log. A *batch* is a group of consecutive log entries that are written
-together, with one payload. The *archive* is a separate directory that keeps old log files and
-snapshots for restores. A log entry is *committed* once no change of the leader can undo it; without
-a cluster, every synced entry is.
+A log entry is *committed* once no change of the leader can undo it; without a cluster, every synced
+entry is.
 """
 
 from __future__ import annotations
@@ -78,8 +76,7 @@ class Interval(msgspec.Struct, frozen=True, kw_only=True):
 class History:
     """The snapshots and log entries from which a directory can be restored.
 
-    `read_history` makes one, for the directory's *timeline*: the id of its log's history. No method
-    changes a file.
+    `read_history` makes one, for the directory's timeline. No method changes a file.
 
     `problems` has messages about snapshots and archived segments that are damaged or lost, and so
     of no use; `lost_snapshots` describes the unusable snapshots whose position in the log is still
