@@ -1,4 +1,4 @@
-"""Build the documentation site, and fail on a broken link or a file from another host.
+"""Build the documentation site; fail on a broken link, a wrong name, or a file from another host.
 
 The pages are written to be read in the repository, so they are copied with their paths and adapted
 on the way. A file or folder that a page links to gets a page, too: the site needs no repository.
@@ -19,6 +19,8 @@ from html.parser import HTMLParser
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
+
+from qualified_names import wrong_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -176,8 +178,8 @@ def build(work: Path, site: Path) -> list[str]:
             for page in (path, path.with_name("CHANGELOG.md"))
         )
         packages.append({path.parent.name: [readme, {"Changelog": changes}]})
-    if pages.problems:
-        return pages.problems
+    if problems := [*pages.problems, *wrong_names(ROOT)]:
+        return problems
 
     config["nav"] += [{"Packages": packages}, {"API reference": write_reference(work / "docs")}]
     python = config["plugins"]["mkdocstrings"]["handlers"]["python"]

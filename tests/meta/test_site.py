@@ -6,6 +6,7 @@ import importlib.util
 from pathlib import Path
 
 import pytest
+from qualified_names import wrong_names
 
 SCRIPT = Path(__file__).resolve().parents[2] / "scripts" / "build_docs.py"
 SPEC = importlib.util.spec_from_file_location("build_docs", SCRIPT)
@@ -66,3 +67,24 @@ def test_the_reference_has_public_names_once_and_no_legacy_or_internal_ones():
     assert "ServerError" not in modules["vaylix_client.errors"]
     assert not {"vaylix_protocol.replication", "vaylix_storage.internal"} & set(modules)
     assert "GetRun" not in modules["vaylix_protocol"]
+
+
+@pytest.mark.parametrize(
+    ("text", "wrong"),
+    [
+        ("`Get` is a command of `vaylix_a.commands`; see `vaylix_a.Get.spec`.", None),
+        ("`Append` is a command\nof `vaylix_a.commands`.", "vaylix_a.commands.Append"),
+        ("Use `Append` from `vaylix_a`.", "vaylix_a.Append"),
+        ("See `vaylix_a.gone.Get`.", "vaylix_a.gone.Get"),
+        ("See `vaylix_a.commands.Path`, which it only imports.", "vaylix_a.commands.Path"),
+    ],
+)
+def test_a_docstring_that_places_a_name_in_the_wrong_module_is_a_problem(text, wrong, tmp_path):
+    files = {
+        "__init__.py": "from vaylix_a.commands import *",
+        "commands.py": "from pathlib import Path\n__all__ = ['Get']\nclass Get: spec = Path()",
+        "ports.py": f'"""{text}"""\nclass Append: ...',
+    }
+    write(tmp_path / "packages/a/src/vaylix_a", files)
+    expected = [f"packages/a/src/vaylix_a/ports.py: no {wrong}"] if wrong else []
+    assert list(wrong_names(tmp_path)) == expected
