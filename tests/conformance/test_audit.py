@@ -13,7 +13,8 @@ import pytest
 from support.processes import eventually
 from vaylix_protocol import Auth, Metadata, Ping
 
-# Requests, and of their events the type, the opcode, the error code and the details.
+# Requests, and of their events the type, the opcode, the error code and the details. PING has no
+# event: its row holds the second event of the request before.
 EVENTS = """
 auth ed wrong           => auth AUTH SRV-008 result=error username=ed
 create user ed password x => rbac_create_user CREATE_USER SRV-032 result=error target_user=ed
@@ -29,8 +30,10 @@ revoke permission fly from crew => rbac_revoke_permission REVOKE_PERMISSION SRV-
 pattern=* permission=fly result=error role=crew
 drop role crew           => rbac_drop_role DROP_ROLE - result=ok role=crew
 drop user ed            => rbac_drop_user DROP_USER - result=ok target_user=ed
-maintenance on           => maintenance_mode RUNTIME - enabled=true
-maintenance off          => maintenance_mode RUNTIME - enabled=false
+maintenance on           => command MAINTENANCE_ON -
+ping                     => maintenance_mode RUNTIME - enabled=true
+maintenance off          => command MAINTENANCE_OFF -
+ping                     => maintenance_mode RUNTIME - enabled=false
 """
 PASSWORD = "correct horse 1"
 # The test vector of the format, with its fields in their order.

@@ -113,6 +113,20 @@ async def test_only_the_node_of_the_client_records_a_forwarded_request(tmp_path)
     assert commands(leader.settings.data_dir) == []
 
 
+@pytest.mark.medium
+async def test_commands_that_change_the_mode_or_role_of_a_node_name_their_user(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        node = (await cluster.roles())[1]
+        await node.client.ask_all([vtp.MaintenanceOnFor("disk"), vtp.MaintenanceOff()])
+        await node.client.ask_all([vtp.PauseReplication(), vtp.ResumeReplication()])
+        await node.ask(vtp.PromoteFollower())
+    names = (
+        "MAINTENANCE_ON_FOR MAINTENANCE_OFF PAUSE_REPLICATION RESUME_REPLICATION PROMOTE_FOLLOWER"
+    )
+    recorded = [(user, name) for user, name, _ in commands(node.settings.data_dir)]
+    assert recorded == [("vaylix", name) for name in names.split()]
+
+
 async def test_a_flood_of_refusals_is_counted_and_hides_no_other_command(tmp_path):
     async with serve_http(tmp_path) as server:
         await server.user()
