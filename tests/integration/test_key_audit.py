@@ -8,6 +8,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.http_port import PASSWORD, operation, serve_http
+from support.line_protocol import LineClient, Lines
 from support.local_cluster import LocalCluster, lose_messages, until
 from support.resp import RespClient
 from support.whole_engine import WholeEngine
@@ -15,10 +16,12 @@ from vaylix_protocol.hashes import encode_hash
 from vaylix_resp._commands._table import COMMANDS as REDIS_COMMANDS
 from vaylix_server import Settings
 from vaylix_server.audit import trail
+from vaylix_server.commands.key_audit import KeyAudit
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.errors import SettingsError
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage.encoded import IS_NATIVE
 from vaylix_storage.operations import OPERATIONS
 
 PATTERNS = "c/*,@db1/c/*,exact,*.flag"
@@ -172,6 +175,30 @@ async def test_a_record_names_user_address_and_port(data):
         ("SET", {"key": "@db1/c/a", "port": "resp", "result": "applied"}),
         ("KV_PUT", {"key": "new.flag", "port": "consul", "result": "applied"}),
     ]
+
+
+async def test_a_plugin_that_announces_nothing_has_its_writes_recorded(data):
+    settings = Settings(audit_keys=PATTERNS, listen="lines=127.0.0.1:0", disable_auth=True)
+    async with serve_in_memory(data.parent, settings, extra_plugins=[Lines()]) as server:
+        client = LineClient(*server.open_stream("lines"))
+        await client.ask("SET c/a 73519", "APPEND c/b 73519", "APPEND unmatched 1")
+        client.close()
+    assert changes(data) == ["SET c/a applied", "SET c/b applied"]
+    assert {event["details"]["port"] for event in events(data)} == {"lines"}
+
+
+async def test_writes_of_other_keys_keep_the_native_path(data, monkeypatch):
+    watch, dispatched = KeyAudit.watch, []
+
+    def note(audit, request, decide):
+        dispatched.append(request.command)
+        return watch(audit, request, decide)
+
+    async with serve(data) as server:
+        monkeypatch.setattr(KeyAudit, "watch", note)
+        commands = [vtp.Set(key, SECRET) for key in (OTHER, A, b"c", b"a.flag", b"exact2")]
+        await server.admin.ask_all(commands)
+    assert dispatched == ([commands[1], commands[3]] if IS_NATIVE else commands)
 
 
 async def test_the_result_says_whether_the_key_was_written(data):
