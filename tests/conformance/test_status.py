@@ -72,6 +72,7 @@ replication.retention_floor_sequence        none
 replication.role                            standalone
 replication.upstream                        none
 replication.write_ack_mode                  majority
+runtime.audit_keys                          .{0}
 runtime.auth_failure_limit                  5
 runtime.auth_failure_window_seconds         300
 runtime.auth_lockout_seconds                900
@@ -92,7 +93,6 @@ runtime.snapshot_interval_seconds           disabled
 runtime.transaction_max_seconds             30
 runtime.wal_retain_segments                 128
 runtime.wal_segment_size_bytes              67108864
-security.audit_keys                         .{0}
 security.auth_mode                          password
 security.auth_required                      true
 security.cert_days_remaining                none \d+

@@ -409,7 +409,7 @@ async def test_info_lists_the_patterns(tmp_path):
     for given, shown in ((None, b""), ("a/*, b,a/*", b"a/*,b")):
         async with serve_in_memory(tmp_path, Settings(audit_keys=given)) as server:
             info = await (await server.login()).ask(vtp.Info())
-            assert dict(info.pairs)[b"security.audit_keys"] == shown
+            assert dict(info.pairs)[b"runtime.audit_keys"] == shown
 
 
 @pytest.mark.parametrize(

@@ -63,7 +63,7 @@ def _normalized(settings: Settings) -> dict[str, object]:
         ),
         # The addresses belong to the node.
         "listen": _listed(endpoint.name.lower() for endpoint in settings.endpoints),
-        "audit_keys": _listed(parse_key_patterns(settings.audit_keys)),
+        "audit_keys": _listed(parse_key_patterns(settings.audit_keys)) or "",
         "disable_plugins": _listed(settings.disabled_plugins),
         "ssl": bool(settings.ssl),
         "write_ack_mode": "majority" if mode == "replica" else mode,
