@@ -153,10 +153,10 @@ def test_one_record_with_an_earlier_time_does_not_end_a_search(log):
 @pytest.mark.parametrize(
     "damage",
     [
-        lambda line: b"",
+        lambda _: b"",
         lambda line: line[:100] + b"\n",
         lambda line: b"\xff" * len(line) + b"\n",
-        lambda line: bytes(LINE_BYTES_MAX + 9) + b"\n",
+        lambda _: bytes(LINE_BYTES_MAX + 9) + b"\n",
     ],
     ids=["removed", "cut", "overwritten", "overlong"],
 )

@@ -34,10 +34,10 @@ from vaylix_protocol import (
     Ping,
     RevokePermission,
     Scan,
+    SearchAudit,
     Set,
     SetCondition,
     SetTyped,
-    SearchAudit,
     ShowAudit,
     TimeUnit,
 )
