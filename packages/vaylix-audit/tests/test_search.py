@@ -126,6 +126,9 @@ def test_a_call_reads_and_returns_a_bounded_amount(log):
     assert [n for page in without_hits for n in reversed(page.searched)] == [*range(31, 0, -1)]
     assert numbers(without_hits) == [1]
     assert [len(page.records) for page in pages(log)] == [11, 11, 9]
+    pauses = []
+    search_records(log.path, AuditQuery(text="first"), pause=lambda: pauses.append(None))
+    assert len(pauses) >= log.path.stat().st_size // (256 * 1024)
 
 
 def test_a_record_of_more_than_a_block_is_found(log):

@@ -30,7 +30,7 @@ from vaylix_audit._rotation import finished_logs, last_sequence
 from vaylix_audit.errors import FileSystemError, InvalidLineError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from os import PathLike
 
     from vaylix_audit._files import File
@@ -74,13 +74,17 @@ def search_records(
     cursor: str | None = None,
     count: int = 100,
     read_bytes_max: int = _READ_BYTES_MAX,
+    pause: Callable[[], object] = lambda: None,
 ) -> SearchPage:
     """Return the newest records of a log and of its rotated files that `query` selects.
 
-    A page ends after `count` records, after 1 MiB of them, or at the first record after
-    `read_bytes_max` were read. Pass its `cursor` to get the next page, also after a rotation. The
-    log may be written meanwhile. Raises ValueError for a `count` below 1 or a cursor that is not
-    from this log, and FileSystemError if the directory cannot be listed.
+    A page ends after `count` records, after 1 MiB of them, or at the latest with the first record
+    after `read_bytes_max` were read. Pass its `cursor` to get the next page, also after a rotation.
+    The log may be written meanwhile. `pause` is called before each block of about 256 KiB, so that
+    a thread can leave the GIL to others.
+
+    Raises ValueError for a `count` below 1 or a cursor that is not from this log, and
+    FileSystemError if the directory cannot be listed.
     """
     if count < 1:
         raise ValueError("the count must be at least 1")
@@ -88,7 +92,7 @@ def search_records(
     if cursor is not None and position is None:
         raise _bad_cursor()
     number, offset = (0, None) if position is None else (int(position[1]), int(position[2]))
-    search = _Search(query, count, read_bytes_max, number)
+    search = _Search(query, count, read_bytes_max, number, pause)
     try:
         search.run(Path(path), offset)
     except OSError as error:
@@ -103,9 +107,17 @@ def _bad_cursor() -> ValueError:
 class _Search:
     """The state of one call."""
 
-    def __init__(self, query: AuditQuery, count: int, read_bytes_max: int, before: int) -> None:
+    def __init__(
+        self,
+        query: AuditQuery,
+        count: int,
+        read_bytes_max: int,
+        before: int,
+        pause: Callable[[], object],
+    ) -> None:
         self._query = query
         self._matcher = Matcher(query)
+        self._pause = pause
         self._count = count
         self._read_bytes_left = read_bytes_max
         self._found_bytes = 0
@@ -160,6 +172,7 @@ class _Search:
 
     def _search_block(self, start: int, block: bytes) -> bool:
         """Search the lines that begin at offset `start`. Return whether the page ends."""
+        self._pause()
         self._read_bytes_left -= len(block)
         first, last = _HEAD.match(block), _HEAD.match(block, block.rfind(b"\n", 0, -1) + 1)
         is_regular = False
@@ -169,6 +182,8 @@ class _Search:
             if is_regular and not self._matcher.may_match(block, count):
                 self._advance(int(last[1]), int(first[1]), int(first[2]))
                 return self._ends_at(start, is_block_start=True)
+        # Single lines take much longer, and the limit is meant to bound the time of a call.
+        self._read_bytes_left -= 3 * len(block)
         *lines, rest = block.split(b"\n")
         if rest:
             self._on_damage()

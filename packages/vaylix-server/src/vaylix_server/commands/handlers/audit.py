@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
+from threading import Event
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
 
 _COUNT_DEFAULT: Final = 100
 _COUNT_MAX: Final = 1000
+# With this limit an overloaded server still answers a search within a second or two.
+_PAUSE_SECONDS_MAX: Final = 0.01
 
 
 def _search_audit(caller: Caller, request: vtp.Request) -> Action:
@@ -34,12 +38,16 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
 
     async def search() -> vtp.Reply:
         async with services.audit_search_lock:
-            return await asyncio.to_thread(_page, audit.path, command, is_audited=is_audited)
+            return await asyncio.to_thread(
+                _page, audit.path, command, services.loop, is_audited=is_audited
+            )
 
     return Start(lambda answer: services.tasks.start(search(), answer))
 
 
-def _page(path: Path, command: vtp.SearchAudit, *, is_audited: bool) -> vtp.Reply:
+def _page(
+    path: Path, command: vtp.SearchAudit, loop: asyncio.AbstractEventLoop, *, is_audited: bool
+) -> vtp.Reply:
     is_key = is_audited or command.is_key
     query = AuditQuery(
         text=recorded_key(command.text.encode()) if is_key else command.text,
@@ -51,7 +59,9 @@ def _page(path: Path, command: vtp.SearchAudit, *, is_audited: bool) -> vtp.Repl
     )
     count = _COUNT_DEFAULT if command.count is None else min(command.count, _COUNT_MAX)
     try:
-        page = search_records(path, query, cursor=command.cursor, count=count)
+        page = search_records(
+            path, query, cursor=command.cursor, count=count, pause=partial(_wait_for_loop, loop)
+        )
     except ValueError as error:
         return ErrorCode.INVALID_ARGUMENTS.reply(str(error))
     except AuditError as error:
@@ -66,6 +76,16 @@ def _page(path: Path, command: vtp.SearchAudit, *, is_audited: bool) -> vtp.Repl
     pairs = [(name.encode(), str(text).encode(errors="replace")) for name, text in fields.items()]
     pairs += [(b"%d" % each.sequence, encode_record(each).rstrip(b"\n")) for each in page.records]
     return vtp.Entries(tuple(pairs))
+
+
+def _wait_for_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Wait until the loop has served the requests that are ready.
+
+    The loop releases the GIL for each socket, and would have to wait for this thread each time.
+    """
+    has_run = Event()
+    loop.call_soon_threadsafe(has_run.set)
+    has_run.wait(_PAUSE_SECONDS_MAX)
 
 
 COMMANDS: Final[Records] = {
