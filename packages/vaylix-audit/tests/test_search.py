@@ -126,6 +126,9 @@ def test_a_call_reads_and_returns_a_bounded_amount(log):
     assert [n for page in without_hits for n in reversed(page.searched)] == [*range(31, 0, -1)]
     assert numbers(without_hits) == [1]
     assert [len(page.records) for page in pages(log)] == [11, 11, 9]
+    pauses = []
+    search_records(log.path, AuditQuery(text="first"), pause=lambda: pauses.append(None))
+    assert len(pauses) >= log.path.stat().st_size // (256 * 1024)
 
 
 def test_a_record_of_more_than_a_block_is_found(log):
@@ -153,10 +156,10 @@ def test_one_record_with_an_earlier_time_does_not_end_a_search(log):
 @pytest.mark.parametrize(
     "damage",
     [
-        lambda line: b"",
+        lambda _: b"",
         lambda line: line[:100] + b"\n",
         lambda line: b"\xff" * len(line) + b"\n",
-        lambda line: bytes(LINE_BYTES_MAX + 9) + b"\n",
+        lambda _: bytes(LINE_BYTES_MAX + 9) + b"\n",
     ],
     ids=["removed", "cut", "overwritten", "overlong"],
 )
