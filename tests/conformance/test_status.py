@@ -90,6 +90,7 @@ runtime.snapshot_interval_seconds           disabled
 runtime.transaction_max_seconds             30
 runtime.wal_retain_segments                 128
 runtime.wal_segment_size_bytes              67108864
+security.administrator                      vaylix
 security.auth_mode                          password
 security.auth_required                      true
 security.cert_days_remaining                none \d+

@@ -90,6 +90,12 @@ class AccessState:
         return self._managed_admin
 
     @property
+    def is_admin_altered(self) -> bool:
+        """Whether a command has changed or dropped the last configured credentials."""
+        configured = self.configured_admins
+        return bool(configured) and configured[-1].password_hash != self.managed_hash
+
+    @property
     def managed_hash(self) -> str:
         """The present password hash of `managed_admin`; empty if there is no such user."""
         user = None if self._managed_admin is None else self._users.get(self._managed_admin)

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
     from vaylix_node.internal.members.state import ClusterState, NewNode
     from vaylix_node.internal.system.clock import TimeKeeper
+    from vaylix_server.audit.administrator import PasswordOutcome
     from vaylix_server.interfaces import (
         BackupStore,
         DataEngine,
@@ -78,8 +79,8 @@ class RecoveredStandalone(Recovered):
     """The result for a standalone server, which has applied its whole log."""
 
     clock: TimeKeeper
-    # False when the administrator has another password than the configured one.
-    is_password_current: bool
+    # None unless the administrator had other credentials than the configured ones.
+    password_outcome: PasswordOutcome | None
     engine_store: EngineStore | None
 
 
@@ -178,7 +179,7 @@ class DirectoryRecovery:
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
             clock = start_clock(machine.last_timestamp_ms)
-            is_password_current = bootstrap(settings, storage, machine, clock)
+            password_outcome = bootstrap(settings, storage, machine, clock)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
         return RecoveredStandalone(
@@ -187,7 +188,7 @@ class DirectoryRecovery:
             start=self._start_facts(started),
             backup_files=files,
             clock=clock,
-            is_password_current=is_password_current,
+            password_outcome=password_outcome,
             engine_store=store,
         )
 

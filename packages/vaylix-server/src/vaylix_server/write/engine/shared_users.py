@@ -24,11 +24,13 @@ from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import ReconcileAdmin, decode_access_state, encode_access_state
 from vaylix_server.access.passwords import verify_password
+from vaylix_server.audit.administrator import PasswordOutcome
 from vaylix_server.interfaces import EngineSetupError, EngineUnavailableError, SharedRow
 from vaylix_server.state.shared import SharedState
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
     from vaylix_server.access import AccessCommand, AccessState
@@ -58,12 +60,14 @@ class SharedUsers:
         maintenance: Maintenance,
         directory: Path | None,
         log: EventLog,
+        report_password: Callable[[PasswordOutcome], None],
     ) -> None:
         self._store = store
         self._settings = settings
         self._machine = machine
         self._maintenance = maintenance
         self._log = log
+        self._report_password = report_password
         # What sessions use. The machine gets a copy when the sharing begins.
         self._access = machine.access
         self._marker = None if directory is None else directory / MARKER_NAME
@@ -126,7 +130,12 @@ class SharedUsers:
             await self._store.swap_shared(0, SharedRow(revision, state.encode()))
         await self.refresh()
         if self.revision and not self._has_joined:
+            was_valid = await self._has_configured_password()
             await self._reconcile_administrator()
+            if not await self._has_configured_password():
+                self._report_password(PasswordOutcome.KEPT)
+            elif not was_valid:
+                self._report_password(PasswordOutcome.REPLACED)
             self._has_joined = True
 
     async def submit(self, change: AccessCommand | SetMaintenance) -> ErrorReply | None:
@@ -211,6 +220,12 @@ class SharedUsers:
             "this server has shared users, but finds none in the database",
             f"check the URL and its privileges, or restore the database; to return to the users "
             f"that this server had before, {forget}",
+        )
+
+    async def _has_configured_password(self) -> bool:
+        settings = self._settings
+        return settings.disable_auth or await asyncio.to_thread(
+            self.accepts, settings.user, settings.password
         )
 
     async def _reconcile_administrator(self) -> None:
