@@ -54,6 +54,8 @@ def _of_url(url: ConnectionUrl, given: dict[str, Any]) -> Target:
     user = given["username"] or url.user
     password = url.password if given["password"] is None else given["password"]
     sends_login = url.authenticate and (url.socket_path is None or user is not None)
+    if url.authenticate and not sends_login and password is not None:
+        click.echo("warning: over a Unix socket, the password needs --username", err=True)
     if sends_login and password is None and url.token_file is not None:
         raise click.UsageError("--url: token_file is not supported; give a user with a password")
     of_url = {

@@ -157,6 +157,11 @@ class ShellConnection:
         """Send the login, if there shall be one, and return its reply."""
         if self._login is None:
             return None
+        is_optional = self._node.is_login_optional and self._login == self._node.login
+        if is_optional and is_logged_in(self._login, self.exchange(WhoAmI())):
+            # The server's own socket has identified the user.
+            self._login = None
+            return None
         reply = self._send_login()
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
@@ -321,7 +326,8 @@ class ShellConnection:
         if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
             self._next_check, self._is_pinned = inf, True
         assert self._link is not None, "not connected"
-        if not self._is_pinned:
+        # If the certificate has expired, the command is not sent here, and so it can fail over.
+        if not self._is_pinned and self._link.may_move() and not self.is_lost():
             self._adopt(renewed(self._link, self._route, self._login))
         if time.monotonic() < self._next_check or isinstance(command, Auth):
             return
@@ -373,6 +379,7 @@ class ShellConnection:
             authenticate=login is not None,
             user=node.user if login is None else login[0],
             password=node.password if login is None else login[1],
+            is_login_optional=False,
             call_timeout_seconds=Settings.call_timeout_seconds,
         )
 
