@@ -71,11 +71,12 @@ def note_lines(notes: Sequence[str]) -> str:
 
 
 def ask_all(
-    settings: Settings, call: Call[dict[str, str]] | None
+    settings: Settings, call: Call[dict[str, str]] | None, skipped: str = ""
 ) -> tuple[list[Answer], list[str]]:
     """Ask the servers of the settings, then the other members of their cluster.
 
     Return their answers, and notes. Without a call, the nodes are asked only for their HEALTH.
+    So is the node with the name `skipped`.
     """
     # Such a client stays at its node.
     first = replace(settings, other_hosts=(), recover=False)
@@ -83,10 +84,10 @@ def ask_all(
     with Client(first) as client:
         health = client.health()
         name = health.get("node_id", first.address)
-        if call is None or call.command.opcode.name.lower() in health.get("extensions", "").split(
-            ","
-        ):
-            reply = reports.NodeReply(name, health, {} if call is None else client.execute(call))
+        if call is None or name == skipped:
+            reply = reports.NodeReply(name, health, {})
+        elif call.command.opcode.name.lower() in health.get("extensions", "").split(","):
+            reply = reports.NodeReply(name, health, client.execute(call))
         else:
             reply = reports.NodeReply(name, health, {}, "unsupported")
         try:
@@ -96,7 +97,7 @@ def ask_all(
             notes.append(f"Only the servers of the URL are listed: SHOW CLUSTER gets {error.code}")
     named = [replace(first, host=host, port=port).address for host, port in settings.other_hosts]
     names = {address: name for name, address in members.items()}
-    ask = partial(_ask, first, call)
+    ask = partial(_ask, first, call, skipped)
     answers = [Answer(reply, first)]
     with ThreadPoolExecutor() as pool:
         answers += pool.map(ask, [names.get(address, address) for address in named], named)
@@ -108,7 +109,9 @@ def ask_all(
     return [distinct[name] for name in sorted(distinct)], notes
 
 
-def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address: str) -> Answer:
+def _ask(
+    first: Settings, call: Call[dict[str, str]] | None, skipped: str, name: str, address: str
+) -> Answer:
     if first.socket_path is not None:
         why = "a local socket leads to one node; use --url"
         return Answer(reports.NodeReply(name, {}, {}, why), first)
@@ -120,7 +123,7 @@ def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address:
         with Client(node) as client:
             health = client.health()
             name = health.get("node_id", name)
-            entries = {} if call is None else client.execute(call)
+            entries = {} if call is None or name == skipped else client.execute(call)
             return Answer(reports.NodeReply(name, health, entries), node)
     except ClientError as error:
         return Answer(reports.NodeReply(name, health, {}, f"{error.message} ({error.code})"), first)
