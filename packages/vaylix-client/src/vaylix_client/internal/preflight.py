@@ -13,6 +13,7 @@ from difflib import get_close_matches
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_client._base.logins import DEFAULT_USER
 from vaylix_client._call import call_of, text_entries
 from vaylix_client._connection.steps import send
 from vaylix_client.errors import ServerError
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS: Final = 2.0
 _LISTED_MAX: Final = 10
 _KEY_PERMISSIONS: Final = ("read", "write")
+_SEPARATORS: Final = ("/", ":")
+_UPDATE_FILE: Final = "put the new password into --password-file or --password"
 
 
 def preflight(command: vtp.Command) -> Steps[str] | None:
@@ -34,6 +37,8 @@ def preflight(command: vtp.Command) -> Steps[str] | None:
     The steps raise `ClientError`.
     """
     match command:
+        case vtp.AlterUserPassword():
+            return _alter_user(command)
         case vtp.RevokePermission(permission, pattern, role):
             return _revoke_permission(permission.lower(), pattern, role)
         case vtp.RevokeRole(role, user):
@@ -55,17 +60,21 @@ def operand_warning(command: vtp.Command) -> str:
         case vtp.GrantPermission(permission, pattern):
             return _grant_permission(permission.lower(), pattern)
         case vtp.CreateUser(name, password):
-            return _kept_quotes(password, "password") or _kept_quotes(name, "name")
+            return _password(password) or _kept_quotes(name, "name")
         case vtp.AlterUserPassword(_, password):
-            return _kept_quotes(password, "password")
+            return _password(password)
         case vtp.CreateRole(name) | vtp.BackupTo(name):
             return _kept_quotes(name, "name")
     return ""
 
 
-def unchecked_warning(cause: str) -> str:
+def unchecked_warning(command: vtp.Command, cause: str) -> str:
     """Return the warning for a command whose check has failed."""
-    return f"the command may have changed nothing; the check on a second connection failed: {cause}"
+    doubt = "the command may have changed nothing"
+    if isinstance(command, vtp.AlterUserPassword):
+        doubt = f"if {command.username} is the administrator, {_UPDATE_FILE}"
+    failure = f"the check on a second connection failed: {cause}"
+    return _joined(operand_warning(command), doubt, failure)
 
 
 def _grant_permission(permission: str, pattern: str) -> str:
@@ -73,7 +82,31 @@ def _grant_permission(permission: str, pattern: str) -> str:
         return f"this grant allows nothing: {permission} counts only on *"
     if "*" in pattern.partition("*")[2]:
         return "only the first * of a grant is a wildcard; a later one matches only itself"
+    if "*" not in pattern and pattern.endswith(_SEPARATORS):
+        return f"this grant covers only the key {pattern}; {pattern}* covers the keys that begin so"
     return _kept_quotes(pattern, "pattern")
+
+
+def _password(password: str) -> str:
+    if password.endswith(";"):
+        return "the ; at the end is part of the password; commands need no ;"
+    return _kept_quotes(password, "password")
+
+
+def _alter_user(command: vtp.AlterUserPassword) -> Steps[str]:
+    warning = operand_warning(command)
+    # An older server does not name its administrator, and INFO needs a permission.
+    info = (yield from _read(vtp.Info())) or {}
+    is_administrator = command.username == info.get("security.administrator", DEFAULT_USER)
+    # The default password replaces no other.
+    if not is_administrator or info.get("security.insecure_default_credentials") == "true":
+        return warning
+    health = (yield from _read(vtp.Health())) or {}
+    if health.get("role", "standalone") == "standalone" and "shared_users" not in health:
+        effect = "the next start of the server restores the administrator's configured password"
+        return _joined(warning, effect, _UPDATE_FILE)
+    effect = "this password outlasts restarts, so the administrator's configured one is outdated"
+    return _joined(warning, effect, f"{_UPDATE_FILE} of every server")
 
 
 def _kept_quotes(operand: str, name: str) -> str:

@@ -20,6 +20,7 @@ from vaylix_client.internal.preflight import (
 from vaylix_protocol import AlterUserPassword, Auth, Ok
 
 if TYPE_CHECKING:
+    from vaylix_client._base.settings import Settings
     from vaylix_client._connection.steps import Poll, Send, Steps
     from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._connection import ShellConnection
@@ -48,7 +49,7 @@ class Preflight:
         try:
             return self.run(steps, TIMEOUT_SECONDS)
         except ClientError as error:
-            return unchecked_warning(error.message)
+            return unchecked_warning(command, error.message)
 
     def run(self, steps: Steps[T], seconds: float = inf) -> T:
         """Run steps at the server of the session; a `Client` would move to the leader.
@@ -81,14 +82,15 @@ class Preflight:
             if link is not None:
                 link.abort(Cause.io_error("the check has ended"))
 
-    def _dial(self, seconds: float) -> SocketLink:
+    def settings(self) -> Settings:
+        """Return the settings for a further connection of the session's user."""
         settings = self._connection.client_settings()
-        settings = replace(
-            settings,
-            password=self._new_password or settings.password,
-            connect_timeout_seconds=min(seconds, settings.connect_timeout_seconds),
-        )
-        return dial(settings, settings.login)
+        return replace(settings, password=self._new_password or settings.password)
+
+    def _dial(self, seconds: float) -> SocketLink:
+        settings = self.settings()
+        seconds = min(seconds, settings.connect_timeout_seconds)
+        return dial(replace(settings, connect_timeout_seconds=seconds), settings.login)
 
     def _on_failure(self, error: ClientError) -> None:
         self._last_failure = error
