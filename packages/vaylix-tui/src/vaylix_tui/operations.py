@@ -12,6 +12,7 @@ import vaylix_protocol as vtp
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceededError
 from vaylix_client.hints import remedy_for
+from vaylix_client.internal import lockouts
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.internal.reach import name_warning, shown_safely
 from vaylix_client.tools import PrefixDeletion, run
@@ -137,7 +138,10 @@ class Operations:
         if not reads_only(command):
             console.say(f"{title} …")
         try:
-            checked = await console.runner.run_checked(node.address, command)
+            if self._goes_to_all(command):
+                checked = await console.runner.run_at_all(console.fleet.cluster, command)
+            else:
+                checked = await console.runner.run_checked(node.address, command)
         except OutcomeUnknownError as error:
             failure = f"outcome unknown: {error.message}"
         except ClientError as error:
@@ -154,6 +158,11 @@ class Operations:
             failure = checked.with_remarks(shown_safely(failure, command))
         console.report(f"{title}: {failure}")
         raise InputError(failure)
+
+    def _goes_to_all(self, command: vtp.Command) -> bool:
+        cluster = self._console.fleet.cluster
+        has_several = len(cluster.nodes) > 1 or len(cluster.servers) > 1
+        return has_several and isinstance(command, lockouts.COMMANDS)
 
     async def submit(self, command: vtp.Command, title: str) -> bool:
         """Run the command of a form; return false if the user cancels, or raise `InputError`.
@@ -183,9 +192,11 @@ class Operations:
     async def _apply(self, node: NodeFacts, command: vtp.Command, title: str) -> None:
         """Run a confirmed change, and report its outcome; raise `InputError`."""
         checked = await self._attempt(self.target(node, command), command, title)
+        if checked.warning:
+            return
         if isinstance(checked.reply, vtp.Bool | vtp.CountReply) and not checked.reply.value:
             self._console.say(f"{title}: there was nothing to change")
-        elif not checked.warning:
+        else:
             self.report_done(title)
 
     def report_done(self, title: str) -> None:
@@ -444,7 +455,8 @@ class Operations:
             return
 
         def question() -> str:
-            return f"{_title(line, command)} at {self.target(node, command).name}"
+            where = "all nodes" if self._goes_to_all(command) else self.target(node, command).name
+            return f"{_title(line, command)} at {where}"
 
         warnings = filter(None, (*line_warnings(line), name_warning(command)))
         cautions = [f"{Grade.WARNING.sign} {each}" for each in warnings]
@@ -458,7 +470,7 @@ class Operations:
         title = question()
         with suppress(InputError):
             checked = await self._attempt(self.target(node, command), command, title)
-            if not (checked.warning and isinstance(checked.reply, vtp.Ok)):
+            if not (checked.warning and isinstance(checked.reply, vtp.Ok | vtp.CountReply)):
                 self._show_reply(command, checked, title, cautions)
 
     def _show_reply(

@@ -81,8 +81,9 @@ class Fleet:
     def user(self) -> str:
         """The name of the user; empty where servers ask for none."""
         login = self.access.login
-        if "token_file" in self.access.options if login is None else login.is_default:
-            # Only the server knows the user of a token or certificate.
+        is_guess = login is not None and (login.is_default or login.is_optional)
+        if is_guess or (login is None and "token_file" in self.access.options):
+            # Only the server knows the user of a token, a certificate or a socket.
             for watcher in self._watchers.values():
                 if watcher.whoami and "username" in watcher.whoami:
                     return watcher.whoami["username"]

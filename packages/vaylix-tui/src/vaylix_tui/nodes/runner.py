@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, server_error
+from vaylix_client.internal import lockouts
 from vaylix_client.internal.preflight import (
     TIMEOUT_SECONDS,
     operand_warning,
@@ -18,8 +19,9 @@ from vaylix_client.internal.preflight import (
     unchecked_warning,
 )
 from vaylix_client.internal.reach import DumpCheck, name_warning
+from vaylix_client.reports import NodeReply
 from vaylix_client.tools import run
-from vaylix_protocol import ErrorReply, Ok, Wait
+from vaylix_protocol import AlterUserPassword, ErrorReply, Ok, Wait
 from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from vaylix_client import Client
     from vaylix_client.internal.reach import KnownDump
     from vaylix_protocol import Command, Reply
+    from vaylix_tui.facts.cluster import ClusterFacts
+    from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.nodes.access import Access
 
 
@@ -36,6 +40,8 @@ T = TypeVar("T")
 _Lane = tuple[str, bool]
 
 _IDLE_SECONDS: Final = 60.0
+# For a node that hangs while a command goes to all nodes.
+_NODE_SECONDS: Final = 5.0
 
 
 def expecting(command: Command, kind: type[T]) -> Call[T]:
@@ -48,6 +54,13 @@ def expecting(command: Command, kind: type[T]) -> Call[T]:
         return reply
 
     return Call(command, decode, reads_only=reads_only(command))
+
+
+def unnamed_servers(cluster: ClusterFacts) -> list[NodeReply]:
+    """Return a failure for each server with the same users that the console may not connect to."""
+    is_shared = any(node.shares_users for node in cluster.nodes)
+    listed = [server.address for server in cluster.servers if is_shared]
+    return lockouts.unnamed_servers(listed, [node.address for node in cluster.nodes])
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +111,30 @@ class Runner:
         check, self._known_dump = DumpCheck(command, self._known_dump), None
         await self._run_check(address, check.before())
         reply = await self.run(address, command)
+        login = self._access().login
+        if isinstance(command, AlterUserPassword) and isinstance(reply, Ok) and login is not None:
+            login.on_password_change(command.username, command.password)
         await self._run_check(address, check.after(reply, address))
         self._known_dump = check.known
         warnings = (name_warning(command), warning if isinstance(reply, Ok) else "", check.warning)
         return CheckedReply(reply, "; ".join(filter(None, warnings)), check.reach)
+
+    async def run_at_all(self, cluster: ClusterFacts, command: Command) -> CheckedReply:
+        """Run a command about lockouts at each node. The warning names those that fail."""
+        call = lockouts.node_call(command)
+
+        async def ask(node: NodeFacts) -> NodeReply:
+            try:
+                async with asyncio.timeout(_NODE_SECONDS):
+                    return NodeReply(node.name, {}, await self.ask(node.address, call))
+            except ClientError as error:
+                return NodeReply(node.name, {}, {}, f"{error.message} ({error.code})")
+            except TimeoutError:
+                return NodeReply(node.name, {}, {}, f"no reply within {_NODE_SECONDS:g} s")
+
+        replies = await asyncio.gather(*map(ask, cluster.nodes))
+        reply, remark, warning = lockouts.combine(command, [*replies, *unnamed_servers(cluster)])
+        return CheckedReply(reply, warning, remark)
 
     async def _warning(self, address: str, command: Command) -> str:
         if (steps := preflight(command)) is None:
@@ -110,9 +143,9 @@ class Runner:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 return await self._run_check(address, steps)
         except ClientError as error:
-            return unchecked_warning(error.message)
+            return unchecked_warning(command, error.message)
         except TimeoutError:
-            return unchecked_warning(f"no reply within {TIMEOUT_SECONDS:g} s")
+            return unchecked_warning(command, f"no reply within {TIMEOUT_SECONDS:g} s")
 
     async def _run_check(self, address: str, steps: Generator[Any, Any, T]) -> T:
         """Run steps on a connection of their own, which their first request opens."""
