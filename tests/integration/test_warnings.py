@@ -45,7 +45,8 @@ async def shop(directory, **options):
 
 def console_of(settings):
     addresses = (f"127.0.0.1:{settings.port}",)
-    console = ConsoleSettings(name="here", addresses=addresses, password=settings.password)
+    login = {"user": settings.user, "password": settings.password}
+    console = ConsoleSettings(name="here", addresses=addresses, **login)
     return open_console(console, size=(200, 30))
 
 
@@ -75,6 +76,12 @@ async def test_the_shell_warns_of_each_misleading_ok_and_of_no_other(tmp_path):
         ("grant permission read on */a/* to shop", "only the first *"),
         ("grant permission read on 'a*' to shop", "quotes are part of the pattern"),
         (f"alter user web password '{PASSWORD}'", "quotes are part of the password"),
+        ("grant permission read on shop/ to shop", "only the key shop/; shop/* covers"),
+        ("grant permission read on shop: to shop", "only the key shop:; shop:* covers"),
+        ("grant permission read on */ to shop", ""),
+        (f"alter user web password {PASSWORD};", "the ; at the end is part of the password"),
+        (f"create user ann password {PASSWORD};", "the ; at the end is part of the password"),
+        (f"alter user web password {PASSWORD}", ""),
         ("pause replication", "standalone"),
         ("maintenance on ticket #42", ""),
         ("cluster maintenance off", '"maintenance off" ends it'),
@@ -86,6 +93,7 @@ async def test_the_shell_warns_of_each_misleading_ok_and_of_no_other(tmp_path):
         for line, expected in script:
             warning = await warnings_of(settings, line)
             assert expected in warning if expected else not warning, line
+            assert PASSWORD not in warning
 
 
 async def test_a_warning_lists_at_most_ten_grants(tmp_path):
@@ -161,3 +169,24 @@ async def test_commands_for_the_wrong_node_get_a_warning_and_a_true_log(tmp_path
         assert await warnings_of(follower.settings, "pause replication", "resume replication") == ""
         assert await warnings_of(leader.settings, f"cluster remove {follower.name}") == ""
         await leader.wait_for_line(f"{follower.name} is removed")
+
+
+async def test_a_new_password_of_the_administrator_warns_of_the_next_start(tmp_path):
+    async def alter(user, password):
+        driver.console.operations.run_line(f"alter user {user} password {password}")
+        await driver.see("to confirm")
+        await driver.press(*user, "enter")
+
+    async with shop(tmp_path, user="root", password="leaked") as settings:
+        assert await warnings_of(settings, f"alter user web password {PASSWORD}") == ""
+        async with console_of(settings) as driver:
+            await driver.see("One node, ready")
+            await alter("root", "Garden-Gate-77")
+            await driver.see("the next start of the server restores the administrator's")
+            # Its check logs in with the new password.
+            await alter("web", f"{PASSWORD};")
+            await driver.see("the ; at the end is part of the password")
+        line = f"alter user root password {PASSWORD}"
+        warning = await warnings_of(settings, line, login="root:Garden-Gate-77")
+        assert "the next start of the server restores" in warning
+    assert "SRV-0" not in (tmp_path / "audit.log").read_text()

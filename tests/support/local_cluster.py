@@ -87,11 +87,12 @@ class LocalNode:
         self._running = AsyncExitStack()
         self.is_running = False
 
-    async def start(self) -> None:
+    async def start(self, *, logs_in: bool = True) -> None:
         self.output = io.StringIO()
         self.server = compose(self.settings, extra_plugins=self._plugins, log=EventLog(self.output))
         await self._running.enter_async_context(self.server)
-        self.client = await self.connect()
+        if logs_in:
+            self.client = await self.connect()
         self.is_running = True
 
     async def stop(self) -> None:

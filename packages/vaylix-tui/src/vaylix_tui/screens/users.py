@@ -7,7 +7,9 @@ from typing import ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
+from vaylix_client.internal.lockouts import combine
 from vaylix_tui.facts.text import Grade, counted
+from vaylix_tui.nodes.runner import unnamed_servers
 from vaylix_tui.screens import user_forms
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
@@ -63,13 +65,18 @@ class UsersScreen(TableScreen):
         if users is None:
             return
         self._users = users
-        locks: dict[str, str] = {}
-        if node is not None and "show_locks" in node.extensions:
-            locks = await self.ask(node, Client.show_locks()) or {}
-        locked = {name.rpartition(" from ")[0] for name in locks}
+        # Each node has its own lockouts.
+        has_lockouts = node is not None and "show_locks" in node.extensions
+        replies = await self._ask_all(Client.show_locks()) if has_lockouts else []
+        locks = [(name, reply.node) for reply in replies for name in reply.entries]
+        locked = {name.rpartition(" from ")[0] for name, _ in locks}
         self.rows.fill(_user_row(name, text, locked) for name, text in users.items())
-        at = "" if node is None else f" at {node.name}"
-        self.caption(f"{counted(len(users), 'user')}, {len(locked)} locked{at}", ", ".join(locks))
+        nodes = ", ".join(reply.node for reply in replies if not reply.failure)
+        title = f"{counted(len(users), 'user')}, {len(locked)} locked{nodes and f' at {nodes}'}"
+        listed = ", ".join(f"{name} at {at}" for name, at in locks)
+        replies += unnamed_servers(self.console.fleet.cluster)
+        missing = combine(vtp.ShowLocks(), replies).warning
+        self.caption(title, "\n".join(filter(None, (listed, missing))))
 
     def do_turn(self) -> None:
         """Switch between users and roles."""
@@ -140,9 +147,8 @@ class UsersScreen(TableScreen):
         self.app.push_screen(user_forms.role_of_user(operations, name, roles, grants=grants))
 
     def do_unlock(self) -> None:
-        """Unlock a user."""
+        """Unlock a user at all nodes."""
         if (name := self.rows.selected) is not None:
-            # Each node has its own locks.
             self.console.operations.change(vtp.UnlockUser(name), f"Unlock {name}", self.node)
 
     def do_drop(self) -> None:
