@@ -6,7 +6,8 @@ They log in as over TCP. The server's own local socket is for root and its own u
 from __future__ import annotations
 
 import asyncio
-import os
+import errno
+import socket
 from pathlib import Path
 
 from vaylix_server import hookimpl
@@ -37,10 +38,30 @@ class UnixListener:
 async def listen(host: str, port: int, session_factory: SessionFactory) -> Listener:
     """Bind to the path `host`, but accept no client yet. A socket has no port."""
     del port
+    bound = _bind(Path(host))
     loop = asyncio.get_running_loop()
-    server = await loop.create_unix_server(session_factory, host, start_serving=False)
-    os.chmod(host, 0o666)  # noqa: S103, PTH101  # For all users; they log in.
+    server = await loop.create_unix_server(session_factory, sock=bound, start_serving=False)
     return UnixListener(host, server)
+
+
+def _bind(path: Path) -> socket.socket:
+    """Raise `OSError` if another server has the path; asyncio would replace its socket."""
+    if path.is_socket():
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)  # noqa: FBT003
+            if probe.connect_ex(str(path)) == errno.ECONNREFUSED:
+                # A killed server has left the file.
+                path.unlink()
+    bound = socket.socket(socket.AF_UNIX)
+    try:
+        bound.bind(str(path))
+        path.chmod(0o666)  # For all users; they log in.
+        # Without this, the socket would look abandoned while the server loads its data.
+        bound.listen()
+    except OSError:
+        bound.close()
+        raise
+    return bound
 
 
 @hookimpl
