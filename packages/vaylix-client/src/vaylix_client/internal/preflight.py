@@ -89,7 +89,7 @@ def _grant_permission(permission: str, pattern: str) -> str:
 
 def _password(password: str) -> str:
     if password.endswith(";"):
-        return "the ; at the end is part of the password; commands need no ;"
+        return "the ; at the end is part of the password"
     return _kept_quotes(password, "password")
 
 
