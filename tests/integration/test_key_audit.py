@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+from collections import Counter
 from contextlib import asynccontextmanager
+from math import inf
 
 import pytest
 
@@ -369,13 +371,25 @@ async def test_any_key_stays_one_line_of_text(data):
     assert details[3]["key_bytes"] == "2000"
 
 
-@pytest.mark.medium
 async def test_writes_wait_for_the_audit_log_instead_of_overflowing_its_queue(data, monkeypatch):
-    monkeypatch.setattr(trail, "WAITING_EVENTS_MAX", 9000)
-    batches = [tuple((b"c/%d/%d" % (i, j), b"") for j in range(250)) for i in range(60)]
+    monkeypatch.setattr(trail, "WAITING_EVENTS_MAX", 64)
+    monkeypatch.setattr(trail, "GATHER_SECONDS", 0.001)
+    monkeypatch.setattr(trail, "STALLED_SECONDS", inf)
     async with serve(data) as server:
-        assert set(await server.admin.ask_all(list(map(vtp.MSet, batches)))) == {vtp.Ok()}
-    assert len(events(data)) == 60 * 250
+        await asyncio.gather(
+            server.admin.ask_all([vtp.Incr(A)] * 200),
+            server.client.put("kv/c/b", SECRET),
+        )
+    assert Counter(changes(data)) == {"INCR c/a applied": 200, "KV_PUT c/b applied": 1}
+
+
+async def test_no_write_waits_for_a_stalled_audit_log(data, monkeypatch):
+    monkeypatch.setattr(trail, "WAITING_EVENTS_MAX", 64)
+    monkeypatch.setattr(trail, "GATHER_SECONDS", 3600)
+    monkeypatch.setattr(trail, "STALLED_SECONDS", 0)
+    async with serve(data) as server:
+        await server.admin.ask_all([vtp.Incr(A)] * 20)
+    assert changes(data) == ["INCR c/a applied"] * 20
 
 
 async def test_records_of_one_request_beyond_the_queue_are_counted_as_lost(data, monkeypatch):
