@@ -187,6 +187,14 @@ def may_name(key, cover, limits):
     return is_text and (key.startswith(cover[0]) or (cover[1] is not None and cover[1](key)))
 
 
+@pytest.mark.parametrize("unwritable", [((b"b/",), None), ((), b"b/1".__eq__)])
+def test_an_unwritable_key_is_admitted_only_for_reads(unwritable):
+    write = c.Set(b"b/1", b"")
+    for command in (write, c.Rename(b"a", b"b/1"), c.Del((b"a", b"b/1")), c.Exec((write,))):
+        span = take(pack(c.Set(b"a", b""), c.Get(b"b/1"), command), unwritable=unwritable)
+        assert span.count == 2
+
+
 def fits(part, limits):
     record = OPERATIONS[type(part)]
     cover = limits["writable" if record.access is Access.WRITE else "readable"]
