@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import threading
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing, suppress
@@ -362,6 +363,27 @@ async def test_a_blocking_watch_keeps_its_thread_until_it_is_closed_or_idle(monk
         for thread in threads - others:
             await asyncio.to_thread(thread.join, 60)
             assert not thread.is_alive()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+async def test_a_fork_ends_the_idle_thread_of_a_blocking_watch_which_then_goes_on(monkeypatch):
+    monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", 600)
+    monkeypatch.setattr(blocking_watch, "_FORK_SECONDS_MAX", 60)
+    others = set(threading.enumerate())
+    async with ToyServer() as server, opened("blocking", server.url) as client:
+        idle, busy = client.watch("k"), client.watch("other")
+        await following(idle)
+        (thread,) = {each for each in threading.enumerate() if each.name == "vaylix-watch"} - others
+        await following(busy)
+        busy_state = following(busy)
+        await waiting(server)
+        if (pid := os.fork()) == 0:
+            os._exit(0)
+        assert not thread.is_alive()
+        await asyncio.to_thread(os.waitpid, pid, 0)
+        for key in b"k", b"other":
+            put(server, key, b"v")
+        assert (await following(idle)).value == (await busy_state).value == b"v"
 
 
 @pytest.mark.parametrize("watched", [(), (b"k",)], ids=["alone", "beside a watch"])
