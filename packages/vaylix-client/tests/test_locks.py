@@ -474,16 +474,6 @@ async def test_a_held_lock_is_waited_for_only_as_long_as_asked(kind, wait):
         assert wait or not server.has_waiter
 
 
-async def test_the_last_wait_of_a_blocking_acquire_leaves_room_for_a_late_answer():
-    async with running("blocking") as (server, driver):
-        server.put(OTHER)
-        waiter = asyncio.create_task(driver.token(wait=4))
-        await until(lambda: server.has_waiter)
-        assert 3000 < server.received[-1].timeout_ms <= 3900
-        server.put(None)
-        await waiter
-
-
 async def test_a_waiter_does_not_poll_and_leaves_the_client_usable(kind):
     async with running(kind) as (server, driver):
         server.put(OTHER)

@@ -71,11 +71,11 @@ class LockTurns:
     def add(self, wait: Wait) -> None:
         """Enter a WAIT in the queues of its locks, before its first comparison."""
         for selector in wait.selectors:
-            if _is_for_lock(selector):
+            if is_for_lock(selector):
                 self._enter(wait, selector.name, selector.tag.revision)
         for selector in wait.selectors:
             queue = self._queues.get(selector.name)
-            if queue is not None and not selector.is_prefix and not _is_for_lock(selector):
+            if queue is not None and not selector.is_prefix and not is_for_lock(selector):
                 queue.not_watching.discard(wait)
 
     def remove(self, wait: Wait) -> None:
@@ -105,7 +105,7 @@ class LockTurns:
 
     def holds_back(self, wait: Wait, selector: Selector) -> bool:
         """Return whether a comparison must not report a selector, although its tag differs."""
-        queue = self._queues.get(selector.name) if _is_for_lock(selector) else None
+        queue = self._queues.get(selector.name) if is_for_lock(selector) else None
         if queue is None:
             return False
         queue.is_compared = True
@@ -152,7 +152,8 @@ class LockTurns:
         return None if entry is None else entry.value
 
 
-def _is_for_lock(selector: Selector) -> bool:
+def is_for_lock(selector: Selector) -> bool:
+    """Return whether a selector asks for a turn at a lock."""
     return selector.tag.count == UNTIL_FREE and not selector.is_prefix
 
 
