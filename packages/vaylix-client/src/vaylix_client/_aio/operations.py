@@ -140,7 +140,7 @@ class AsyncOperations(AsyncExecutor):
 
     async def _perform(self, step: Send | Poll) -> object:
         if isinstance(step, Poll):
-            with Subscription(self._watch_connections, is_for_lock=True) as subscription:
+            with Subscription(self._watch_connections, keeps=True) as subscription:
                 return await subscription.perform(step)
         if step.deadline is None:
             return await self.execute(step.call)
