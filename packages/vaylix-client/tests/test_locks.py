@@ -636,6 +636,20 @@ async def test_a_loop_does_not_yield_for_as_long_as_it_has_waited_for_an_older_c
         assert len(pauses) == 1
 
 
+async def test_a_handover_within_a_client_does_not_end_its_time_without_yields(monkeypatch, clock):
+    pauses = noted_pauses(monkeypatch, yield_share=10**6)
+    async with running("client") as (server, driver):
+        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.001)
+        server.put(OTHER)
+        waiters = [await queued(driver, driver.token()) for _ in range(2)]
+        await until(lambda: server.has_waiter)
+        clock.seconds += 0.5
+        server.put(None)
+        await asyncio.gather(*waiters)
+        await driver.token()
+        assert not pauses
+
+
 async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
     pauses = noted_pauses(monkeypatch, yield_share=0)
     async with running(kind) as (server, driver):
@@ -670,7 +684,7 @@ async def test_a_refused_question_for_other_waiters_fails_no_acquire(kind):
 
 
 async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monkeypatch):
-    monkeypatch.setattr(lock_queue, "RELEASES_MAX", 2)
+    monkeypatch.setattr(lock_queue, "HISTORIES_MAX", 2)
 
     async def asks_first(name):
         server.received.clear()
