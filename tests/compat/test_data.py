@@ -144,7 +144,7 @@ async def test_audit_logs_in_one_directory_keep_their_checkpoints_and_summaries(
 ) -> None:
     unpack(archive, tmp_path)
     logs = tmp_path / "logs"
-    # Only the owner file tells a further log that the short name is taken.
+    # Only the owner file shows a further log that the short name is taken.
     for name, checkpoints in (
         ("n3", "audit.log.n3-checkpoints"),
         ("n2", "audit.log.n2-checkpoints"),
@@ -463,7 +463,7 @@ async def test_an_upgraded_server_continues_a_backup_with_backfills_without_a_ga
 
 
 @each_archive("backfilled")
-def test_a_backup_tells_its_first_upload_after_retention_has_removed_it(archive, site):
+def test_a_backup_reports_its_first_upload_after_retention_has_removed_it(archive, site):
     def first_upload_ms() -> int:
         files = BackupFiles(DirectoryStore(site.store), read_key(site.key))
         (life,) = lifetimes(read_databases(files)).values()

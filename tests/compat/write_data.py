@@ -387,7 +387,7 @@ def flood(server: ServerProcess) -> None:
     """Send more slow commands, and more failing ones, than the audit log records one by one."""
     with ExitStack() as stack:
         clients = [stack.enter_context(server.client()) for _ in range(FLOOD_COUNT)]
-        # The server then finds all requests at once, and each waits for the others.
+        # The server then finds all requests together, and each waits for the others.
         server.signal(signal.SIGSTOP)
         for client in clients:
             client.send([vtp.Set(b"text", b"x")])

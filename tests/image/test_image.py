@@ -280,7 +280,7 @@ def test_the_image_has_all_packages_and_the_locked_versions_of_their_dependencie
     others = {name: found for name, found in installed.items() if name not in own}
     assert {(name, found["version"]) for name, found in others.items()} <= locked
     # While the lock has the newest versions, a resolver picks the same ones. But pip marks only
-    # what it was told to install as requested.
+    # what it was asked to install as requested.
     assert [name for name, found in others.items() if not found["is_requested"]] == []
 
 

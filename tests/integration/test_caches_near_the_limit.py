@@ -10,7 +10,7 @@ PAGES = vtp.MSet(tuple((b"c/%04d" % number, b"x" * 866) for number in range(80))
 
 @pytest.mark.medium
 @pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
-async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_room(
+async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_memory(
     tmp_path, monkeypatch, position
 ):
     async def has_shrunk():

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 SECONDS_MAX = 60
-# Without -u, zsh asks a question if anybody may write to a folder of its completions, as to
+# Without -u, zsh prompts if other users may write to a folder of its completions, as to
 # /usr/share on the runners of GitHub. `open` is such a folder.
 COMPINIT = "autoload -U compinit; fpath+=~/open; compinit -D -u"
 # Each without the configuration of whoever runs the tests.

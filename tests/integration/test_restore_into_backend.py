@@ -409,7 +409,7 @@ async def test_a_repeated_restore_may_choose_another_time(
 @pytest.mark.long
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(
-    ("backend", "place", "fault"),
+    ("backend", "target_kind", "fault"),
     [
         ("sqlite", "volume", "kill"),
         ("sqlite", "replacing", "kill"),
@@ -419,18 +419,18 @@ async def test_a_repeated_restore_may_choose_another_time(
     ],
 )
 async def test_after_a_fault_at_any_step_no_part_starts_and_a_repetition_works(
-    site, monkeypatch, backend, place, fault
+    site, monkeypatch, backend, target_kind, fault
 ):
     await site.back_up()
     await site.ask("own", "sqlite", vtp.Set(b"k", b"own"))
-    interruption, flags = Interruption(monkeypatch), ["--force"] * (place == "replacing")
+    interruption, flags = Interruption(monkeypatch), ["--force"] * (target_kind == "replacing")
     # After a kill no cleanup changes a file either.
     error = SystemExit(137) if fault == "kill" else OSError(errno.ENOSPC, "the disk is full")
     for step in range(1, 1000):
         site.clear()
-        if place == "volume":
+        if target_kind == "volume":
             (site.target / "lost+found").mkdir(parents=True)
-        elif place == "replacing":
+        elif target_kind == "replacing":
             shutil.copytree(site.path / "own/data", site.target)
         interruption.arm(step, error, lasts=fault == "kill")
         ended = site.restore(backend, *flags, code=None)

@@ -24,7 +24,7 @@ from simulation.world.network import network
 from vaylix_client.errors import ClientError
 
 TTL_SECONDS = 2
-# The server tells the oldest waiter first. Each time a lock has stayed free for this long, it tells
+# The server notifies the oldest waiter first. Each time a lock stays free for this long, it wakes
 # four times as many.
 _TURN_SECONDS, _TURN_FACTOR = 0.1, 4
 # Beside the time on the network: two syncs, and the pause of a client that yields to others.
@@ -176,7 +176,7 @@ class Contest:
         while item.revision == token != 0:
             holder = next((each for each in self.holders if each.lock.token == token), None)
             if has_expired := holder is None or not holder.program.runs:
-                # A holder that has not got its reply yet is found at a later look.
+                # A holder that has not got its reply yet is found at a later check.
                 await asyncio.sleep(min(item.ttl, TTL_SECONDS / 4))
             else:
                 await end(holder)
@@ -205,7 +205,7 @@ class Contest:
 
 def _handover_seconds(silent_count):
     """Return how long a lock may stay free if so many waiters do not use their turn."""
-    seconds, told_count = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds, 1
-    while told_count <= silent_count:
-        seconds, told_count = seconds + _TURN_SECONDS, told_count * _TURN_FACTOR
+    seconds, notified_count = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds, 1
+    while notified_count <= silent_count:
+        seconds, notified_count = seconds + _TURN_SECONDS, notified_count * _TURN_FACTOR
     return seconds

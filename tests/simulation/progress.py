@@ -30,7 +30,7 @@ _POLL_SECONDS = 0.5
 _LEADS_AND_SERVES = ("leader", "true", "false")
 # With these a node that is ready says that writes fail.
 _REASONS_OF_FAILING_WRITES = {"writes_stalled", "ack_unavailable"}
-# Only these may fail /readyz here. A new one could take all nodes out of service at once.
+# Only these may fail /readyz here. A new one could take all nodes out of service together.
 _REASONS_OF_UNREADY_NODES = {
     *("election_in_progress", "awaiting_leader", "catching_up", "replication_stale"),
     *("replication_paused", "disk_stalled", "log_failed", "log_rolled_back", "snapshot_refused"),

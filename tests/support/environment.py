@@ -99,6 +99,6 @@ def pytest_sessionstart(session):
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session):
-    """Remove the temporary files, but keep those of failed tests for a look."""
+    """Remove the temporary files, but keep those of failed tests for inspection."""
     if _OWN_BASE in session.config.stash and not session.testsfailed:
         shutil.rmtree(session.config.stash[_OWN_BASE], ignore_errors=True)

@@ -125,7 +125,7 @@ class Store:
         self._may_fail()
         self.files.pop(name, None)
         if name.endswith(".backfill") and self._world.loop.time() - self.refused_at < 2 * WINDOW:
-            # It has made room for new writes, so its times need not stay.
+            # It has freed space for new writes, so its times need not stay.
             self.ever.pop(name, None)
         self._may_fail()
 
@@ -373,7 +373,7 @@ class World:
             self.check_retention()
         if -1 not in self._signs:
             for chain in self.database(store.files).chains.values():
-                assert len([*chain.routes()]) <= (2 if self.is_cluster else 1), "no room is made"
+                assert len([*chain.routes()]) <= (2 if self.is_cluster else 1), "no space is freed"
         self._end_faults()
         await self._live(6 * INTERVAL)
 
@@ -415,15 +415,15 @@ class World:
         assert any(a <= during_ms and end_ms <= b for a, b in spans), "a backfill is not resumed"
 
     async def _overfill_with_backfill(self) -> None:
-        """The store has room for new writes, but not for the entries that it lacks."""
+        """The store has space for new writes, but not for the entries that it lacks."""
         store = self.store
         await self._write_without_backup()
-        # The pruning of older files makes no room.
+        # The pruning of older files frees no space.
         store.capacity, store.uncounted = 9000 * len(self.nodes), set(store.files)
         store.full_errno = self.rng.choice((errno.ENOSPC, errno.EDQUOT, errno.EIO))
         self._start_all()
         await asyncio.sleep(INTERVAL)
-        # Larger than the room that a backfill can have left.
+        # Larger than the space that a backfill can have left.
         value = self.rng.randbytes(2000)
         await self._require_new_write((7 if store.full_errno == errno.EIO else 2) * INTERVAL, value)
         self._write(c.Set(KEYS[0], b""))

@@ -608,7 +608,7 @@ def noted_pauses(monkeypatch, yield_share):
     return pauses
 
 
-async def test_a_loop_that_has_met_nobody_yields_without_a_request_unless_it_cannot_wait(
+async def test_a_loop_without_known_waiters_yields_without_a_request_unless_it_cannot_wait(
     kind, monkeypatch, clock
 ):
     pauses = noted_pauses(monkeypatch, yield_share=10**6)
@@ -676,7 +676,7 @@ async def test_other_acquires_after_a_contention_ask_for_nothing(
         assert list(map(type, server.received)) == [Atomic] * 2
 
 
-async def test_a_refused_question_for_other_waiters_fails_no_acquire(kind):
+async def test_a_refused_check_for_other_waiters_fails_no_acquire(kind):
     async with running(kind) as (server, driver):
         await take_after(server, driver, PEER)
         server.replies[Wait] = error_reply(ErrorCode.QUOTA_EXCEEDED)
@@ -706,7 +706,7 @@ async def test_a_waiter_does_not_spin_at_a_server_without_turns(kind):
             await until(lambda: waits_for_present_holder(server))
             server.put(PEER)
         await until(lambda: waits_for_present_holder(server))
-        # One attempt for each holder, and one that shows that the server keeps no places.
+        # One attempt for each holder, and one that shows that the server keeps no positions.
         assert len(server.sent(Set)) == 4 + 1
         server.put(None)
         await waiter

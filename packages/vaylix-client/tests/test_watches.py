@@ -387,7 +387,7 @@ async def test_a_fork_ends_the_idle_thread_of_a_blocking_watch_which_then_goes_o
 
 
 @pytest.mark.parametrize("watched", [(), (b"k",)], ids=["alone", "beside a watch"])
-async def test_a_cancelled_waiter_of_a_lock_withdraws_its_selector_at_once(watched):
+async def test_a_cancelled_waiter_of_a_lock_withdraws_its_selector_immediately(watched):
     async with ToyServer() as server, await connect(server.url) as client:
         watches = [client.watch(name) for name in watched]
         for watch in watches:

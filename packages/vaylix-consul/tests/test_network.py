@@ -56,7 +56,7 @@ async def test_any_node_serves_locks_and_watches(tmp_path):
 
 
 @pytest.mark.medium
-async def test_a_paused_node_refuses_at_once_and_names_the_pause(tmp_path, monkeypatch):
+async def test_a_paused_node_refuses_immediately_and_names_the_pause(tmp_path, monkeypatch):
     # A request that waits for an election would outlast the timeout of the client.
     monkeypatch.setattr("vaylix_consul._REPLY_SECONDS", 600)
     async with LocalCluster(

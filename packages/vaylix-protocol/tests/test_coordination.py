@@ -132,12 +132,12 @@ def test_a_wait_may_ask_for_items_only_if_both_ends_have_the_capability(client, 
 
 
 def test_only_the_reply_to_a_wait_that_asks_for_items_may_have_them() -> None:
-    reply, plain = vtp.ChangedItems((0,), 1000, (ITEM,)), vtp.Wait(1, WAIT.selectors)
+    reply, without_items = vtp.ChangedItems((0,), 1000, (ITEM,)), vtp.Wait(1, WAIT.selectors)
     hexadecimal = f"00 0001 0000 {NOW_HEX} 0001 {ITEM_HEX}"
     assert encode_response(ID, reply) == ID + bytes.fromhex(hexadecimal)
     assert exchange(ConnectedPair(), WAIT, reply) == reply
     assert exchange(ConnectedPair(), WAIT, vtp.Changed((0,))) == vtp.Changed((0,))
-    assert exchange(ConnectedPair(), plain, reply) is vtp.ErrorCode.CORRUPTED_PAYLOAD
+    assert exchange(ConnectedPair(), without_items, reply) is vtp.ErrorCode.CORRUPTED_PAYLOAD
 
 
 ATOMIC = vtp.Atomic((GUARD,), (vtp.MGet((b"a",)),))

@@ -14,7 +14,7 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import free_ports, serve_in_memory
 from vaylix_storage.backend import memory_storage
 
-QUESTIONS = ("SET k v", "WAIT 1 0", "WAITAOF 0 1 0", "CONFIG GET appendfsync")
+COMMANDS = ("SET k v", "WAIT 1 0", "WAITAOF 0 1 0", "CONFIG GET appendfsync")
 
 
 @pytest.mark.medium
@@ -28,7 +28,7 @@ async def test_each_node_of_a_cluster_reports_its_syncs_whatever_the_flag(tmp_pa
         for node in await cluster.roles():
             reader, writer = await asyncio.open_connection("127.0.0.1", ports[node])
             with closing(writer):
-                replies = await RespClient(reader, writer).ask_all(*QUESTIONS)
+                replies = await RespClient(reader, writer).ask_all(*COMMANDS)
             assert replies == ["OK", others, [1, others], [b"appendfsync", b"always"]]
 
 
@@ -43,4 +43,4 @@ async def test_the_volatile_backend_of_a_plugin_reports_no_sync(tmp_path):
     async with serve_in_memory(tmp_path, settings, extra_plugins=[VolatilePlugin()]) as memory:
         client = await RespServer(memory).login()
         with closing(client.writer):
-            assert await client.ask_all(*QUESTIONS) == ["OK", 0, [0, 0], [b"appendfsync", b"no"]]
+            assert await client.ask_all(*COMMANDS) == ["OK", 0, [0, 0], [b"appendfsync", b"no"]]

@@ -1,7 +1,7 @@
 """Many waiters of a lock and many watchers on three nodes, beside an etcd of three nodes.
 
 The last row has the transactions of many tasks on one server, beside redis-py on a durable Valkey.
-Each waiter and watcher is an asyncio client of its own, at the leader. Nobody asks for a login.
+Each waiter and watcher is an asyncio client of its own, at the leader. No server requires a login.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ async def measure_waiters(group: Group, first: User, users: Sequence[User]) -> f
         async with user.lock(name):
             holders.append(user)
             await asyncio.sleep(HOLD_SECONDS)
-            assert holders.pop() is user, "two holders at once"
+            assert holders.pop() is user, "two concurrent holders"
 
     async with first.lock(name):
         waiters = asyncio.gather(*map(take, users))

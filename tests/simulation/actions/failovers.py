@@ -30,7 +30,7 @@ async def lose_leader_after_access_changes(site, _node):
 
     async def change(command, listing, text, *, is_listed):
         """Afterwards the entry of the name in the listing has this text, or has it no longer."""
-        await _tell_and_lose_leader(site, command)
+        await _run_and_lose_leader(site, command)
         entry = (await eventually(_ask_leader, site, listing)).get(name)
         require((entry is not None and text in entry) == is_listed, RULE, command, entry)
 
@@ -38,7 +38,7 @@ async def lose_leader_after_access_changes(site, _node):
     await change(f"grant permission read on x/* to {name}", "show roles", "x/*", is_listed=True)
     await change(f"create user {name} password {_PASSWORD}", "show users", "", is_listed=True)
     await change(f"grant role {name} to {name}", "show users", name, is_listed=True)
-    await _tell_and_lose_leader(site, f"alter user {name} password {_NEW_PASSWORD}")
+    await _run_and_lose_leader(site, f"alter user {name} password {_NEW_PASSWORD}")
     await eventually(_ask_leader, site, "show users")
     require(await eventually(invariants.logs_in, site.leader, (name, _NEW_PASSWORD)), RULE, "alter")
     await change(f"revoke role {name} from {name}", "show users", name, is_listed=False)
@@ -51,7 +51,7 @@ async def lose_leader_after_access_changes(site, _node):
 async def lose_leader_after_cluster_maintenance(site, _node):
     await _skip_unless_leader_is_spare(site)
     for mode, is_on in (("on", True), ("off", False)):
-        await _tell_and_lose_leader(site, f"cluster maintenance {mode}")
+        await _run_and_lose_leader(site, f"cluster maintenance {mode}")
         site.is_in_maintenance = is_on
         health = await eventually(_ask_leader, site, "health")
         require((health["maintenance_mode"] == "true") == is_on, RULE, "maintenance", mode)
@@ -64,12 +64,12 @@ async def lose_leader_after_member_changes(site, _node):
     name = members.unused_name(site)
     node = site.new_node(name, {"node-id": name, "replication-role": "follower"})
     await site.start(node)
-    await _tell_and_lose_leader(site, f"cluster join {node} {node.address}", changes_members=True)
+    await _run_and_lose_leader(site, f"cluster join {node} {node.address}", changes_members=True)
     shown = await eventually(_ask_leader, site, "show cluster")
     require(f"member.{node}.voter" in shown, RULE, "cluster join", shown)
     site.nodes[name] = node
     await members.join(site, node)
-    await _tell_and_lose_leader(site, f"cluster remove {node}", changes_members=True)
+    await _run_and_lose_leader(site, f"cluster remove {node}", changes_members=True)
     shown = await eventually(_ask_leader, site, "show cluster")
     require(f"member.{node}.voter" not in shown, RULE, "cluster remove", shown)
     await members.remove_node(site, node)
@@ -82,7 +82,7 @@ async def lose_leader_after_restores(site, node):
     name, keys = site.dump
 
     async def replace(command, expected):
-        await replace_keys(site, expected, _tell_and_lose_leader(site, command))
+        await replace_keys(site, expected, _run_and_lose_leader(site, command))
 
     await replace("clear", {})
     async with site.workload.paused():
@@ -148,7 +148,7 @@ async def _skip_unless_leader_is_spare(site):
     site.victim = None
 
 
-async def _tell_and_lose_leader(site, command, *, changes_members=False):
+async def _run_and_lose_leader(site, command, *, changes_members=False):
     """Kill the leader at its OK, and start it again when the others have elected one.
 
     At first no message of the leader arrives. So an OK that does not wait for a majority comes

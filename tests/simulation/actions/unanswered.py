@@ -1,4 +1,4 @@
-"""Calls of the real client whose answer is late or lost: watches, and plain transactions."""
+"""Calls of the real client whose answer is late or lost: watches, and MULTI transactions."""
 
 import asyncio
 import errno
@@ -180,7 +180,7 @@ async def _transact(client, counter):
 
 
 async def _read(site, counter):
-    """Return the value at the leader, which must fit the outcomes that the clients were told."""
+    """Return the value at the leader, which must fit the outcomes that the clients received."""
 
     async def value():
         leader = await site.find_leader()

@@ -30,7 +30,7 @@ class Counter:
 
     def __init__(self, key):
         self.key = key
-        # The highest value that any client has been told.
+        # The highest value that any client has received.
         self.low = self._high = 0
         self._results = set()
 

@@ -25,7 +25,7 @@ def scheme_of(path: str | None) -> str | None:
 
 
 def local_path_warning(what: str, path: str | None) -> str:
-    """Return the warning for a URL in place of a local path; empty for any other path."""
+    """Return the warning for a URL given as a local path; empty for any other path."""
     if (scheme := scheme_of(path)) is None:
         return ""
     return (

@@ -277,7 +277,7 @@ def test_the_tool_verifies_a_copy_of_standard_output(tmp_path):
 @pytest.mark.parametrize(
     ("suffix", "pack"), [("", bytes), (".gz", gzip.compress), (".bz2", bz2.compress)]
 )
-def test_the_tool_reads_a_plain_or_compressed_copy(tmp_path, suffix, pack):
+def test_the_tool_reads_an_uncompressed_or_compressed_copy(tmp_path, suffix, pack):
     (copy := tmp_path / f"syslog{suffix}").write_bytes(pack(b"a line of another program\n"))
     result = CliRunner().invoke(root_command(), ["audit", "verify", str(copy)])
     assert "no audit record found" in result.output

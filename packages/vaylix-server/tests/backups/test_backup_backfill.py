@@ -163,7 +163,7 @@ async def test_a_backfill_that_hangs_delays_no_new_write(site, monkeypatch) -> N
 async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code) -> None:
     def refuse_beyond_the_capacity(_name, size) -> None:
         if size + sum(map(size_of, stored(site, "*.*"))) > capacity:
-            raise OSError(code, "no room")
+            raise OSError(code, "no space")
 
     def size_of(name) -> int:
         with suppress(FileNotFoundError):
@@ -180,9 +180,9 @@ async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code)
     async with site.server() as client:
         if code == errno.EIO:
             # Such a store may just be failing, so only a refused new write ends the backfill.
-            await wait_for_reason(client, "no room")
+            await wait_for_reason(client, "no space")
         else:
-            await until_logged(site, "made room for new writes")
+            await until_logged(site, "been deleted for new writes")
         await site.write(client, os.urandom(250_000))
         await site.write(client, b"new")
         await wait_for_reason(client, "none")
@@ -203,7 +203,7 @@ async def test_a_closed_gap_yields_only_if_it_is_large_and_the_store_stays_full(
 ) -> None:
     def refuse(_name, _size) -> None:
         refused.append(None)
-        raise OSError(errno.ENOSPC, "no room")
+        raise OSError(errno.ENOSPC, "no space")
 
     async def has_tried_often() -> bool:
         return len(refused) > 3
@@ -215,7 +215,7 @@ async def test_a_closed_gap_yields_only_if_it_is_large_and_the_store_stays_full(
     monkeypatch.setattr(full_store, "REFUSED_SECONDS", seconds)
     before_each_put(monkeypatch, refuse)
     async with site.server():
-        await (until_logged(site, "made room") if is_deleted else until(has_tried_often))
+        await (until_logged(site, "store is full, so") if is_deleted else until(has_tried_often))
     assert periods(site) == (2 if is_deleted else 1)
 
 
@@ -224,7 +224,7 @@ async def test_a_backfill_that_hangs_keeps_neither_space_nor_log(site, monkeypat
         if name.endswith(".backfill") and backfills(site):
             may_arrive.wait()
         elif is_full and backfills(site):
-            raise OSError(errno.ENOSPC, "no room")
+            raise OSError(errno.ENOSPC, "no space")
 
     await miss_entries(site)
     is_full, may_arrive = False, threading.Event()

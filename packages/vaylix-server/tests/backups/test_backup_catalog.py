@@ -143,7 +143,7 @@ def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() 
 
 @pytest.mark.parametrize("source", ["the lost database", "the trial"])
 @pytest.mark.parametrize("wrote", [0, 240])
-def test_a_trial_without_a_write_is_not_restored_in_place_of_a_database_with_writes(
+def test_a_trial_without_a_write_is_not_restored_instead_of_a_database_with_writes(
     source, wrote
 ) -> None:
     trial = database("t", 210, 300, **SUCCESSOR, index=150)
@@ -154,7 +154,7 @@ def test_a_trial_without_a_write_is_not_restored_in_place_of_a_database_with_wri
     assert survivors(databases) == likeliest(databases) == [trial.name]
 
 
-def test_a_trial_without_a_write_is_not_restored_in_place_of_inherited_writes() -> None:
+def test_a_trial_without_a_write_is_not_restored_instead_of_inherited_writes() -> None:
     trial = database("t", 210, 300, **SUCCESSOR, index=150)
     second = database("2", 220, 240, wrote=240, **SUCCESSOR)
     third = database("3", 250, 260, source=second, resumes=True, index=240)

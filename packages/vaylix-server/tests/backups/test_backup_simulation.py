@@ -87,7 +87,7 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "replacement", "rule"),
     [
-        (history.StoredHistory, "stalled_ms", lambda *_: 0, "no room|kept for ever"),
+        (history.StoredHistory, "stalled_ms", lambda *_: 0, "no space|kept for ever"),
         (history.StoredHistory, "note_broken_chain", lambda *_: None, "not reported"),
         (writer, "REPLACEMENTS_MAX", 0, "pile up"),
         (gaps, "GAPS_MAX", 1, "not resumed"),

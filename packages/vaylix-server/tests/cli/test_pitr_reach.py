@@ -113,7 +113,7 @@ def test_a_time_before_the_first_write_warns_that_the_result_is_empty(tmp_path: 
     assert "the result is empty" in warning_for(tmp_path, ZERO, reached_ms=ZERO)
 
 
-def test_seconds_in_place_of_milliseconds_are_corrected_by_the_warning(tmp_path: Path) -> None:
+def test_seconds_instead_of_milliseconds_are_corrected_by_the_warning(tmp_path: Path) -> None:
     write_log(tmp_path)
     seconds = ZERO // 1000 + 2
     warning = warning_for(tmp_path, seconds, reached_ms=seconds)

@@ -1,4 +1,4 @@
-"""A URL in the place of a path names a local folder, with a warning that omits its credentials."""
+"""A URL given as a path names a local folder, with a warning that omits its credentials."""
 
 from pathlib import Path
 

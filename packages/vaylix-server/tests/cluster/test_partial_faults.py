@@ -149,7 +149,7 @@ async def test_a_leader_stays_while_its_entries_are_merely_late(tmp_path, monkey
 
 
 @pytest.mark.parametrize("mode", ["offsite", "raises"])
-async def test_an_ack_mode_that_names_a_voter_is_not_told_to_remove_it(tmp_path, mode) -> None:
+async def test_an_ack_mode_that_names_a_voter_gets_no_advice_to_remove_it(tmp_path, mode) -> None:
     async with LocalCluster(tmp_path, plugins=[Offsite()], write_ack_mode=mode) as cluster:
         leader, _, needed = await lead(cluster, "n1")
         await needed.stop()

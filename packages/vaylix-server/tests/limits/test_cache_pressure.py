@@ -84,12 +84,12 @@ async def test_all_caches_shrink_by_a_step_and_grow_again_when_memory_is_free(tm
         await until_caches_keep_all(server, client)
 
 
-async def test_at_the_limit_caches_make_room_and_protected_keys_stay(tmp_path, process):
+async def test_at_the_limit_caches_shrink_and_protected_keys_stay(tmp_path, process):
     async with serve_full_caches(tmp_path, process) as (_, client):
         once = vtp.Atomic((), (vtp.Incr(b"n"),), vtp.Once(b"a/once", 600_000))
         lock, session = vtp.Set(b"a/lock", b"0a" * 16 + b":"), vtp.Set(b"a/kept/session", b"v")
         await client.ask_all([once, lock, session])
-        # The process grows with each check, so all steps follow at once.
+        # The process grows with each check, so all steps follow immediately.
         process.base, process.growth = LIMIT, 30_000
 
         async def takes_a_lock():

@@ -43,7 +43,7 @@ _EXPECTED: Final = (
 def read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
     """Yield the entries. Raise `FormatError`."""
     names = []
-    for line, name, value in _bindings(_STATEMENT.finditer(_with_plain_line_ends(text))):
+    for line, name, value in _bindings(_STATEMENT.finditer(_with_unix_line_ends(text))):
         if value is None:
             source.remarks["left out, since they are a name without ="] += 1
             continue
@@ -63,14 +63,14 @@ def check_env_head(head: str, *, is_guess: bool) -> None:
 
     Names without `=` are valid, but one that fills the whole head is no reason to guess the format.
     """
-    lines, _, rest = _with_plain_line_ends(head).rpartition("\n")
+    lines, _, rest = _with_unix_line_ends(head).rpartition("\n")
     # Parsing raises for the first invalid line.
     list(_bindings(takewhile(_is_complete, _STATEMENT.finditer(lines))))
     if is_guess and not (lines or _LONG_LINE.match(rest)):
         raise FormatError(1, f"{_EXPECTED}; if such lines come later, use --format env")
 
 
-def _with_plain_line_ends(text: str) -> str:
+def _with_unix_line_ends(text: str) -> str:
     # Files that were joined have a byte order mark each.
     return re.sub("\r\n?\ufeff?|\n\ufeff", "\n", text)
 

@@ -41,13 +41,13 @@ class IgnoredFields:
 
     def __init__(self) -> None:
         self._unknown, self._repeated = _Names(), _Names()
-        # msgspec keeps the last of equal names, and does not tell. Numbers need no conversion.
+        # msgspec keeps the last of equal names, without a warning. Numbers need no conversion.
         self._decoder = json.JSONDecoder(
             object_pairs_hook=self._on_object, parse_int=len, parse_float=len
         )
 
     def add(self, name: str) -> None:
-        """Note a field that has no meaning in its place."""
+        """Note a field that has no meaning at its position."""
         self._unknown.add(name)
 
     def find_unknown(self, fields: Mapping[str, msgspec.Raw], known: Container[str]) -> None:

@@ -35,12 +35,12 @@ def is_error_reply(names: Collection[str]) -> bool:
     """Whether these are the fields with which HTTP and gRPC services report a failure."""
     if len(names) > _REPLY_FIELDS_MAX:
         return False
-    plain = {re.sub("[^a-z]", "", name.lower()) for name in names}
-    if any(map(_ERROR_NAME.fullmatch, plain)):
+    folded = {re.sub("[^a-z]", "", name.lower()) for name in names}
+    if any(map(_ERROR_NAME.fullmatch, folded)):
         return True
-    further = _FURTHER_NAMES if plain & {"status", "detail"} else frozenset()
-    has_message = bool(plain & _MESSAGE_NAMES) or plain >= {"kind", "apiversion", "status"}
-    return has_message and plain <= _MESSAGE_NAMES | _STATUS_NAMES | further
+    further = _FURTHER_NAMES if folded & {"status", "detail"} else frozenset()
+    has_message = bool(folded & _MESSAGE_NAMES) or folded >= {"kind", "apiversion", "status"}
+    return has_message and folded <= _MESSAGE_NAMES | _STATUS_NAMES | further
 
 
 def error_reply_warning(file: str, names: Collection[str]) -> str:

@@ -1,4 +1,4 @@
-"""Tells the format of a file from its content, and refuses what has none. Pure.
+"""Detects the format of a file from its content, and refuses what has none. Pure.
 
 The *head* of a file is its first block. What the head shows is refused before the rest is read.
 """
@@ -129,7 +129,7 @@ def _end_of_value(head: str, start: int) -> int | None:
 
 
 def format_of_document(text: str) -> str:
-    """Return the format of a JSON document, which its fields tell in any order."""
+    """Return the format of a JSON document, which its fields indicate in any order."""
     if not text.lstrip().startswith("["):
         return _format_of_object(text)
     # Without any `flags` the list is ambiguous, since a value such as "blue" is valid base64, too.

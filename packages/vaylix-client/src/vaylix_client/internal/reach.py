@@ -1,6 +1,6 @@
 """Up to which time a dump, a restore or an export reaches, and why it may lack writes.
 
-Shell and console take these sentences from here. The replies of a server have no room for them, so
+Shell and console take these sentences from here. The replies of a server have no field for them, so
 they come from the dump itself, or from commands that released servers answer too. The caller sends
 those on a separate connection, as for `preflight`, since the rate limit applies per connection.
 
@@ -71,12 +71,12 @@ def _outdated(result: str, cause: str) -> str:
 
 
 def name_warning(command: vtp.Command) -> str:
-    """Return the warning for a URL in place of the name of a dump; empty for anything else."""
+    """Return the warning for a URL given as the name of a dump; empty for anything else."""
     if not isinstance(command, _WITH_NAME) or (scheme := scheme_of(command.path)) is None:
         return ""
     warning = (
         f"a dump is a file on the server, so {scheme}://... names the folder {scheme}: in its "
-        "backup directory; give a plain name, and transfer the file with another program"
+        "backup directory; give a file name, and transfer the file with another program"
     )
     if isinstance(command, vtp.BackupTo) and names_credentials(command):
         return f"{warning}; any credentials in the URL become a part of the file's name"
@@ -212,7 +212,7 @@ class DumpCheck:
             self._outdated = (report or {}).get("warning", "")
 
     def _find_time(self, path: str) -> Steps[bool]:
-        """Look a dump up in SHOW BACKUPS. Return false if it is known to have no sidecar."""
+        """Find a dump in SHOW BACKUPS. Return false if it is known to have no sidecar."""
         if (listing := (yield from _fields(vtp.ShowBackups()))) is None:
             self._is_server_too_old = True
         elif (row := _row_of(path, listing)) is None:

@@ -99,8 +99,8 @@ def read_back(storage: Storage, meta: SnapshotMeta, checksum: int | None) -> Non
     found = 0
     if (source := storage.snapshots.open_current()) is not None:
         with closing(source):
-            for section, plain in source.chunks():
-                found = _with_chunk(found, section, plain)
+            for section, plaintext in source.chunks():
+                found = _with_chunk(found, section, plaintext)
     is_complete = _has_state(storage, meta) and storage.log.last_index == meta.index
     if not is_complete or checksum not in {None, found}:
         raise CorruptionError(
@@ -115,9 +115,9 @@ def _write_snapshot(storage: Storage, history: NewHistory) -> int:
     try:
         for section, chunks in history.sections:
             sink.begin_section(section)
-            for plain, item_count in chunks:
-                sink.add(plain, item_count)
-                checksum = _with_chunk(checksum, section, plain)
+            for plaintext, item_count in chunks:
+                sink.add(plaintext, item_count)
+                checksum = _with_chunk(checksum, section, plaintext)
         sink.finish()
     except BaseException:
         # The first error is the one to report.
@@ -138,8 +138,8 @@ def _has_state(storage: Storage, meta: SnapshotMeta) -> bool:
     return (current.index, current.timestamp_ms) == (meta.index, meta.timestamp_ms)
 
 
-def _with_chunk(checksum: int, section: str, plain: bytes) -> int:
-    return zlib.crc32(plain, zlib.crc32(section.encode(), checksum))
+def _with_chunk(checksum: int, section: str, plaintext: bytes) -> int:
+    return zlib.crc32(plaintext, zlib.crc32(section.encode(), checksum))
 
 
 def _group_log(storage: Storage) -> GroupLogPort:

@@ -1,7 +1,7 @@
 """Restores a backup into the data directory of a plugin's storage backend.
 
-A backend may derive the place of its data from the path of the directory. So, unlike `wal`, it is
-filled under the final name:
+A backend may derive the location of its data from the path of the directory. So, unlike `wal`, it
+is filled under the final name:
 
 1. `RestoreTarget` installs a directory whose backend marker says that the restore is unfinished.
 2. The backend is opened for the first time in a new subdirectory, since it may expect an empty
@@ -10,7 +10,7 @@ filled under the final name:
 4. The marker gets the id of the storage. From then on, a server starts.
 
 A repeated restore continues at step 2 or 3. It deletes no file in the target, because it cannot
-tell the files of the backend from those of the operator.
+distinguish the files of the backend from those of the operator.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Decides how far the caches shrink near the memory limit, so that other keys keep their room.
+"""Decides how far the caches shrink near the memory limit, to leave memory for other keys.
 
-The *load* is the part of its room that the process has taken; see `MemoryLimit`.
+The *load* is the share of its allowed memory that the process uses; see `MemoryLimit`.
 
 1. From a threshold of the load, the caches shrink in eight steps. Below it, they may grow again.
 2. Freed memory shows only after a trim, so a step waits for one. It does not wait while the load
@@ -8,7 +8,7 @@ The *load* is the part of its room that the process has taken; see `MemoryLimit`
 3. If the last step leaves the load above the threshold, the caches do not hold that memory. The
    threshold then moves just above the load, so that they can use the blocks that they have freed.
 4. The threshold stays below the limit, where a growing cache would stop the other writes.
-5. Caches that are a tiny part of the limit cannot make room, so they have the highest threshold.
+5. Caches that are a tiny part of the limit free little, so they have the highest threshold.
 """
 
 from __future__ import annotations

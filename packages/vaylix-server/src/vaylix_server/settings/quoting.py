@@ -1,4 +1,4 @@
-"""Quotes, whitespace and `~` that no shell has dealt with, and URLs in the place of paths.
+"""Quotes, whitespace and `~` that no shell has dealt with, and URLs given as paths.
 
 `docker --env-file` keeps quotes, a file from Windows adds a CR, and a TOML file or `--flag=~/path`
 keeps the tilde. Earlier releases took all of these literally, so whatever they may have created

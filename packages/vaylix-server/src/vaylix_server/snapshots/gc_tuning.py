@@ -37,7 +37,7 @@ _YOUNG_MAX = 4_000
 # The same while containers may hold thousands of items, each of which is visited then: 40 us for
 # two thousand.
 _LARGE_YOUNG_MAX = 50
-# The incremental collector puts young collections off, and marks all reachable objects at once. So
+# The incremental collector puts young collections off, and marks all live objects in one pass. So
 # it had better not run then. A backup holds about 2,500 containers for a million keys.
 _LARGE_YOUNG_MAX_IF_INCREMENTAL = 50_000
 # Young collections before the next generation is collected, and a threshold never reached.

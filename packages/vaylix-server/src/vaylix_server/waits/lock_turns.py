@@ -1,11 +1,11 @@
-"""Decides which waiters of a lock are told that it is free.
+"""Decides which waiters of a lock are notified that it is free.
 
 1. A *waiter* is a WAIT with a selector whose count is `UNTIL_FREE`. The revision in that selector
-   is its place in the queue, so a WAIT that is repeated keeps its place, also on another node.
-2. While the key is absent, the waiters are told in *turns*: first one, then four times as many in
-   each turn. So waiters that never take the lock delay the others by a few turns only.
-3. A waiter that arrives during a turn waits for the next one. Otherwise a client that asks again at
-   once after its release would overtake the waiter that has just been told.
+   is its position in the queue, so a repeated WAIT keeps it, also on another node.
+2. While the key is absent, the node notifies waiters in *turns*: first one, then four times as many
+   in each turn. So waiters that never take the lock delay the others by a few turns only.
+3. A waiter that arrives during a turn waits for the next one. Otherwise a client that asks again
+   immediately after its release would overtake the waiter that has just been notified.
 4. A value that is no lock is reported to all waiters, since no release will follow.
 5. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
 """
@@ -38,7 +38,7 @@ class _Queue:
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self.places: dict[Wait, int] = {}
+        self.positions: dict[Wait, int] = {}
         # The waiters that do not also watch the key, and so need no comparison at each change.
         self.not_watching: set[Wait] = set()
         # Whether a waiter was compared since the queue was last empty. From then on the key has a
@@ -46,14 +46,14 @@ class _Queue:
         self.is_compared = False
         # The present turn: its end, its waiters, and the revision of the keyspace at its start.
         self.timer: asyncio.TimerHandle | None = None
-        self.told: set[Wait] = set()
+        self.notified: set[Wait] = set()
         self.turn_revision = 0
 
     def end_turn(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
-        self.told.clear()
+        self.notified.clear()
 
 
 class LockTurns:
@@ -83,9 +83,9 @@ class LockTurns:
         for selector in wait.selectors:
             queue = self._queues.get(selector.name)
             if queue is not None:
-                queue.places.pop(wait, None)
+                queue.positions.pop(wait, None)
                 queue.not_watching.discard(wait)
-                queue.told.discard(wait)
+                queue.notified.discard(wait)
                 self._drop_if_unused(queue)
 
     def on_refresh(self, watch: Watch) -> Container[Wait]:
@@ -114,27 +114,27 @@ class LockTurns:
             return _is_lock(value)
         if queue.timer is None:
             self._begin_turn(queue, 1)
-        return wait not in queue.told
+        return wait not in queue.notified
 
     def _enter(self, wait: Wait, key: bytes, revision: int) -> None:
         queue, latest = self._queues.get(key), self._machine.keyspace.table.revision
         if queue is None:
             queue = self._queues[key] = _Queue(key)
-        elif not queue.places and latest != queue.turn_revision:
-            # The lock may have been taken since the turn began, while nobody watched the key.
+        elif not queue.positions and latest != queue.turn_revision:
+            # The lock may have been taken since the turn began, while no WAIT watched the key.
             queue.end_turn()
         # A revision that is still to come is from before the data was replaced, and so the oldest.
-        queue.places[wait] = revision if revision <= latest else 0
+        queue.positions[wait] = revision if revision <= latest else 0
         queue.not_watching.add(wait)
 
     def _begin_turn(self, queue: _Queue, count: int) -> None:
-        """Tell the first `count` waiters."""
+        """Notify the first `count` waiters."""
         queue.end_turn()
-        first = nsmallest(count, queue.places, key=queue.places.__getitem__)
+        first = nsmallest(count, queue.positions, key=queue.positions.__getitem__)
         if not first:
             self._drop_if_unused(queue)
             return
-        queue.told.update(first)
+        queue.notified.update(first)
         queue.turn_revision = self._machine.keyspace.table.revision
         next_count = _TURN_GROWTH * len(first)
         queue.timer = self._loop.call_later(TURN_SECONDS, self._begin_turn, queue, next_count)
@@ -142,7 +142,7 @@ class LockTurns:
             self._wake(wait)
 
     def _drop_if_unused(self, queue: _Queue) -> None:
-        if not queue.places:
+        if not queue.positions:
             queue.is_compared = False
             if queue.timer is None:
                 del self._queues[queue.key]
@@ -158,5 +158,5 @@ def is_for_lock(selector: Selector) -> bool:
 
 
 def _is_lock(value: bytes) -> bool:
-    # Also without an expiry, as for the client, which would otherwise repeat its acquire at once.
+    # Also without an expiry, as for the client, which would otherwise repeat its acquire in a loop.
     return CLIENT_LOCK_OWNER.match(value) is not None

@@ -39,7 +39,7 @@ REPAIR_PREFIX: Final = ".repair-"
 _REPAIR_NAME: Final = re.compile(re.escape(REPAIR_PREFIX) + "[0-9]+")
 # Keep an empty directory in version control.
 _PLACEHOLDERS: Final = frozenset({".gitignore", ".gitkeep", ".keep"})
-# All that a copy or a restore writes. Other files of its target are somebody else's.
+# All that a copy or a restore writes. Other files of its target belong to the user.
 _BUILT_NAMES: Final = frozenset(
     {IDENTITY_NAME, KEYRING_NAME, KEY_NAME, LOG_BEGUN_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME}
     | {BACKEND_MARKER_NAME, INTERIM_NAME, UNFINISHED_NAME, "LOCK", "migration.json", "restore.json"}

@@ -2,7 +2,7 @@
 
 Only unreadable and missing parts are reported as damage: entries that a cut has superseded are not
 shown, those after the known commit are. What a payload means is up to the application that wrote
-it, so the caller passes a decoder; that of a plain `Store` is the default.
+it, so the caller passes a decoder; that of a `Store` is the default.
 """
 
 from __future__ import annotations

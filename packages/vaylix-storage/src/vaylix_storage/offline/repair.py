@@ -199,7 +199,7 @@ def repair_directory(
         lock = lock_directory(path / "LOCK", vfs)
         try:
             repair = _Repair(path, vfs, provider, progress)
-            plan = repair.plan(_place_of_copies(path, now_ms, vfs), drops_history=drops_history)
+            plan = repair.plan(_folder_of_copies(path, now_ms, vfs), drops_history=drops_history)
             if plan is None or not confirm(plan):
                 return RepairResult(plan=plan, is_done=False, verification=repair.found)
             repair.carry_out(plan)
@@ -208,8 +208,8 @@ def repair_directory(
             lock.release()
 
 
-def _place_of_copies(path: Path, now_ms: int, vfs: Vfs) -> Path:
-    """Prefer the place beside the directory, where the copies may take no space from the data."""
+def _folder_of_copies(path: Path, now_ms: int, vfs: Vfs) -> Path:
+    """Prefer the parent of the directory, where the copies may take no space from the data."""
     name, resolved = f"{REPAIR_PREFIX}{now_ms}", vfs.resolve(path)
     return sibling(path, name, vfs) if is_writable(vfs, resolved.parent) else resolved / name
 

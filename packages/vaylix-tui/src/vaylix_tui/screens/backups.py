@@ -113,12 +113,12 @@ class BackupsScreen(TableScreen):
             self.console.work(self._verify(*self._chosen))
 
     async def _verify(self, node: NodeFacts, name: str) -> None:
-        place = f"{without_credentials(name)} at {node.name}"
-        title = f"verify {place}"
+        location = f"{without_credentials(name)} at {node.name}"
+        title = f"verify {location}"
         self.console.say(f"{title} …")
         checked = await self.console.operations.run_checked(node, vtp.BackupVerifyFrom(name), title)
         if checked is not None and not checked.warning:
-            self.console.report(checked.with_remarks(f"backup {place} is valid"), Grade.GOOD)
+            self.console.report(checked.with_remarks(f"backup {location} is valid"), Grade.GOOD)
 
     def do_other(self) -> None:
         """Verify a file that is not in the list."""

@@ -1,6 +1,6 @@
 """Finds out that large messages to a node get lost, as with a wrong MTU.
 
-Time alone cannot tell that from a slow link or a slow disk, but those break no connection. So the
+Time alone cannot distinguish that from a slow link or disk, but those break no connection. So the
 proof is a link for entries that keeps breaking, while the link for heartbeats holds.
 """
 

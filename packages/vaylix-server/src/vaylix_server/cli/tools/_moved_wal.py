@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def warn_if_wal_moved(kept: Path, target: Path) -> None:
-    """Warn if the old directory, which is now `kept`, has taken the place for the log with it."""
+    """Warn if the volume or link of the log has moved with the old directory to `kept`."""
     if not has_outside_wal(kept, RealVfs()):
         return
     old, new = kept / WAL_NAME, target / WAL_NAME

@@ -103,7 +103,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[st
 
 
 def _open_copy(name: str | bytes | PathLike[str] | PathLike[bytes], _mode: str) -> BufferedIOBase:
-    # `fileinput.hook_compressed` fails for a plain file on Python 3.11.2, which Debian 12 has.
+    # `fileinput.hook_compressed` fails for an uncompressed file on Debian 12's Python 3.11.2.
     path = Path(os.fsdecode(name))
     if path.suffix == ".gz":
         return gzip.open(path, "rb")

@@ -20,7 +20,7 @@ def acknowledged_index(mode: AckMode, progress: Progress) -> int:
     """Return the last entry that the mode acknowledges; 0 if it raises an exception."""
     try:
         return min(progress.commit, mode.acknowledged(progress))
-    except Exception:  # noqa: BLE001 - a plugin may rely on a voter that the question leaves out.
+    except Exception:  # noqa: BLE001 - a plugin may rely on a voter that this call leaves out.
         return 0
 
 

@@ -5,7 +5,7 @@ Such a node starts no election and keeps the name of its leader. There are two f
 - It has no link, as behind a one-way firewall. It then fails each request, but is ready for much
   longer than a node that is cut off in both directions.
 - Its large messages get lost, as with a wrong MTU. The leader cannot see that, since the forwarded
-  writes never reach its log. So this node tells it.
+  writes never reach its log. So this node notifies the leader.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class LeaderLink:
         return self._driver.tick_count * self._driver.tick_ms
 
     def tick(self) -> None:
-        """Look at the links. A silent leader does not count: the cluster may be electing."""
+        """Check the links. A silent leader does not count: the cluster may be electing."""
         driver, status, now_ms = self._driver, self._driver.raft, self._now_ms
         assert status is not None
         leader = status.leader_id if self._is_serving and not driver.is_leader else None

@@ -73,7 +73,7 @@ class StalledWrites:
         self.cause: str | None = None
 
     def tick(self, *, is_ready: bool) -> None:
-        """Look for both signs. A node that is not ready has another reason for its timeouts."""
+        """Check for both signs. A node that is not ready has another reason for its timeouts."""
         has_timeouts = self._keeps_timing_out(is_ready=is_ready)
         self.cause = self._explain_waiting() or (self._timeout_cause if has_timeouts else None)
         if self.cause is None:

@@ -3,7 +3,7 @@
 1. A backfill is begun only while the chain of the node has all entries, and no piece is on its way.
    Backfills have a task of their own, so one that hangs or fails holds up no piece.
 2. A backfill that ends before the window is not uploaded, nor is the rest of its gap.
-3. A gap stays if the store is full, or denies its backfills. `full_store` makes room again.
+3. A gap stays if the store is full, or denies its backfills. `full_store` frees space again.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Backfiller:
         self._step_is_due, self._has_stepped = asyncio.Event(), asyncio.Event()
 
     def fill(self, gaps: list[Gap]) -> None:
-        """Take the gaps that a new chain has found, in place of the earlier ones."""
+        """Take the gaps that a new chain has found, instead of the earlier ones."""
         self._gaps, self._unsent = gaps, None
 
     def pause(self) -> None:
@@ -118,7 +118,7 @@ class Backfiller:
         self._unsent = gap, backfill
         if backfill.file.time_ms < self._source.position().time_ms - self._window_ms:
             return self._leave(gap)
-        # A node may have made room, and then further backfills would follow nothing.
+        # A node may have freed space, and then further backfills would follow nothing.
         first = gap.backfills[0] if gap.backfills else gap.base
         if not await self._calls.in_store(partial(self._files.exists, first), _TASK):
             return self._leave(gap)

@@ -1,11 +1,11 @@
-"""Deletes backfills from a store that is full, so that new writes have room.
+"""Deletes backfills from a store that is full, so that new writes have space.
 
 1. If the store says that it is full, the backfills of each gap that is not closed are deleted.
 2. A store need not say so. Rule 1 also applies if it refuses new writes for `REFUSED_SECONDS`.
 3. A closed gap is history that a restore offers, and the log may have lost its entries. So its
    backfills go only if the store says that it is full, and has refused new writes for that long.
    The largest gap goes first, and the next one only after a further refusal.
-4. Backfills of less than `LARGE_GAP_BYTES` for their gap stay, since they would make little room.
+4. Backfills of less than `LARGE_GAP_BYTES` for their gap stay, since they would free little space.
 
 This has a task of its own, so an upload that hangs does not delay it.
 """
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 _TASK: Final = "full store"
 LARGE_GAP_BYTES: Final = 1024 * 1024
 # Longer than the time between two probes of the writer, so the store has answered one meanwhile.
-# It is also the pause after a listing that has made no room.
+# It is also the pause after a listing that has freed no space.
 REFUSED_SECONDS: Final = 60.0
 
 
@@ -57,7 +57,7 @@ class FullStoreWatch:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._source, self._files, self._calls, self._warn = source, files, calls, warn
-        self._needs_room = asyncio.Event()
+        self._needs_space = asyncio.Event()
         # Since when no piece or base has arrived, and whether the last refusal said "full".
         self._refused_since, self._says_full = inf, False
         self._list_at = -inf
@@ -71,7 +71,7 @@ class FullStoreWatch:
             self._refused_since = min(self._refused_since, self._loop.time())
             self._says_full = error.is_full
             if (error.is_full or self._is_refusal_lasting()) and self._loop.time() >= self._list_at:
-                self._needs_room.set()
+                self._needs_space.set()
             raise
         self._refused_since, self._says_full = inf, False
         self._calls.report(_TASK, None)
@@ -83,23 +83,23 @@ class FullStoreWatch:
             yield
         except StoreError as error:
             if error.is_full and self._loop.time() >= self._list_at:
-                self._needs_room.set()
+                self._needs_space.set()
             raise
         # The last listing lacks this file.
         self._list_at = -inf
 
     async def run(self) -> None:
-        """Make room whenever an upload has asked for it, until cancelled."""
+        """Free space whenever an upload has asked for it, until cancelled."""
         while True:
-            await self._needs_room.wait()
-            await self._calls.attempt(_TASK, self._make_room())
-            # An upload that has failed meanwhile may not have seen the new room.
-            self._needs_room.clear()
+            await self._needs_space.wait()
+            await self._calls.attempt(_TASK, self._free_space())
+            # An upload that has failed meanwhile may not have seen the freed space.
+            self._needs_space.clear()
 
     def _is_refusal_lasting(self) -> bool:
         return self._loop.time() - self._refused_since >= REFUSED_SECONDS
 
-    async def _make_room(self) -> None:
+    async def _free_space(self) -> None:
         files, in_store = self._files, self._calls.in_store
         self._list_at = self._loop.time() + REFUSED_SECONDS
         found = await in_store(partial(survey, files, self._source.database(files.key)), _TASK)
@@ -113,7 +113,7 @@ class FullStoreWatch:
                 await in_store(partial(files.delete, file), _TASK)
             self._warn(
                 f"the backup store is full, so {each.size_bytes} bytes of older log entries have "
-                f"made room for new writes, and chain {each.chain} begins after a gap; enlarge "
+                f"been deleted for new writes, and chain {each.chain} begins after a gap; enlarge "
                 "the store, and a restart closes the gap if the log still has these entries"
             )
         if chosen:

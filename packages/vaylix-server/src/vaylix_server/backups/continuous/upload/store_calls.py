@@ -56,7 +56,7 @@ class StoreCalls:
         self.run = run
         self._silence_seconds = silence_seconds
         self._failures: dict[str, str] = {}
-        # Counted by the thread that uploads a base, to tell a long upload from a silent store.
+        # The upload of a base counts these, to distinguish a long upload from a silent store.
         self.base_chunks = 0
 
     def is_failing(self, task: str) -> bool:

@@ -5,7 +5,7 @@ no write. Retention only waits briefly for an upload of the entries that it remo
 lost the next entry, or the store a file, a new chain begins.
 
 One task uploads pieces. A second one uploads later bases and prunes, since both take long. Further
-tasks upload the older entries that the backup lacks (`backfill`), and make room (`full_store`).
+tasks upload the older entries that the backup lacks (`backfill`), and free space (`full_store`).
 
 An idle node uploads empty pieces, which show that the backup is alive and make recent times
 restorable. Most of them replace the previous one: they take its serial, and it is then deleted.
@@ -212,7 +212,7 @@ class BackupWriter:
             start_task(self._upload(), task_failure_reporter(self._problems, "backup_upload")),
             start_task(self._maintain(), task_failure_reporter(self._problems, "backup_retention")),
             start_task(self._backfiller.run(), task_failure_reporter(self._problems, "backfill")),
-            start_task(self._watch.run(), task_failure_reporter(self._problems, "backup_room")),
+            start_task(self._watch.run(), task_failure_reporter(self._problems, "backup_space")),
         ]
 
     async def stop(self, timeout_seconds: float) -> bool:
