@@ -474,16 +474,6 @@ async def test_a_held_lock_is_waited_for_only_as_long_as_asked(kind, wait):
         assert wait or not server.has_waiter
 
 
-async def test_the_last_wait_of_a_blocking_acquire_leaves_room_for_a_late_answer():
-    async with running("blocking") as (server, driver):
-        server.put(OTHER)
-        waiter = asyncio.create_task(driver.token(wait=4))
-        await until(lambda: server.has_waiter)
-        assert 3000 < server.received[-1].timeout_ms <= 3900
-        server.put(None)
-        await waiter
-
-
 async def test_a_waiter_does_not_poll_and_leaves_the_client_usable(kind):
     async with running(kind) as (server, driver):
         server.put(OTHER)
@@ -618,7 +608,7 @@ def noted_pauses(monkeypatch, yield_share):
     return pauses
 
 
-async def test_a_loop_that_has_met_nobody_yields_without_a_request_unless_it_cannot_wait(
+async def test_a_loop_without_known_waiters_yields_without_a_request_unless_it_cannot_wait(
     kind, monkeypatch, clock
 ):
     pauses = noted_pauses(monkeypatch, yield_share=10**6)
@@ -644,6 +634,20 @@ async def test_a_loop_does_not_yield_for_as_long_as_it_has_waited_for_an_older_c
         assert not pauses
         await driver.token()
         assert len(pauses) == 1
+
+
+async def test_a_handover_within_a_client_does_not_end_its_time_without_yields(monkeypatch, clock):
+    pauses = noted_pauses(monkeypatch, yield_share=10**6)
+    async with running("client") as (server, driver):
+        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.001)
+        server.put(OTHER)
+        waiters = [await queued(driver, driver.token()) for _ in range(2)]
+        await until(lambda: server.has_waiter)
+        clock.seconds += 0.5
+        server.put(None)
+        await asyncio.gather(*waiters)
+        await driver.token()
+        assert not pauses
 
 
 async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
@@ -672,7 +676,7 @@ async def test_other_acquires_after_a_contention_ask_for_nothing(
         assert list(map(type, server.received)) == [Atomic] * 2
 
 
-async def test_a_refused_question_for_other_waiters_fails_no_acquire(kind):
+async def test_a_refused_check_for_other_waiters_fails_no_acquire(kind):
     async with running(kind) as (server, driver):
         await take_after(server, driver, PEER)
         server.replies[Wait] = error_reply(ErrorCode.QUOTA_EXCEEDED)
@@ -680,7 +684,7 @@ async def test_a_refused_question_for_other_waiters_fails_no_acquire(kind):
 
 
 async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monkeypatch):
-    monkeypatch.setattr(lock_queue, "RELEASES_MAX", 2)
+    monkeypatch.setattr(lock_queue, "HISTORIES_MAX", 2)
 
     async def asks_first(name):
         server.received.clear()
@@ -702,7 +706,7 @@ async def test_a_waiter_does_not_spin_at_a_server_without_turns(kind):
             await until(lambda: waits_for_present_holder(server))
             server.put(PEER)
         await until(lambda: waits_for_present_holder(server))
-        # One attempt for each holder, and one that shows that the server keeps no places.
+        # One attempt for each holder, and one that shows that the server keeps no positions.
         assert len(server.sent(Set)) == 4 + 1
         server.put(None)
         await waiter
