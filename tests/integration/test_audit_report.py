@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from support.balancer import Balancer
 from support.http_port import PASSWORD, HttpClient
 from support.local_cluster import LocalCluster, LocalNode, until
 from support.resp import RespClient
@@ -23,14 +24,15 @@ from vaylix_server.testing import free_ports
 KEY = "config/mode"
 
 
-async def report(node, *words, login=None, output="table"):
+async def report(node, *words, login=None, output="table", port=None):
     login = login or f"{node.settings.user}:{node.settings.password}"
-    flags = ["--url", f"vaylix://{login}@127.0.0.1:{node.settings.port}", "--output", output]
+    url = f"vaylix://{login}@127.0.0.1:{port or node.settings.port}"
+    flags = ["--url", url, "--output", output]
     return await asyncio.to_thread(CliRunner().invoke, main, [*flags, "report", "audit", *words])
 
 
-async def document(node, *words):
-    result = await report(node, *words, output="json")
+async def document(node, *words, port=None):
+    result = await report(node, *words, output="json", port=port)
     assert result.exit_code == 0, result.output
     return json.loads(result.stdout)
 
@@ -112,6 +114,11 @@ async def test_each_change_is_listed_once_across_ports_a_handover_and_a_rotation
         assert "secret" not in str(found)
         assert len((await document(third, KEY, "--key", "--of-user", "bob"))["audit"]) == 3
 
+        ports = {node.name: node.settings.port for node in cluster.nodes}
+        with closing(Balancer(ports)) as balancer:
+            balanced = await document(third, KEY, "--key", port=balancer.address[1])
+        assert balanced["audit"] == found["audit"]
+
         await leader.stop()
         found = await document(third, KEY, "--key")
         assert len(found["audit"]) == 4
@@ -155,6 +162,22 @@ async def test_a_key_that_no_pattern_covers_gets_a_note_and_shows_clear(tmp_path
         assert "--audit-keys" not in str(await document(node, "c/a"))
         assert "AUTH" in (await report(node)).stdout
         assert "AUTH" not in (await report(node, "--no-logins")).stdout
+
+
+@pytest.mark.medium
+async def test_a_log_that_another_program_has_moved_away_gets_a_note(tmp_path):
+    async with serve(tmp_path) as node:
+        await written(node)
+        path = node.settings.data_dir / "audit.log"
+        moved = path.rename(path.with_name("audit.log.1"))
+        path.touch()
+
+        async def has_failed():
+            return "since the log cannot be written" in (await report(node)).stdout
+
+        await until(has_failed)
+        assert "not searched: records 1 to " in (await report(node)).stdout
+        moved.replace(path)
 
 
 @pytest.mark.medium

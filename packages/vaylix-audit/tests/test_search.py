@@ -36,7 +36,8 @@ def event(kind="key_change", opcode="SET", *, at=1, user="ann", status=AuditStat
 
 def pages(log, query=EVERYTHING, cursor=None, **limits):
     while True:
-        yield (page := search_records(log.path, query, cursor=cursor, **limits))
+        page = search_records(log.path, query, cursor=cursor, written=log.head.sequence, **limits)
+        yield page
         if (cursor := page.cursor) is None:
             return
 
@@ -64,7 +65,7 @@ def test_hashes_field_names_and_escapes_are_no_hits(log):
     (record,) = log.append([event(key="a\nb")])
     for text in (record.event_hash[:8], "0000", "sha256", "username", "details", "nb", '","'):
         assert found(log, text=text) == []
-    for text in ("ann", "SET", "key_change", "ok"):
+    for text in ("ann", "SET", "key_change", "ok", "a"):
         assert found(log, text=text) == [1]
 
 
@@ -142,14 +143,17 @@ def test_a_search_ends_at_its_time_or_number(log):
         log.append([event(at=at), event(at=at + 1)])
         log.rotate()
     (page,) = pages(log, AuditQuery(since_ms=31))
-    assert (numbers([page]), page.searched, page.oldest_ms) == ([8, 7, 6], range(5, 9), 30)
+    assert (numbers([page]), page.searched, page.oldest_ms) == ([8, 7, 6], range(1, 9), 10)
     assert found(log, after=6) == [8, 7]
     assert found(log, after=8) == []
 
 
-def test_one_record_with_an_earlier_time_does_not_end_a_search(log):
-    log.append([event(at=30), event(at=5), event(at=31)])
-    assert found(log, since_ms=20) == [3, 1]
+@pytest.mark.parametrize(("early_count", "expected"), [(999, [1]), (1000, [])])
+def test_a_search_passes_fewer_than_1000_records_of_a_clock_that_was_behind(
+    log, early_count, expected
+):
+    log.append([event(at=30, key="sought"), *[event(at=5)] * early_count, event(at=31)])
+    assert found(log, text="sought", since_ms=20) == expected
 
 
 @pytest.mark.parametrize("text", ["", "absent"])
@@ -181,7 +185,40 @@ def test_a_torn_last_line_is_reported(log):
     log.append([event()] * 2)
     log.path.write_bytes(log.path.read_bytes()[:-9])
     assert found(log) == [1]
-    assert skipped(log) == ["the end of the log, damaged or still being written"]
+    assert skipped(log) == ["record 2, damaged or missing"]
+
+
+def test_a_line_that_is_being_written_and_a_rename_are_no_damage(log):
+    log.append([event()] * 2)
+    with log.path.open("ab") as file:
+        file.write(b'{"audit_version":1,"sequence":3,')
+    assert (found(log), skipped(log)) == ([2, 1], [])
+    log.path.rename(log.path.with_name("audit-000000000002.log"))
+    assert (found(log), skipped(log)) == ([2, 1], [])
+
+
+@pytest.mark.parametrize("rotated_count", [0, 2])
+def test_the_records_that_another_program_has_moved_away_are_reported(log, rotated_count):
+    if rotated_count:
+        log.append([event()] * rotated_count)
+        log.rotate()
+    log.append([event()] * 3)
+    log.path.rename(log.path.with_name("audit.log.1"))
+    log.path.touch()
+    first, last = rotated_count + 1, rotated_count + 3
+    assert skipped(log) == [f"records {first} to {last}, damaged or missing"]
+
+
+def test_records_that_were_removed_before_a_follower_has_read_them_are_reported(log):
+    log.append([event()] * 3)
+    log.rotate().unlink()
+    log.append([event()])
+    assert (skipped(log), skipped(log, after=1)) == ([], ["records 2 to 3, damaged or missing"])
+
+
+def test_pages_within_a_large_file_neither_repeat_nor_lose_a_record(log):
+    log.append([event(key="x" * (70_000 if n % 50 == 0 else n)) for n in range(400)])
+    assert numbers(pages(log, count=37)) == [*range(400, 0, -1)]
 
 
 def test_the_reports_of_damage_in_a_page_are_bounded(log):
@@ -196,9 +233,10 @@ def test_missing_files_are_reported(log):
         log.rotate()
     finished_logs(log.path)[1].unlink()
     log.path.unlink()
+    log.path.mkdir()
     assert found(log) == [6, 5, 2, 1]
     assert skipped(log) == [
-        "audit.log, which cannot be read: No such file or directory",
+        "audit.log, which cannot be read: not a regular file",
         "records 3 to 4, damaged or missing",
     ]
     with pytest.raises(FileSystemError):
@@ -215,8 +253,8 @@ def test_a_search_continues_after_the_file_of_its_cursor_was_removed(log):
     assert (numbers([page]), page.skipped) == ([2, 1], ["record 3, damaged or missing"])
 
 
-@pytest.mark.parametrize("cursor", ["", "x", "2", "0.0", "2.0", "9.0", "2.99999", "2." + "9" * 30])
+@pytest.mark.parametrize("cursor", ["", "x", "0", "-1", "2.0", "9", "9" * 30])
 def test_a_bad_cursor_is_refused(log, cursor):
     log.append([event()] * 3)
     with pytest.raises(ValueError, match="the cursor is not from a search"):
-        search_records(log.path, EVERYTHING, cursor=cursor)
+        next(pages(log, cursor=cursor))

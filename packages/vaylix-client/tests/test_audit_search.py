@@ -7,7 +7,7 @@ import pytest
 
 from vaylix_client.errors import server_error
 from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_time
-from vaylix_protocol import ErrorCode, error_reply
+from vaylix_protocol import ErrorCode, SearchAudit, error_reply
 
 NEW = {"extensions": "show_audit,search_audit"}
 
@@ -33,6 +33,7 @@ class Log:
         number = int(query.cursor or len(self.seconds) + 1) - 1
         time_ms = self.seconds[number - 1] * 1000
         page = {"newest": number, "oldest": number, "oldest_ms": time_ms, "cursor": ""}
+        page["has_log_failed"] = "false"
         page |= {"skipped": self.skipped, "is_audited_key": json.dumps(self.is_audited_key)}
         if number > query.after and time_ms >= query.since_ms:
             record = dict.fromkeys(("username", "peer", "error_code"))
@@ -51,7 +52,7 @@ def at(seconds):
 
 
 async def test_records_are_merged_by_time_and_a_short_log_is_named():
-    search = AuditSearch(since_ms=20_000)
+    search = AuditSearch(SearchAudit(since_ms=20_000), 100)
     await search.run([Log("a", 10, 30, 50).node, Log("b", 40).node])
     assert listed(search) == [("a", 50), ("b", 40), ("a", 30)]
     assert search.report().summary == f"3 records. Searched a and b since {at(20)}."
@@ -59,7 +60,7 @@ async def test_records_are_merged_by_time_and_a_short_log_is_named():
 
 
 async def test_the_count_bounds_the_rows_and_the_search():
-    search, long = AuditSearch(count=2), Log("a", *range(1, 100))
+    search, long = AuditSearch(SearchAudit(), 2), Log("a", *range(1, 100))
     await search.run([long.node, Log("b", 1, 200).node])
     assert listed(search) == [("b", 200), ("a", 99)]
     assert long.call_count < 5
@@ -72,12 +73,12 @@ async def test_each_node_that_is_not_searched_in_full_gets_a_note():
     failing.faults[2] = server_error(error_reply(ErrorCode.SERVER_IO_FAILED, err="disk"))
     damaged.skipped, damaged.is_audited_key = "\n".join("ABCDEFGHIJKL"), False
     silent, old = AuditNode("a", {}, None, "no answer"), AuditNode("b", {"extensions": ""}, None)
-    search = AuditSearch("k", since_ms=10_000)
+    search = AuditSearch(SearchAudit("k", since_ms=10_000), 100)
     await search.run([silent, old, failing.node, damaged.node])
     assert search.report().summary == f"2 records. Searched d since {at(10)}."
     assert search.report().notes == [
         "a: not searched: no answer",
-        "b: not searched: too old to search its audit log; use `show audit` there",
+        "b: not searched: too old to search its audit log",
         "c: the search failed: filesystem I/O failed: disk (SRV-004)",
         f"c: searched only back to {at(30)}",
         "d: not searched: A; B; C; D; E; F; G; H; I; J; further parts",
@@ -86,7 +87,7 @@ async def test_each_node_that_is_not_searched_in_full_gets_a_note():
 
 
 async def test_the_next_run_continues_a_cancelled_one_and_then_adds_new_records():
-    search, log = AuditSearch(), Log("a", 1, 2, 3)
+    search, log = AuditSearch(SearchAudit(), 100), Log("a", 1, 2, 3)
     log.faults[2] = asyncio.CancelledError()
     with pytest.raises(asyncio.CancelledError):
         await search.run([log.node])
@@ -100,14 +101,33 @@ async def test_the_next_run_continues_a_cancelled_one_and_then_adds_new_records(
 
 
 async def test_a_node_that_begins_a_new_log_is_searched_again():
-    search = AuditSearch()
+    search = AuditSearch(SearchAudit(), 100)
     await search.run([Log("a", 1, 2, 3).node])
     await search.run([Log("a", 8, 9).node])
     assert listed(search)[:2] == [("a", 9), ("a", 8)]
 
 
 async def test_a_search_waits_for_the_rate_limit():
-    search, log = AuditSearch(), Log("a", 1, 2)
+    search, log = AuditSearch(SearchAudit(), 100), Log("a", 1, 2)
     log.faults[2] = server_error(error_reply(ErrorCode.RATE_LIMITED))
     await search.run([log.node])
     assert listed(search) == [("a", 2), ("a", 1)]
+
+
+async def test_the_newest_records_of_an_old_node_are_filtered_by_the_client():
+    async def show_audit(_):
+        record = dict.fromkeys(("username", "peer", "error_code"))
+        record |= {"event_type": "command", "status": "ok", "details": {}, "timestamp_ms": 5000}
+        opcodes = enumerate(("BACKUP", "CLEAR"), 1)
+        return {str(n): json.dumps(record | {"sequence": n, "opcode": op}) for n, op in opcodes}
+
+    search = AuditSearch(SearchAudit("k", is_key=True), 100)
+    await search.run([AuditNode("a", {"extensions": "show_audit"}, show_audit)])
+    assert [row.event for row in search.report().rows] == ["CLEAR"]
+    assert search.report().notes[0].startswith(f"a: not searched: records before {at(5)}")
+
+
+async def test_a_search_of_some_servers_of_a_data_engine_says_that_there_may_be_others():
+    search, health = AuditSearch(SearchAudit(), 100), NEW | {"data_engine": "postgres"}
+    await search.run([Log(name, 1).node._replace(health=health) for name in "ab"])
+    assert "only if the URL names them" in search.report().notes[-1]

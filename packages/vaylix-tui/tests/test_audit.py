@@ -22,7 +22,8 @@ def record(number, opcode, event_type="command", **details):
 
 def page(cursor="", **records):
     fields = {"newest": "9000", "oldest": "1", "oldest_ms": str(TIME_MS), "cursor": cursor}
-    return entries(fields | {"skipped": "", "is_audited_key": "true"} | records)
+    fields |= {"skipped": "", "is_audited_key": "true", "has_log_failed": "false"}
+    return entries(fields | records)
 
 
 def console_on(toys):
@@ -88,6 +89,18 @@ async def test_older_records_are_fetched_up_to_a_bound():
                 await driver.see(f"{count} records. Searched node-1, node-2 and node-3")
                 await driver.press("o")
             await driver.see("The list is full")
+
+
+async def test_members_that_are_not_polled_get_a_note():
+    async with ToyCluster() as toys:
+        let_search(toys, page())
+        only = {"addresses": (toys.addresses["node-1"],), "finds_members": False}
+        async with open_console(
+            ConsoleSettings(name="x", user="ada", password="ada", **only)
+        ) as driver:
+            await driver.see("1 of 3 nodes polled")
+            await driver.press("5")
+            await driver.see("node-2, node-3: not searched: this console does not poll it")
 
 
 async def test_a_refused_search_is_not_repeated_by_the_polls():

@@ -16,6 +16,10 @@ _ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM"
 _COMMAND: Final = b'"event_type":"command"'
 _NAMES: Final = (b"CLEAR", b"FLUSH", b"RESTORE")
 _LOGIN: Final = re.compile(rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"auth"')
+# A short text of these digits occurs in most lines, in fields that are not searched.
+_HEXADECIMAL: Final = re.compile(rb"[0-9a-f]{1,5}")
+_HASHES: Final = re.compile(rb'"previous_hash":".{64}","event_hash":".{64}"')
+_REQUEST_ID: Final = re.compile(rb'"request_id":".{36}","opcode"')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,42 +42,42 @@ class AuditQuery:
     after: int = 0
 
 
-class Matcher:
-    """Tests lines, in the notation of `encode_record`, against all but a query's range."""
+def may_match(query: AuditQuery, lines: bytes, count: int) -> bool:
+    """Return False if none of `count` lines, in the notation of `encode_record`, is selected.
 
-    def __init__(self, query: AuditQuery) -> None:
-        self._query = query
-        self._text = _escaped(query.text)
-        self._user = _escaped(query.user or "")
+    This decodes nothing, and disregards the query's range.
+    """
+    if query.user and _escaped(query.user) not in lines:
+        return False
+    if not query.with_logins and len(_LOGIN.findall(lines)) >= count:
+        return False
+    if _COMMAND in lines and any(name in lines for name in _NAMES):
+        return True
+    text = _escaped(query.text)
+    if _HEXADECIMAL.fullmatch(text) and text in lines:
+        lines = _REQUEST_ID.sub(b"", _HASHES.sub(b"", lines))
+    return text in lines
 
-    def may_match(self, lines: bytes, count: int) -> bool:
-        """Return False if none of `count` lines matches. This decodes nothing."""
-        return (
-            self._user in lines
-            and (self._text in lines or (_COMMAND in lines and any(n in lines for n in _NAMES)))
-            and (self._query.with_logins or len(_LOGIN.findall(lines)) < count)
-        )
 
-    def matches(self, line: bytes) -> bool:
-        """Return whether a line matches, or has to be decoded since it is damaged."""
-        query = self._query
-        if not self.may_match(line, 1):
+def matches(query: AuditQuery, line: bytes) -> bool:
+    """Return whether a line meets all but the query's range, or is too damaged to tell."""
+    if not may_match(query, line, 1):
+        return False
+    try:
+        # Several times faster than `decode_record`.
+        fields = json.loads(line)
+        details = fields["details"]
+        users = (fields["username"], details.get("username"), details.get("target_user"))
+        if query.user is not None and query.user not in users:
             return False
-        try:
-            # Several times faster than `decode_record`, and a short text occurs in most hashes.
-            fields = json.loads(line)
-            details = fields["details"]
-            users = (fields["username"], details.get("username"), details.get("target_user"))
-            if query.user is not None and query.user not in users:
-                return False
-            if fields["event_type"] == "command" and fields["opcode"] in _ON_ALL_KEYS:
-                return True
-            if query.is_key:
-                return bool(details.get("key") == query.text)
-            texts = (*map(fields.get, _TEXT_FIELDS), *details.values())
-            return any(query.text in text for text in texts if text is not None)
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        if fields["event_type"] == "command" and fields["opcode"] in _ON_ALL_KEYS:
             return True
+        if query.is_key:
+            return bool(details.get("key") == query.text)
+        texts = (*map(fields.get, _TEXT_FIELDS), *details.values())
+        return any(query.text in text for text in texts if text is not None)
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return True
 
 
 def _escaped(text: str) -> bytes:

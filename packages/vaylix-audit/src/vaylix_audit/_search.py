@@ -4,15 +4,16 @@ Files are read in blocks of whole lines. If the record numbers at the ends of a 
 number of lines, only the lines that may match are decoded. In any other block each line is decoded.
 The chain is not verified.
 
-A cursor is the number of the oldest searched record, with the offset of its line. A rotation
-changes neither, and the number identifies the file under both of its names.
+A cursor is the number of the oldest searched record, which a rotation does not change.
 """
 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -24,8 +25,8 @@ from vaylix_audit._event import (
     hash_record,
 )
 from vaylix_audit._files import RealFileSystem, read_chunks
-from vaylix_audit._query import AuditQuery, Matcher
-from vaylix_audit._reading import numbered_lines
+from vaylix_audit._query import AuditQuery, matches, may_match
+from vaylix_audit._reading import offset_after
 from vaylix_audit._rotation import finished_logs, last_sequence
 from vaylix_audit.errors import FileSystemError, InvalidLineError
 
@@ -41,8 +42,10 @@ _BLOCK_BYTES: Final = 256 * 1024
 _READ_BYTES_MAX: Final = 16 * 1024 * 1024
 _FOUND_BYTES_MAX: Final = 1024 * 1024
 _SKIPPED_MAX: Final = 100
-_DAMAGED_END: Final = "the end of the log, damaged or still being written"
-_CURSOR: Final = re.compile(r"([1-9][0-9]{0,17})\.([0-9]{1,18})")
+# A search passes fewer consecutive records before its period, since a clock may have been behind.
+_EARLY_COUNT_MAX: Final = 1000
+_BAD_CURSOR: Final = "the cursor is not from a search of this audit log; search without it"
+_CURSOR: Final = re.compile(r"[1-9][0-9]{0,19}")
 # Its groups are the number and the time of a record.
 _HEAD: Final = re.compile(
     rb'\{"audit_version":1,"sequence":(\d{1,20}),.{162}'
@@ -73,6 +76,7 @@ def search_records(
     *,
     cursor: str | None = None,
     count: int = 100,
+    written: int = 0,
     read_bytes_max: int = _READ_BYTES_MAX,
     pause: Callable[[], object] = lambda: None,
 ) -> SearchPage:
@@ -80,188 +84,154 @@ def search_records(
 
     A page ends after `count` records, after 1 MiB of them, or at the latest with the first record
     after `read_bytes_max` were read. Pass its `cursor` to get the next page, also after a rotation.
-    The log may be written meanwhile. `pause` is called before each block of about 256 KiB, so that
-    a thread can leave the GIL to others.
+    The log may be written meanwhile, so damage at its end is reported only up to the record number
+    `written`, such as that of `AuditLog.head`. `pause` is called before each block of about
+    256 KiB, so that a thread can leave the GIL to others.
 
     Raises ValueError for a `count` below 1 or a cursor that is not from this log, and
     FileSystemError if the directory cannot be listed.
     """
     if count < 1:
         raise ValueError("the count must be at least 1")
-    position = None if cursor is None else _CURSOR.fullmatch(cursor)
-    if cursor is not None and position is None:
-        raise _bad_cursor()
-    number, offset = (0, None) if position is None else (int(position[1]), int(position[2]))
-    search = _Search(query, count, read_bytes_max, number, pause)
+    if cursor is not None and not _CURSOR.fullmatch(cursor):
+        raise ValueError(_BAD_CURSOR)
+    search = _Search(query, count, read_bytes_max, pause, int(cursor or 0), written)
     try:
-        search.run(Path(path), offset)
+        search.run(Path(path))
     except OSError as error:
         raise FileSystemError(str(error), path=Path(path), remedy="check the path") from error
-    return search.page()
+    if written and int(cursor or 0) > max(written, search.newest) + 1:
+        raise ValueError(_BAD_CURSOR)
+    return SearchPage(
+        records=search.records,
+        cursor=search.cursor,
+        searched=range(search.oldest, search.newest + 1) if search.newest else range(0),
+        oldest_ms=search.oldest_ms,
+        skipped=search.skipped,
+    )
 
 
-def _bad_cursor() -> ValueError:
-    return ValueError("the cursor is not from a search of this audit log; search without it")
-
-
+@dataclass(slots=True)
 class _Search:
-    """The state of one call."""
+    """The state of one call. Its methods return whether the page ends."""
 
-    def __init__(
-        self,
-        query: AuditQuery,
-        count: int,
-        read_bytes_max: int,
-        before: int,
-        pause: Callable[[], object],
-    ) -> None:
-        self._query = query
-        self._matcher = Matcher(query)
-        self._pause = pause
-        self._count = count
-        self._read_bytes_left = read_bytes_max
-        self._found_bytes = 0
-        self._records: list[AuditRecord] = []
-        self._skipped: list[str] = []
-        # The numbers of the newest and the oldest searched record, or 0.
-        self._newest, self._oldest = 0, before
-        self._oldest_ms: int | None = None
-        self._is_before_cursor = before > 0
-        self._cursor: str | None = None
+    query: AuditQuery
+    count: int
+    read_bytes_left: int
+    pause: Callable[[], object]
+    # The number of the oldest searched record, also of an earlier page, or 0.
+    oldest: int
+    written: int
+    newest: int = 0
+    oldest_ms: int | None = None
+    # How many of the last searched records are before the period of the query.
+    early_count: int = 0
+    found_bytes: int = 0
+    records: list[AuditRecord] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+    cursor: str | None = None
 
-    def page(self) -> SearchPage:
-        return SearchPage(
-            records=self._records,
-            cursor=self._cursor,
-            searched=range(self._oldest, self._newest + 1) if self._newest else range(0),
-            oldest_ms=self._oldest_ms,
-            skipped=self._skipped,
-        )
-
-    def run(self, path: Path, offset: int | None) -> None:
-        """Search the present file and then the rotated ones, from the cursor's `offset` if any."""
+    def run(self, path: Path) -> None:
+        """Search the present file and then the rotated ones."""
         # The files are listed afterwards, so that a rotation in between hides none of them.
-        if self._search_file(path, offset):
+        if self._search_file(path):
             return
-        finished = [(last_sequence(path, file), file) for file in finished_logs(path)]
-        if self._oldest:
-            newer = [file for last, file in finished if last >= self._oldest]
-            finished = [(last, file) for last, file in finished if last < self._oldest]
-            # Unless the present file has had the record of the cursor, the first of these has it.
-            if newer and self._is_before_cursor and self._search_file(newer[0], offset):
-                return
-        for _, file in reversed(finished):
-            if self._search_file(file, None):
-                return
+        files = finished_logs(path)
+        if self.oldest:
+            del files[bisect_left(files, self.oldest - 1, key=partial(last_sequence, path)) + 1 :]
+        is_ended = any(map(self._search_file, reversed(files)))
+        # Otherwise the log begins here, as it does after the removal of old files.
+        if not is_ended and (self.query.after or not self.oldest):
+            self._note_gap(0)
 
-    def _search_file(self, path: Path, offset: int | None) -> bool:
-        """Search a file back from `offset`, or from its end. Return whether the page ends."""
+    def _search_file(self, path: Path) -> bool:
         try:
             with closing(RealFileSystem().open_to_read(path)) as file:
-                if offset is not None:
-                    if not 0 < _number_at(file, 0) <= self._oldest:
-                        return False
-                    if _number_at(file, offset) != self._oldest:
-                        raise _bad_cursor()
-                    self._is_before_cursor = False
-                blocks = _blocks(file, file.size() if offset is None else offset)
-                return any(self._search_block(start, block) for start, block in blocks)
+                end = offset_after(file, self.oldest) if self.oldest else file.size()
+                return any(map(self._search_block, _blocks(file, end)))
+        except FileNotFoundError:
+            # A rotation may have renamed it. Missing records show as a gap in the numbers.
+            pass
         except OSError as error:
-            self._skipped.append(f"{path.name}, which cannot be read: {error.strerror}")
-            return False
+            self.skipped.append(f"{path.name}, which cannot be read: {error.strerror}")
+        return False
 
-    def _search_block(self, start: int, block: bytes) -> bool:
-        """Search the lines that begin at offset `start`. Return whether the page ends."""
-        self._pause()
-        self._read_bytes_left -= len(block)
+    def _search_block(self, block: bytes) -> bool:
+        self.pause()
+        self.read_bytes_left -= len(block)
         first, last = _HEAD.match(block), _HEAD.match(block, block.rfind(b"\n", 0, -1) + 1)
         is_regular = False
         if first and last and block.endswith(b"}}\n"):
             count = block.count(_BETWEEN_LINES) + 1
             is_regular = count == int(last[1]) - int(first[1]) + 1
-            if is_regular and not self._matcher.may_match(block, count):
-                self._advance(int(last[1]), int(first[1]), int(first[2]))
-                return self._ends_at(start, is_block_start=True)
+            # The records around the start of the period are counted one by one.
+            is_in_period = min(int(first[2]), int(last[2])) >= self.query.since_ms
+            if is_regular and is_in_period and not may_match(self.query, block, count):
+                return self._advance(int(last[1]), int(first[1]), int(first[2]))
         # Single lines take much longer, and the limit is meant to bound the time of a call.
-        self._read_bytes_left -= 3 * len(block)
-        *lines, rest = block.split(b"\n")
-        if rest:
-            self._on_damage()
-        offset = start + len(block) - len(rest)
-        for line in reversed(lines):
-            offset -= len(line) + 1
-            if not self._search_line(line, is_regular=is_regular):
-                self._on_damage()
-            elif self._ends_at(offset, is_block_start=offset == start):
-                return True
-        return False
+        self.read_bytes_left -= 3 * len(block)
+        lines = reversed(block.split(b"\n")[:-1])
+        return any(self._search_line(line, is_regular=is_regular) for line in lines)
 
     def _search_line(self, line: bytes, *, is_regular: bool) -> bool:
-        """Return False if the line is damaged."""
-        if is_regular and not self._matcher.matches(line) and (head := _HEAD.match(line)):
-            self._advance(int(head[1]), int(head[1]), int(head[2]))
-            return True
+        if is_regular and (head := _HEAD.match(line)):
+            number, time_ms = int(head[1]), int(head[2])
+            if not (self._is_in_range(number, time_ms) and matches(self.query, line)):
+                return self._advance(number, number, time_ms)
         try:
             record = decode_record(line)
         except InvalidLineError:
             return False
-        if hash_record(record) != record.event_hash or 0 < self._oldest <= record.sequence:
+        if hash_record(record) != record.event_hash:
             return False
-        self._advance(record.sequence, record.sequence, record.event.timestamp_ms)
-        is_in_range = record.sequence > self._query.after and not self._is_before_period
-        if is_in_range and self._matcher.matches(encode_record(record)):
-            self._records.append(record)
-            self._found_bytes += len(line)
-        return True
+        number, time_ms = record.sequence, record.event.timestamp_ms
+        if self._is_in_range(number, time_ms) and matches(self.query, encode_record(record)):
+            self.records.append(record)
+            self.found_bytes += len(line)
+        return self._advance(number, number, time_ms)
 
-    def _advance(self, newest: int, oldest: int, oldest_ms: int) -> None:
-        """Note that these consecutive records are searched."""
-        first, last = max(newest, self._query.after) + 1, self._oldest - 1
-        if first <= last and not self._is_before_period:
-            which = f"record {first}" if first == last else f"records {first} to {last}"
-            self._skipped.append(f"{which}, damaged or missing")
-        self._newest = self._newest or newest
-        self._oldest, self._oldest_ms = oldest, oldest_ms
+    def _is_in_range(self, number: int, time_ms: int) -> bool:
+        is_new = not 0 < self.oldest <= number
+        return is_new and number > self.query.after and time_ms >= self.query.since_ms
 
-    def _on_damage(self) -> None:
-        # Before a record, damage shows as a gap in the numbers. A caller that follows the log with
-        # `after` gets that gap in a later call, or else the completed record.
-        if not (self._oldest or self._query.after or _DAMAGED_END in self._skipped):
-            self._skipped.append(_DAMAGED_END)
-
-    @property
-    def _is_before_period(self) -> bool:
-        return self._oldest_ms is not None and self._oldest_ms < self._query.since_ms
-
-    def _ends_at(self, offset: int, *, is_block_start: bool) -> bool:
-        """Return whether the page ends with the record at `offset`; if so, set the cursor."""
-        # The rest of a block is searched, since the clock may have been set back a little.
-        if self._oldest <= self._query.after + 1 or (is_block_start and self._is_before_period):
+    def _advance(self, newest: int, oldest: int, oldest_ms: int) -> bool:
+        """Count these consecutive records as searched."""
+        if self.oldest:
+            newest = min(newest, self.oldest - 1)
+        if newest < oldest:
+            return False
+        self._note_gap(newest)
+        self.newest, self.oldest, self.oldest_ms = self.newest or newest, oldest, oldest_ms
+        self.early_count = self.early_count + 1 if oldest_ms < self.query.since_ms else 0
+        if oldest <= self.query.after + 1 or self.early_count >= _EARLY_COUNT_MAX:
             return True
         if (
-            len(self._records) >= self._count
-            or self._found_bytes >= _FOUND_BYTES_MAX
-            or len(self._skipped) >= _SKIPPED_MAX
-            or self._read_bytes_left <= 0
+            len(self.records) >= self.count
+            or self.found_bytes >= _FOUND_BYTES_MAX
+            or len(self.skipped) >= _SKIPPED_MAX
+            or self.read_bytes_left <= 0
         ):
-            self._cursor = f"{self._oldest}.{offset}"
-        return self._cursor is not None
+            self.cursor = str(oldest)
+        return self.cursor is not None
+
+    def _note_gap(self, number: int) -> None:
+        """Report the records between that one and those that are searched, if there are any."""
+        first = max(number, self.query.after) + 1
+        last = self.oldest - 1 if self.oldest else self.written
+        if first <= last and not self.early_count:
+            which = f"record {first}" if first == last else f"records {first} to {last}"
+            self.skipped.append(f"{which}, damaged or missing")
 
 
-def _number_at(file: File, offset: int) -> int:
-    """Return the number of the first record that begins at or after `offset`, or 0."""
-    return next(numbered_lines(file, max(0, offset - 1)), (0,))[0]
-
-
-def _blocks(file: File, end: int) -> Iterator[tuple[int, bytes]]:
-    """Yield blocks of whole lines with their offsets, backwards. An overlong line is split."""
+def _blocks(file: File, end: int) -> Iterator[bytes]:
+    """Yield blocks of whole lines, backwards. An overlong line is split."""
     size = _BLOCK_BYTES
     while end:
         start = max(0, end - size)
         data = b"".join(read_chunks(file, start, end))
         cut = data.find(b"\n", 0, -1) + 1 if start else 0
         if cut or not start or size > LINE_BYTES_MAX:
-            yield start + cut, data[cut:]
+            yield data[cut:]
             end, size = start + cut, _BLOCK_BYTES
         else:
             size = min(4 * size, LINE_BYTES_MAX + 2)

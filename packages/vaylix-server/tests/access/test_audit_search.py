@@ -25,7 +25,7 @@ async def test_a_reply_has_at_most_1000_records_and_a_cursor_for_the_rest(tmp_pa
 
 @pytest.mark.parametrize(
     ("fields", "message"),
-    [({"cursor": "7"}, "the cursor is not from a search"), ({"count": 0}, "at least 1")],
+    [({"cursor": "x"}, "the cursor is not from a search"), ({"count": 0}, "at least 1")],
 )
 async def test_a_bad_cursor_or_count_is_explained(tmp_path, fields, message):
     async with serve_in_memory(tmp_path) as server:

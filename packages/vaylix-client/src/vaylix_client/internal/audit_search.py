@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 # The lowest rate limit admits the two requests of a client's probe after two seconds.
 _PAUSES_SECONDS: Final = (0.1, 1.0, 2.0, 2.0)
 _SKIPPED_MAX: Final = 10
+# The most that one SHOW AUDIT returns.
+_OLD_NODE_COUNT: Final = 1000
+_ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
 
 
 class AuditNode(NamedTuple):
@@ -35,7 +38,7 @@ class AuditNode(NamedTuple):
 
     name: str
     health: Mapping[str, str]
-    execute: Callable[[Call[dict[str, str]]], Awaitable[dict[str, str]]]
+    execute: Callable[[Call[dict[str, str]]], Awaitable[dict[str, str]]] | None
     failure: str = ""
 
 
@@ -56,6 +59,11 @@ class AuditRow(NamedTuple):
     details: Mapping[str, str]
     text: str
 
+    @property
+    def host(self) -> str | None:
+        """The address without its port."""
+        return (self.address or "").rpartition(":")[0] or self.address
+
 
 @dataclass(slots=True)
 class _Progress:
@@ -68,6 +76,7 @@ class _Progress:
     oldest_ms: int | None = None
     is_complete: bool = False
     is_audited_key: bool = True
+    has_log_failed: bool = False
     failure: str = ""
     skipped: list[str] = field(default_factory=list)
     # Of a node that cannot search: the time of the first record that was read, and the last number.
@@ -76,25 +85,13 @@ class _Progress:
 
 
 class AuditSearch:
-    """One search, which keeps the newest `count` rows. `SearchAudit` explains the conditions.
+    """One search for the conditions of `query`, which keeps the newest `count` rows.
 
-    Of a node that is too old to search, it reads and filters the newest `old_node_count` records.
+    Of a node that is too old to search, it reads the newest records and filters them itself.
     """
 
-    def __init__(
-        self,
-        text: str = "",
-        *,
-        is_key: bool = False,
-        user: str | None = None,
-        with_logins: bool = True,
-        since_ms: int = 0,
-        count: int = 100,
-        old_node_count: int = 0,
-    ) -> None:
-        self._query = SearchAudit(text, is_key, user, with_logins, since_ms)
-        self._count = count
-        self._old_node_count = old_node_count
+    def __init__(self, query: SearchAudit, count: int) -> None:
+        self._query, self._count = query, count
         self._nodes: dict[str, _Progress] = {}
         # The newest first. One row beyond `count` shows that there are older ones.
         self._rows: list[AuditRow] = []
@@ -112,7 +109,7 @@ class AuditSearch:
         that are new. Runs must not overlap.
         """
         self._nodes = {node.name: self._nodes.get(node.name, _Progress()) for node in nodes}
-        self._is_on_engine = len(nodes) == 1 and "data_engine" in nodes[0].health
+        self._is_on_engine = any("data_engine" in node.health for node in nodes)
         self.errors = {}
         await asyncio.gather(*(self._search(node, advance) for node in nodes))
 
@@ -165,15 +162,15 @@ class AuditSearch:
     async def _read_old_node(self, node: AuditNode) -> str:
         """Merge the newest records of a node that cannot search. Return what is not searched."""
         progress = self._nodes[node.name]
-        if self._old_node_count and _offers(node.health, "show_audit"):
-            page = await _execute(node, ShowAudit(progress.read_to, self._old_node_count))
+        if _offers(node.health, "show_audit"):
+            page = await _execute(node, ShowAudit(progress.read_to, _OLD_NODE_COUNT))
             rows = [_row(node.name, page[key]) for key in sorted(page, key=int)]
             self._merge(row for row in rows if _matches(row, self._query))
             if rows:
                 progress.read_from_ms = progress.read_from_ms or rows[0].time_ms
                 progress.read_to, progress.is_audited_key = rows[-1].number, False
         if progress.read_from_ms is None:
-            return "too old to search its audit log; use `show audit` there"
+            return "too old to search its audit log"
         return f"records before {shown_time(progress.read_from_ms)}; too old to search its log"
 
     def _merge(self, rows: Iterable[AuditRow]) -> None:
@@ -204,6 +201,7 @@ class AuditSearch:
         skipped = dict.fromkeys((*node.skipped, *page["skipped"].splitlines()))
         node.skipped = list(skipped)[: _SKIPPED_MAX + 1]
         node.is_audited_key = page["is_audited_key"] == "true"
+        node.has_log_failed = page["has_log_failed"] == "true"
         node.cursor = page["cursor"] or None
         if node.cursor is None:
             node.after, node.is_complete = node.newest, True
@@ -227,6 +225,7 @@ def _word(text: str) -> str:
 
 async def _execute(node: AuditNode, command: SearchAudit | ShowAudit) -> dict[str, str]:
     """Send a command, and wait while the rate limit refuses it."""
+    assert node.execute is not None
     call = call_of(command, text_entries)
     for seconds in _PAUSES_SECONDS:
         try:
@@ -257,12 +256,12 @@ def _matches(row: AuditRow, query: SearchAudit) -> bool:
     """Whether a record of an old node, which records no keys, meets the conditions."""
     users = (row.user, row.details.get("username"), row.details.get("target_user"))
     texts = (row.user or "", row.address or "", row.event, row.result, *row.details.values())
+    has_text = not query.is_key and any(query.text in text for text in texts)
     return (
-        not query.is_key
-        and row.time_ms >= query.since_ms
+        row.time_ms >= query.since_ms
         and (query.with_logins or (row.event, row.result) != ("AUTH", "ok"))
         and (query.user is None or query.user in users)
-        and any(query.text in text for text in texts)
+        and (row.event in _ON_ALL_KEYS or has_text)
     )
 
 
@@ -286,6 +285,7 @@ def _period(node: _Progress, since_ms: int) -> str:
 
 def _skipped(node: _Progress) -> str:
     parts = node.skipped[:_SKIPPED_MAX] + ["further parts"] * (len(node.skipped) > _SKIPPED_MAX)
+    parts += ["the newest events, since the log cannot be written"] * node.has_log_failed
     return f"not searched: {'; '.join(parts)}" if parts else ""
 
 

@@ -8,11 +8,12 @@ from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.aio import Client
-from vaylix_client.errors import UnsupportedCommandError
+from vaylix_client.errors import ClientError, UnsupportedCommandError
 from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
 from vaylix_client.shell._node_reports import ask_all, note_lines
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._reports import aligned
+from vaylix_protocol import SearchAudit
 from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
@@ -26,19 +27,16 @@ if TYPE_CHECKING:
 
 
 _TITLES: Final = ("TIME", "NODE", "USER", "FROM", "EVENT", "RESULT", "DETAILS")
+_CONNECTIONS_MAX: Final = 10
 
 
 def show_audit_report(request: AuditRequest, settings: Settings, screen: Screen) -> None:
     """Write the report; after Ctrl-C, the part so far. Raise `ClientError` if all nodes refuse."""
     answers, notes = ask_all(settings, None)
-    search = AuditSearch(
-        request.text,
-        is_key=request.is_key,
-        user=request.user,
-        with_logins=not request.hides_logins,
-        since_ms=request.since_ms or 0,
-        count=request.count,
+    query = SearchAudit(
+        request.text, request.is_key, request.user, not request.hides_logins, request.since_ms or 0
     )
+    search = AuditSearch(query, request.count)
     try:
         asyncio.run(_search(search, answers))
     except KeyboardInterrupt:
@@ -53,12 +51,22 @@ def show_audit_report(request: AuditRequest, settings: Settings, screen: Screen)
 
 async def _search(search: AuditSearch, answers: Sequence[Answer]) -> None:
     async with AsyncExitStack() as stack:
-        nodes = []
-        for reply, settings in answers:
-            client = await stack.enter_async_context(Client(settings))
-            nodes.append(AuditNode(reply.node, reply.health, client.execute, reply.failure))
+        nodes = [await _connect(answer, stack) for answer in answers]
         with progress_bar("Searching records (Ctrl-C: stop)", None) as advance:
             await search.run(nodes, advance)
+
+
+async def _connect(answer: Answer, stack: AsyncExitStack) -> AuditNode:
+    """Connect to the node that has answered. A load balancer may lead to others first."""
+    (name, health, _, failure), settings = answer
+    try:
+        for _ in range(0 if failure else _CONNECTIONS_MAX):
+            client = await stack.enter_async_context(Client(settings))
+            if (await client.health()).get("node_id") == health.get("node_id"):
+                return AuditNode(name, health, client.execute)
+    except ClientError as error:
+        failure = f"{error.message} ({error.code})"
+    return AuditNode(name, health, None, failure or f"{settings.address} leads to other nodes")
 
 
 def _show(search: AuditSearch, notes: Sequence[str], screen: Screen) -> None:
@@ -72,6 +80,5 @@ def _show(search: AuditSearch, notes: Sequence[str], screen: Screen) -> None:
 
 
 def _cells(row: AuditRow) -> list[str]:
-    host = (row.address or "").rpartition(":")[0] or row.address
-    cells = (shown_time(row.time_ms), row.node, row.user, host, row.event, row.result)
+    cells = (shown_time(row.time_ms), row.node, row.user, row.host, row.event, row.result)
     return [escape_controls(cell or "-") for cell in (*cells, shown_details(row))]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from vaylix_client.errors import ServerError
 from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
+from vaylix_protocol import SearchAudit
 from vaylix_tui.facts.text import Grade, fit, number
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
@@ -15,15 +16,14 @@ from vaylix_tui.widgets.lines import DIM, GRADES, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from vaylix_client.internal.audit_search import AuditRow
-    from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.screens.base import ScreenContext
 
 
 _COUNT_FIRST: Final = 200
 _COUNT_MAX: Final = 6400
-# The most that one SHOW AUDIT returns.
-_OLD_NODE_COUNT: Final = 1000
 # A poll for new records ends before its progress would be shown.
 _PROGRESS_AFTER_SECONDS: Final = 0.5
 _NOTES_MAX: Final = 3
@@ -32,7 +32,7 @@ _WIDE_FROM: Final = 110
 
 
 class Query(NamedTuple):
-    """What the user searches for; `AuditSearch` has the same conditions."""
+    """What the user searches for: the first fields of `SearchAudit`."""
 
     text: str = ""
     is_key: bool = False
@@ -84,15 +84,7 @@ class AuditScreen(TableScreen):
         self._restart(_COUNT_FIRST)
 
     def _restart(self, count: int) -> None:
-        text, is_key, user = self._query
-        self._search = AuditSearch(
-            text,
-            is_key=is_key,
-            user=user,
-            with_logins=self._with_logins,
-            count=count,
-            old_node_count=_OLD_NODE_COUNT,
-        )
+        self._search = AuditSearch(SearchAudit(*self._query, self._with_logins), count)
         self._count, self._searched_count = count, 0
         self._shows_progress, self._is_stopped = True, False
         if self.is_attached and self.is_active:
@@ -131,17 +123,21 @@ class AuditScreen(TableScreen):
             self._show()
         if self._is_stopped:
             return
-        await search.run(list(map(self._audit_node, self.console.fleet.cluster.nodes)), advance)
+        await search.run(list(self._audit_nodes()), advance)
         for name, error in search.errors.items():
             if isinstance(error, ServerError) and not error.retryable:
                 self._refusals[name] = f"{error.message} ({error.code})"
         self._shows_progress, self._searched_count, self.read_at = False, 0, time.time()
         self._show()
 
-    def _audit_node(self, node: NodeFacts) -> AuditNode:
-        failure = self._refusals.get(node.name, "") if node.answers else node.failure or "no answer"
-        execute = partial(self.console.runner.ask, node.address)
-        return AuditNode(node.name, node.health, execute, failure)
+    def _audit_nodes(self) -> Iterator[AuditNode]:
+        cluster, ask = self.console.fleet.cluster, self.console.runner.ask
+        for node in cluster.nodes:
+            refusal = self._refusals.get(node.name, "")
+            failure = refusal if node.answers else node.failure or "no answer"
+            yield AuditNode(node.name, node.health, partial(ask, node.address), failure)
+        for name in sorted({*cluster.members} - {node.name for node in cluster.nodes}):
+            yield AuditNode(name, {}, None, "this console does not poll it")
 
     def _show(self) -> None:
         report, width = self._search.report(), self.app.size.width
@@ -263,7 +259,7 @@ def _row(key: str, row: AuditRow, event_width: int, *, has_year: bool) -> Row:
         when if has_year else when.partition("-")[2],
         row.node,
         row.user or "–",
-        (row.address or "").rpartition(":")[0] or row.address or "–",
+        row.host or "–",
         event,
         (details, style),
     )

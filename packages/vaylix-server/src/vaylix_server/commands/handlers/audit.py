@@ -16,9 +16,9 @@ from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, unlogged
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
+    from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.commands.services import Services
 
 
 _COUNT_DEFAULT: Final = 100
@@ -33,21 +33,17 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
     audit = services.audit
     if audit is None:
         return ErrorCode.UNSUPPORTED_COMMAND.reply("this server keeps no audit log")
-    cover = services.audited_keys
-    is_audited = cover is not None and cover.has_all([command.text.encode()])
 
     async def search() -> vtp.Reply:
         async with services.audit_search_lock:
-            return await asyncio.to_thread(
-                _page, audit.path, command, services.loop, is_audited=is_audited
-            )
+            return await asyncio.to_thread(_page, services, audit, command)
 
     return Start(lambda answer: services.tasks.start(search(), answer))
 
 
-def _page(
-    path: Path, command: vtp.SearchAudit, loop: asyncio.AbstractEventLoop, *, is_audited: bool
-) -> vtp.Reply:
+def _page(services: Services, audit: AuditTrail, command: vtp.SearchAudit) -> vtp.Reply:
+    cover = services.audited_keys
+    is_audited = cover is not None and cover.has_all([command.text.encode()])
     is_key = is_audited or command.is_key
     query = AuditQuery(
         text=recorded_key(command.text.encode()) if is_key else command.text,
@@ -60,7 +56,12 @@ def _page(
     count = _COUNT_DEFAULT if command.count is None else min(command.count, _COUNT_MAX)
     try:
         page = search_records(
-            path, query, cursor=command.cursor, count=count, pause=partial(_wait_for_loop, loop)
+            audit.path,
+            query,
+            cursor=command.cursor,
+            count=count,
+            written=audit.written_sequence,
+            pause=partial(_wait_for_loop, services.loop),
         )
     except ValueError as error:
         return ErrorCode.INVALID_ARGUMENTS.reply(str(error))
@@ -70,6 +71,7 @@ def _page(
         "cursor": page.cursor or "",
         "skipped": "\n".join(page.skipped),
         "is_audited_key": str(is_audited).lower(),
+        "has_log_failed": str(audit.has_failed).lower(),
     }
     if page.searched:
         fields.update(newest=page.searched[-1], oldest=page.searched[0], oldest_ms=page.oldest_ms)
