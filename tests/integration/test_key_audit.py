@@ -14,6 +14,7 @@ from support.line_protocol import LineClient, Lines
 from support.local_cluster import LocalCluster, lose_messages, until
 from support.resp import RespClient
 from support.whole_engine import WholeEngine
+from vaylix_client import connect
 from vaylix_protocol.hashes import encode_hash
 from vaylix_resp._commands._table import COMMANDS as REDIS_COMMANDS
 from vaylix_server import Settings
@@ -297,6 +298,26 @@ async def test_evaluated_commands_that_change_nothing_are_not_applied(data):
 
 
 @pytest.mark.medium
+async def test_an_evaluated_transaction_names_the_command_and_error_of_each_key(data):
+    def transaction(*commands):
+        return "WATCH unmatched", "MULTI", "GET unmatched", *commands, "EXEC"
+
+    async with serve(data) as server:
+        redis = await server.redis()
+        await redis.ask_all(*transaction("SET c/a x", "SETNX c/a y", "SET c/b x"))
+        await redis.ask_all(*transaction("INCR c/a", "SETNX c/b y"))
+        *queued, last = transaction("SET c/a y")
+        await redis.ask_all(*queued)
+        await server.admin.ask(vtp.MaintenanceOn())
+        await redis.ask(last)
+    assert changes(data) == [
+        *("EXEC c/a applied", "SET c/b applied"),
+        *("INCR c/a not_applied ENG-015", "SETNX c/b not_applied"),
+        f"SET c/a not_applied {vtp.ErrorCode.MAINTENANCE_MODE.code}",
+    ]
+
+
+@pytest.mark.medium
 async def test_concurrent_scripts_have_one_record_each_with_their_own_connection(data):
     script = "return redis.call('INCR', KEYS[1])"
     async with serve(data) as server:
@@ -350,13 +371,17 @@ async def test_only_the_node_of_the_client_records_a_forwarded_write(tmp_path):
 
 
 @pytest.mark.medium
-async def test_a_write_that_no_majority_confirms_is_unknown(tmp_path, monkeypatch):
-    async with LocalCluster(tmp_path, replication_ack_timeout_ms=200, audit_keys="c/*") as cluster:
-        leader, *followers = await cluster.roles()
-        for follower in followers:
-            lose_messages(monkeypatch, follower, lambda _: True)
-        reply = await leader.ask(vtp.Set(A, SECRET))
-    assert changes(leader.settings.data_dir) == [f"SET c/a unknown {reply.code}"]
+async def test_a_write_that_the_client_recovers_stays_unknown(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path, replication_ack_timeout_ms=800, audit_keys="c/*") as cluster:
+        nodes = await cluster.roles()
+        addresses = ",".join(f"127.0.0.1:{node.settings.port}" for node in nodes)
+        async with await connect(f"vaylix://{addresses}?auth=false") as client:
+            assert await client.incr(A) == 1
+            # The followers get the write, and commit it under their next leader.
+            lose_messages(monkeypatch, nodes[0], lambda _: True)
+            assert await client.incr(A) == 2
+    found = [record for node in nodes for record in changes(node.settings.data_dir)]
+    assert found == ["INCR c/a applied", "INCR c/a unknown SRV-035"]
 
 
 async def test_any_key_stays_one_line_of_text(data):

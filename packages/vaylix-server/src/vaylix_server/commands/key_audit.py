@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
 
 _EVENT_TYPE: Final = "key_change"
+_EXEC: Final = vtp.Exec.opcode.name
 _BACKLOG_POLL_SECONDS: Final = 0.01
 # The opcodes of the log commands that MULTI and ATOMIC can hold.
 _PART_NAMES: Final = {
@@ -85,17 +86,22 @@ class KeyAudit:
 
     def announce(self, name: str, keys: Iterable[bytes], *, is_possible: bool) -> None:
         """See `ServerStatus.announce_write`."""
+        if self._announced_name is None:
+            # Keys are left only if the plugin has recorded its command under another name.
+            self._announced.clear()
         self._announced_name = name
         for key in keys:
             if self._audited.has_all((key,)):
-                self._announced[key] = name, is_possible
+                # The ATOMIC of a transaction does not show which of its commands has written a key.
+                is_shared = self._announced.get(key, (name,))[0] != name
+                self._announced[key] = _EXEC if is_shared else name, is_possible
 
     def end_command(self, name: str, refusal: ErrorReply | None) -> None:
-        """Record the announced keys that were not written; `name` has ended with `refusal`."""
-        announced, self._announced, self._announced_name = self._announced, {}, None
-        user = self._caller.login.username
-        for key, (opcode, is_possible) in announced.items():
-            code = refusal.code if refusal is not None and opcode == name else None
+        """Record the unwritten keys of the command `name`, which has ended with `refusal`."""
+        self._announced_name = None
+        user, code = self._caller.login.username, None if refusal is None else refusal.code
+        for key in [key for key, each in self._announced.items() if name in {each[0], _EXEC}]:
+            opcode, is_possible = self._announced.pop(key)
             if code is not None or not is_possible:
                 self._add(key, opcode, user, Result.NOT_APPLIED, code)
 
