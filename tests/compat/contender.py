@@ -6,6 +6,7 @@ for a confirmed increment, or ["seen", count] for a state of the watch.
 """
 
 import asyncio
+import itertools
 import json
 import os
 import sys
@@ -20,14 +21,24 @@ from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError
 LOCK, COUNTER = "turns/lock", "turns/count"
 # Outlasts each failover of the drill, so a lost lock or a failed check is a fault.
 TTL_SECONDS = 30
-# An old client that loops without a pause may delay all others.
-PAUSE_SECONDS = 0.05
+HOLD_SECONDS = 0.05
+PAUSE_FACTORS = itertools.cycle((0, 2, 8))
+PAUSE_SECONDS_MAX = 8
 NOT_EXECUTED = (ConnectError, NotSentError, NotLeaderError)
 
 
 def report(*event):
     # One system call, so that the lines of two threads do not mix.
     os.write(sys.stdout.fileno(), json.dumps(event).encode() + b"\n")
+
+
+def pause_after(acquired):
+    """Return the seconds until the next acquire, for a turn that began at the time `acquired`.
+
+    An old server gives a free lock to the fastest waiter, so a slow client needs times in which it
+    is the only one. The pauses grow with the turns, to leave such times on a busy machine too.
+    """
+    return min(next(PAUSE_FACTORS) * (time.monotonic() - acquired), PAUSE_SECONDS_MAX)
 
 
 def run_blocking(url, stopping):
@@ -39,14 +50,17 @@ def run_blocking(url, stopping):
     with blocking.connect(url) as client, client.watch(COUNTER) as states:
         threading.Thread(target=watch, args=(states,), daemon=True).start()
         while not stopping.is_set():
+            pause = HOLD_SECONDS
             with suppress(*NOT_EXECUTED), client.lock(LOCK, ttl=TTL_SECONDS) as lock:
+                acquired = time.monotonic()
                 count = int(client.get(COUNTER)) + 1
-                time.sleep(PAUSE_SECONDS)
+                time.sleep(HOLD_SECONDS)
                 with client.transaction(once=f"turns/once/{lock.token}") as transaction:
                     transaction.check(lock)
                     transaction.set(COUNTER, str(count))
                 report("turn", count, lock.token)
-            time.sleep(PAUSE_SECONDS)
+                pause = pause_after(acquired)
+            time.sleep(pause)
 
 
 async def run_asyncio(url, stopping):
@@ -57,15 +71,18 @@ async def run_asyncio(url, stopping):
     async with await vaylix_client.connect(url) as client, asyncio.TaskGroup() as tasks:
         watcher = tasks.create_task(watch())
         while not stopping.is_set():
+            pause = HOLD_SECONDS
             with suppress(*NOT_EXECUTED):
                 async with client.lock(LOCK, ttl=TTL_SECONDS) as lock:
+                    acquired = time.monotonic()
                     count = int(await client.get(COUNTER)) + 1
-                    await asyncio.sleep(PAUSE_SECONDS)
+                    await asyncio.sleep(HOLD_SECONDS)
                     async with client.transaction(once=f"turns/once/{lock.token}") as transaction:
                         transaction.check(lock)
                         transaction.set(COUNTER, str(count))
                     report("turn", count, lock.token)
-            await asyncio.sleep(PAUSE_SECONDS)
+                    pause = pause_after(acquired)
+            await asyncio.sleep(pause)
         watcher.cancel()
 
 
