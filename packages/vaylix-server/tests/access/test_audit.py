@@ -6,6 +6,8 @@ import asyncio
 import gzip
 import json
 import os
+import shutil
+import sys
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
-from vaylix_audit import AuditEvent, AuditLog, EventTemplate, chain_occurrences
+from vaylix_audit import AuditEvent, AuditLog, EventTemplate, chain_occurrences, verify_file
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.audit.encoding import chain
 from vaylix_server.cli.command import root_command
@@ -351,6 +353,29 @@ async def test_a_log_that_cannot_be_written_degrades_health_and_recovers(
     sequences = [event["sequence"] for event in events(tmp_path)]
     assert sequences == list(range(1, len(sequences) + 1))
     assert len(sequences) == (4 if policy == "warn" else 3)
+
+
+async def test_verify_passes_a_log_that_is_rotated_while_it_reads(tmp_path, monkeypatch):
+    def rotate_first(file, **options):
+        monkeypatch.undo()
+        shutil.rmtree(tmp_path / "data")
+        (tmp_path / "later").rename(tmp_path / "data")
+        return verify_file(file, **options)
+
+    settings = Settings(audit_commands=True, audit_rotate_bytes=4096)
+    for name, count in (("earlier", 1), ("later", 20)):
+        async with serve_in_memory(tmp_path, settings) as server:
+            await (await server.login()).ask_all([vtp.Ping()] * count)
+            while count > 1 and not any(tmp_path.glob("data/audit-*.log")):
+                await asyncio.sleep(0.01)
+            await server.login()
+        shutil.copytree(tmp_path / "data", tmp_path / name)
+    expected = audit_tool("verify", tmp_path).output
+    shutil.rmtree(tmp_path / "data")
+    (tmp_path / "earlier").rename(tmp_path / "data")
+    monkeypatch.setattr(sys.modules["vaylix_server.cli.tools.audit"], "verify_file", rotate_first)
+    verified = audit_tool("verify", tmp_path)
+    assert (verified.exit_code, verified.output) == (0, expected)
 
 
 async def test_files_are_rotated_and_old_ones_removed(tmp_path):

@@ -7,10 +7,11 @@ import fileinput
 import gzip
 import os
 import sys
+import time
 import zlib
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 from click.core import ParameterSource
@@ -51,6 +52,11 @@ if TYPE_CHECKING:
     from os import PathLike
 
 
+_VERIFY_ERRORS: Final = (AuditError, OSError, StartupError)
+_VERIFY_ATTEMPTS: Final = 10
+# How long a rotation may take from its rename to the new log.
+_ROTATION_SECONDS: Final = 0.2
+
 log_path_option = click.option(
     "--audit-log-path",
     type=PathOption(),
@@ -80,26 +86,65 @@ def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[st
         _verify_copies(copies)
         return
     path = audit_log_path or data_dir / "audit.log"
-    files = [path]
+    verifier = _LogVerifier(path, data_dir / KEY_NAME)
     try:
-        files = [*finished_logs(path), path]
-        base, count = _base_of(files[0]), 0
-        for file in files:
-            report = verify_file(file, base=base)
-            if report.problem is not None and not (file == path and report.problem.looks_torn):
-                raise problem_error(report.problem, file)
-            count += report.head.sequence - base.sequence
-            base = ChainHead(report.head.sequence, report.head.event_hash, 0)
-        check = check_log(path, signer=HmacSigner(signing_key(data_dir / KEY_NAME, create=False)))
-    except (AuditError, OSError, StartupError) as error:
+        results = verifier.verify()
+    except _VERIFY_ERRORS as error:
         is_broken = isinstance(error, BrokenChainError | InvalidTextError)
-        click.echo(_explained(error, path, files), err=True)
+        click.echo(_explained(error, path, verifier.files), err=True)
         sys.exit(EXIT_CORRUPT if is_broken else EXIT_FAILURE)
-    emit(f"records={count}")
-    emit(f"files={len(files)}")
-    emit(f"last_sequence={base.sequence}")
-    emit(f"last_hash={base.event_hash}")
-    emit(f"without_checkpoint={check.unprotected_count}")
+    for name, value in results.items():
+        emit(f"{name}={value}")
+
+
+class _LogVerifier:
+    """Verifies the files of a log, which its server may rotate or remove meanwhile."""
+
+    def __init__(self, path: Path, key_path: Path) -> None:
+        self._path = path
+        self._key_path = key_path
+        self.files = [path]
+        # The end of each rotated file that has passed, so that another attempt need not read it.
+        self._heads: dict[tuple[Path, ChainHead], ChainHead] = {}
+
+    def verify(self) -> dict[str, object]:
+        """Return the lines of the report. Raise an error that no rotation explains."""
+        for _ in range(_VERIFY_ATTEMPTS - 1):
+            listing = self._listing()
+            try:
+                return self._attempt()
+            except _VERIFY_ERRORS:
+                time.sleep(_ROTATION_SECONDS)
+                if self._listing() == listing:
+                    raise
+        return self._attempt()
+
+    def _listing(self) -> tuple[list[Path], bool]:
+        return finished_logs(self._path), self._path.exists()
+
+    def _attempt(self) -> dict[str, object]:
+        path = self._path
+        self.files = [*finished_logs(path), path]
+        first = base = _base_of(self.files[0])
+        for file in self.files:
+            base = self._heads.get((file, base)) or self._verify_file(file, base)
+        check = check_log(path, signer=HmacSigner(signing_key(self._key_path, create=False)))
+        return {
+            "records": base.sequence - first.sequence,
+            "files": len(self.files),
+            "last_sequence": base.sequence,
+            "last_hash": base.event_hash,
+            "without_checkpoint": check.unprotected_count,
+        }
+
+    def _verify_file(self, file: Path, base: ChainHead) -> ChainHead:
+        report, is_rotated = verify_file(file, base=base), file != self._path
+        if report.problem is not None and (is_rotated or not report.problem.looks_torn):
+            raise problem_error(report.problem, file)
+        head = ChainHead(report.head.sequence, report.head.event_hash, 0)
+        if is_rotated:
+            self._heads[file, base] = head
+        return head
 
 
 def _open_copy(name: str | bytes | PathLike[str] | PathLike[bytes], _mode: str) -> BufferedIOBase:
