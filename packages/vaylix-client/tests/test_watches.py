@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
+import sys
 import threading
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing, suppress
@@ -365,25 +365,36 @@ async def test_a_blocking_watch_keeps_its_thread_until_it_is_closed_or_idle(monk
             assert not thread.is_alive()
 
 
-@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-async def test_a_fork_ends_the_idle_thread_of_a_blocking_watch_which_then_goes_on(monkeypatch):
-    monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", 600)
-    monkeypatch.setattr(blocking_watch, "_FORK_SECONDS_MAX", 60)
-    others = set(threading.enumerate())
-    async with ToyServer() as server, opened("blocking", server.url) as client:
-        idle, busy = client.watch("k"), client.watch("other")
-        await following(idle)
-        (thread,) = {each for each in threading.enumerate() if each.name == "vaylix-watch"} - others
-        await following(busy)
-        busy_state = following(busy)
-        await waiting(server)
-        if (pid := os.fork()) == 0:
-            os._exit(0)
-        assert not thread.is_alive()
-        await asyncio.to_thread(os.waitpid, pid, 0)
-        for key in b"k", b"other":
-            put(server, key, b"v")
-        assert (await following(idle)).value == (await busy_state).value == b"v"
+FORKS = """
+import os, sys, threading
+from vaylix_client import blocking
+from vaylix_client.blocking import _watch
+
+def threads_after_fork():
+    if (pid := os.fork()) == 0:
+        os._exit(0)
+    os.waitpid(pid, 0)
+    return sum(each.name == "vaylix-watch" for each in threading.enumerate())
+
+_watch.IDLE_SECONDS, _watch._FORK_SECONDS_MAX = 600, 60
+with blocking.connect(sys.argv[1]) as client, client.watch("k") as watch:
+    watch.next()
+    print(threads_after_fork())
+    client.set("k", "v")
+    print(watch.next().value.decode())
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    print(threads_after_fork())
+"""
+
+
+@pytest.mark.medium
+async def test_a_fork_ends_the_idle_thread_of_a_watch_only_if_no_other_thread_runs():
+    async with ToyServer() as server:
+        program = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", FORKS, server.url, stdout=asyncio.subprocess.PIPE
+        )
+        output, _ = await program.communicate()
+    assert output.split() == [b"0", b"v", b"1"]
 
 
 @pytest.mark.parametrize("watched", [(), (b"k",)], ids=["alone", "beside a watch"])
