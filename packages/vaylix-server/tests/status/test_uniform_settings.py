@@ -60,3 +60,19 @@ async def test_info_has_the_settings_of_the_served_ports_and_hides_the_password(
     assert info[b"runtime.password"] == b"hidden"
     assert info[b"runtime.resp_scripts"] == b"off"
     assert int(info[b"runtime.resp_max_value_bytes"]) > int(info[b"runtime.max_value_bytes"])
+
+
+@pytest.mark.parametrize(("permission", "is_named"), [("monitor", False), ("user_admin", True)])
+async def test_info_names_the_administrator_only_to_those_who_may_list_users(
+    tmp_path, permission, is_named
+):
+    password = "Garden-Gate-77"
+    commands = [vtp.CreateUser("ann", password), vtp.CreateRole("desk")]
+    commands += [vtp.GrantPermission(each, "*", "desk") for each in ("metrics", permission)]
+    commands += [vtp.GrantRole("desk", "ann"), vtp.Auth("ann", password)]
+    async with serve_in_memory(tmp_path, Settings(user="chief")) as server:
+        client = await server.login()
+        for command in commands:
+            assert await client.ask(command) == vtp.Ok()
+        info = dict((await client.ask(vtp.Info())).pairs)
+    assert (b"chief" in info.values()) == is_named
