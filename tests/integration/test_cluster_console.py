@@ -92,6 +92,44 @@ async def test_one_dialog_replaces_an_emptied_node(tmp_path, monkeypatch):
         assert await node.ask(vtp.Get(b"kept")) == vtp.Value(b"v")
 
 
+async def test_an_emptied_node_is_shown_to_a_user_that_it_does_not_know(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        leader, *_ = await cluster.roles()
+        for command in (vtp.CreateUser("ann", PASSWORD), vtp.GrantRole("admin", "ann")):
+            assert await leader.ask(command) == vtp.Ok()
+        node = await emptied_follower(cluster)
+        addresses = (f"127.0.0.1:{leader.settings.port}",)
+        settings = ConsoleSettings(name="here", addresses=addresses, user="ann", password=PASSWORD)
+        async with open_console(settings) as driver:
+            await driver.see("does not answer: this node has not received")
+            await driver.see(f"{node.name} has lost its data directory")
+            await driver.see(" emptied ")
+
+
+async def test_a_node_that_has_stopped_meanwhile_is_replaced_after_its_start(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path) as cluster, console_on(cluster, monkeypatch) as driver:
+        leader, *_ = await cluster.roles()
+        node = await emptied_follower(cluster)
+
+        async def wait_for_state(state):
+            async def has_state():
+                members = await leader.fields(vtp.ShowCluster())
+                return members[f"member.{node.name}.state"] == state
+
+            await until(has_state)
+
+        await driver.see("R Replace")
+        await driver.press("R")
+        await node.stop()
+        await wait_for_state("unreachable")
+        await driver.press(*node.name, "enter")
+        await driver.see(f"The leader cannot reach {node.name}.")
+        await node.start()
+        await wait_for_state("emptied")
+        await driver.press("enter")
+        await driver.see(f"{node.name} is replaced: it has caught up, and votes.")
+
+
 async def test_a_node_that_was_replaced_meanwhile_is_not_removed_again(tmp_path, monkeypatch):
     async with LocalCluster(tmp_path) as cluster, console_on(cluster, monkeypatch) as driver:
         leader, *_ = await cluster.roles()

@@ -91,6 +91,10 @@ class ReplaceDialog(Confirm):
             members = await send(vtp.ShowCluster())
             assert isinstance(members, vtp.Entries)
             state = dict(members.pairs).get(f"member.{name}.state".encode())
+            if state in {b"unreachable", b"unknown"}:
+                # The member may still be emptied, and then the join would change nothing.
+                self._failure = f"The leader cannot reach {name}. Start it at {self._join.address}."
+                return
             if state == b"emptied":
                 await send(vtp.ClusterRemove(name))
                 console.report(f"{name} is removed; next: {self._remedy}", Grade.NOTE)
