@@ -51,8 +51,7 @@ async def test_the_shell_reaches_each_node_once_and_names_one_that_is_down(tmp_p
         assert (await shell(everywhere, "unlock", "user", "web")).stdout == "2\n"
         for node in cluster.nodes:
             assert node.output.getvalue().count("vaylix unlocked web") == 1
-        clients = await shell(everywhere, "show", "clients")
-        assert f"only the node at {address_of(leader)}" in clients.stderr
+        assert (await shell(everywhere, "save")).stderr == ""
 
         await lock_out(address_of(first))
         await second.stop()

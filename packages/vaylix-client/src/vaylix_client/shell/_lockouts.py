@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._call import text_entries
 from vaylix_client.errors import ClientError
-from vaylix_client.internal.lockouts import Combined, combine, node_call, unnamed_servers
+from vaylix_client.internal.lockouts import COMMANDS, Combined, combine, node_call, unnamed_servers
 from vaylix_client.reports import NodeReply
 from vaylix_client.shell._reports import server_addresses
-from vaylix_protocol import Health, ShowCluster
+from vaylix_protocol import ErrorReply, Health, ShowCluster
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_client._base.settings import Settings
     from vaylix_client.shell._connection import ShellConnection
     from vaylix_protocol import Command, Reply
@@ -20,19 +22,20 @@ if TYPE_CHECKING:
 class OtherNodes:
     """The other nodes of one session."""
 
-    def __init__(self, connection: ShellConnection) -> None:
+    def __init__(self, connection: ShellConnection, settings: Callable[[], Settings]) -> None:
         self._connection = connection
+        self._settings = settings
         # A standalone server is asked once, since each request counts against the rate limit.
         self._is_single = False
 
-    def repeat(self, command: Command, reply: Reply, settings: Settings) -> Combined:
-        """Return the reply of all nodes. A failure at another node becomes a warning."""
-        if self._is_single:
+    def repeat(self, command: Command, reply: Reply) -> Combined:
+        """For a command about lockouts, add the other nodes. A failure there becomes a warning."""
+        if self._is_single or not isinstance(command, COMMANDS) or isinstance(reply, ErrorReply):
             return Combined(reply, "", "")
         # Imported here, so that other commands start without its modules.
         from vaylix_client.shell._node_reports import ask_all  # noqa: PLC0415
 
-        call = node_call(command)
+        call, settings = node_call(command), self._settings()
         try:
             # On the session's connection: a load balancer may lead a new one to another node.
             health = text_entries(self._connection.exchange(Health()))
