@@ -98,7 +98,7 @@ async def test_the_console_shows_and_ends_the_lockout_of_another_node(tmp_path):
             await driver.see("unlock web: done")
             assert await last.fields(ShowLocks()) == {}
             await last.stop()
-            await driver.see(f"this lacks the lockouts of {last.name}")
+            await driver.see(f"lockouts unknown at {last.name}")
             driver.console.operations.run_line("unlock user web")
             await driver.see("y  confirm")
             assert "at all nodes" in driver.screen

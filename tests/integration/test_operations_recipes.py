@@ -398,6 +398,16 @@ def grant(recipe: Recipe) -> None:
         assert client.ask(vtp.Set(b"shop/a", b"2")) == vtp.Ok()
 
 
+def find_who_changed_a_key(recipe: Recipe) -> None:
+    process = ServerProcess(recipe.path(DATA), "--audit-keys=config/*,flags/*")
+    with recipe.run(process) as server, admin(server) as client:
+        assert client.ask(vtp.Set(b"config/mode", b"fast")) == vtp.Ok()
+        command = f"vaylix-client --port {server.address[1]} --user vaylix"
+        script = f"VAYLIX_PASSWORD=vaylix {recipe.take('sh').text}"
+        result = recipe.script(script.replace("vaylix-client", command))
+    assert re.search(r"vaylix .* SET .*key=config/mode", result.stdout), result
+
+
 def log_in_by_token(recipe: Recipe) -> None:
     issuer = TokenIssuer(recipe.root)
     with recipe.run(ServerProcess(recipe.path(DATA), f"--authenticator={issuer.url}")) as server:
@@ -736,6 +746,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Rotate a password": rotate_password,
     "Log in by certificate": log_in_by_certificate,
     "Log in by token": log_in_by_token,
+    "Audit log": find_who_changed_a_key,
     "Keys": keep_keys,
     "A key in a variable": keep_key_in_a_variable,
     **CLUSTER_SCENARIOS,

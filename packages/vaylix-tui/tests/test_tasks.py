@@ -456,7 +456,7 @@ async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
         await driver.press("2", "slash", "k", "enter")
         await driver.see(" k · as of ")
         await driver.press("4")
-        await driver.see("0 users, 0 locked at node-1 · as of ")
+        await driver.see("0 users, 0 locked at node-1, node-2, node-3 · as of ")
         replies[vtp.ShowUsers] = entries({"tim": "roles= disabled=false"})
         await driver.press("n", *"tim", "enter", "x", "enter", "x", "enter")
         await driver.see("1 user, 0 locked")

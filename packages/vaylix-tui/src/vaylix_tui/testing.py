@@ -159,6 +159,7 @@ class ToyCluster:
         shown = replication(name, leader=leader, addresses=self.addresses, **others)
         replies[vtp.Health] = entries(health(name, leader=leader, **(said or {})))
         replies[vtp.ShowReplication] = entries(shown)
+        replies[vtp.ShowLocks] = entries({})
         replies[vtp.Metrics] = entries({"vaylix.server.request.count": str(requests)})
         replies[vtp.Info] = entries(_INFO | {"usage.latency_us": f"1000:{requests},inf:0"})
         rights = "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin"

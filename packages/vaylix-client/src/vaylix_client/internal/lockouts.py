@@ -62,7 +62,7 @@ def combine(command: Command, replies: Sequence[NodeReply]) -> Combined:
         # The values are `seconds=N`, so the longest of them has the largest number.
         longest = dict(sorted(entries, key=lambda pair: (pair[0], len(pair[1]), pair[1])))
         reply = Entries(tuple((name.encode(), text.encode()) for name, text in longest.items()))
-        found, missed = "lockouts at", "this lacks the lockouts of"
+        found, missed = "lockouts at", "lockouts unknown at"
     nodes = ", ".join(each.node for each in replies if each.entries)
     failures = (f"{missed} {each.node}: {each.failure}" for each in replies if each.failure)
     return Combined(reply, nodes and f"{found} {nodes}", "; ".join(failures))
