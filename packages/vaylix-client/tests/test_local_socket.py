@@ -30,12 +30,3 @@ def test_a_missing_socket_is_a_connect_error_with_its_path(tmp_path):
     ):
         with pytest.raises(ConnectError, match=f"cannot connect to {path}: No such file"):
             refused()
-
-
-async def test_a_toy_server_replaces_the_socket_of_a_stopped_server_only(tmp_path):
-    path = str(tmp_path / "toy.sock")
-    async with ToyServer(socket_path=path):
-        with pytest.raises(OSError, match="in use"):
-            await ToyServer(socket_path=path).start()
-    async with ToyServer(socket_path=path):
-        pass

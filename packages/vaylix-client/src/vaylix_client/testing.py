@@ -9,8 +9,6 @@ user, no quotas, time passes for keys only in `advance`, and SCAN cursors are si
 from __future__ import annotations
 
 import asyncio
-import errno
-import socket
 import threading
 from contextlib import contextmanager
 from enum import Enum
@@ -129,14 +127,9 @@ class ToyServer:
         return f"vaylix://{user}:{password}@127.0.0.1:{self.port}"
 
     async def start(self) -> None:
-        """Start to accept connections. Raise `OSError` if another server has the address."""
+        """Start to accept connections."""
         self._loop = asyncio.get_running_loop()
         if self.socket_path is not None:
-            # asyncio would replace the socket of that server.
-            with socket.socket(socket.AF_UNIX) as probe:
-                probe.setblocking(False)  # noqa: FBT003
-                if probe.connect_ex(self.socket_path) in {0, errno.EAGAIN}:
-                    raise OSError(errno.EADDRINUSE, "Address already in use", self.socket_path)
             self._server = await self._loop.create_unix_server(
                 lambda: _ToySession(self), self.socket_path
             )
