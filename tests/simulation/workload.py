@@ -130,7 +130,9 @@ class Workload:
 
     async def _connect(self, host):
         if host.name == "client":
-            host.client = await vaylix_client.connect(host.url(OPERATOR))
+            host.client = await vaylix_client.connect(
+                host.url(OPERATOR), pipeline_transactions=True
+            )
         else:
             host.client = vaylix_client.Pool(host.url(OPERATOR), size_max=3)
 

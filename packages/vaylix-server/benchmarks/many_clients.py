@@ -191,7 +191,9 @@ async def measure_transactions(target: Target, tasks: int) -> float:
                     await block.execute()
         else:
             url = f"vaylix://{target.host}:{target.port}"
-            client = await vaylix_client.connect(url, authenticate=False)
+            client = await vaylix_client.connect(
+                url, authenticate=False, pipeline_transactions=True
+            )
             await stack.enter_async_context(client)
 
             async def transact() -> None:

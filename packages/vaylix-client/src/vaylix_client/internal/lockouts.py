@@ -44,8 +44,8 @@ def _fields(reply: Reply) -> dict[str, str]:
 def unnamed_servers(listed: Collection[str], named: Collection[str]) -> list[NodeReply]:
     """Return a failure for each address in the list of a data engine that the user has not named.
 
-    No client connects there: whoever writes that list would get the password. A named address may
-    be spelled otherwise, so none is missing if there are as many as the engine lists.
+    No client connects there, since write access to that list would then reveal the password. A
+    named address may be spelled otherwise, so none is missing if the engine lists no more.
     """
     missing = [each for each in listed if each not in named] if len(listed) > len(named) else []
     return [NodeReply(address, {}, {}, "name this server in the URL") for address in missing]
