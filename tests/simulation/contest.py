@@ -48,9 +48,7 @@ class Program:
     @asynccontextmanager
     async def lock(self, key, wait):
         if self._client is None:
-            self._client = await vaylix_client.connect(
-                self.host.url(OPERATOR, self.node), pipeline_transactions=True
-            )
+            self._client = await vaylix_client.connect(self.host.url(OPERATOR, self.node))
         async with self._client.lock(key, ttl=TTL_SECONDS, wait=wait) as lock:
             yield lock
 

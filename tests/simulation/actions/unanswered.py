@@ -131,7 +131,8 @@ async def _client_at(site, node, query=""):
     async def connect():
         try:
             return await vaylix_client.connect(
-                "vaylix://{}:{}@".format(*OPERATOR) + node.address + query
+                "vaylix://{}:{}@".format(*OPERATOR) + node.address + query,
+                pipeline_transactions=True,
             )
         except ClientError as error:
             raise NotYetError("a client connects", node, error) from None
