@@ -29,6 +29,7 @@ RELEASES = {
     "0.15.0": "66e35406176b6a485d0729cafb63efd58b9389ce",
     "0.16.0": "c286f3a109b7967a99c3fe962335bcb5c5d9eb3e",
     "0.17.0": "c1dfe6dfc97a77548e0da734ab6d64a930280bf4",
+    "0.18.0": "1053a8be10521aeb9a27844e5042c219e3c338e6",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
