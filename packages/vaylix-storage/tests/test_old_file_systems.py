@@ -47,3 +47,36 @@ def test_a_server_finds_no_fault_with_it(tmp_path: Path) -> None:
     disk.check_place()
     assert disk.space() == (0, 0), "not known"
     engine.close()
+
+
+class RootedVfs(RealVfs):
+    """Keeps its files below a root. It inherits the methods that it does not know."""
+
+    def __init__(self, root: Path) -> None:
+        old = OldVfs()
+
+        def rooted(method):
+            def call(*arguments):
+                paths = (root / a.relative_to("/") if isinstance(a, Path) else a for a in arguments)
+                return method(*paths)
+
+            return call
+
+        for name in set(VFS.split()) - {"resolve"}:
+            setattr(self, name, rooted(getattr(old, name)))
+        self.adopt_owner = rooted(RealVfs().adopt_owner)
+
+
+def test_a_subclass_with_paths_of_its_own_serves_a_store_and_a_copy(tmp_path: Path) -> None:
+    vfs, source, target = RootedVfs(tmp_path), tmp_path / "data", tmp_path / "copy"
+    with Store.open(source, vfs=vfs) as store:
+        store.set(b"k", b"v")
+    vfs.make_directory(target)
+    copy_directory(
+        source,
+        target,
+        vfs=vfs,
+        provider_for=lambda path: FileKeyProvider(path / "storage.key", vfs=vfs),
+    )
+    with Store.open(target, vfs=vfs) as store:
+        assert store.get(b"k") == b"v"
