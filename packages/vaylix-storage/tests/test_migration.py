@@ -350,6 +350,22 @@ def test_a_directory_with_a_volume_at_wal_is_migrated_within() -> None:
     check_mounted(vfs, before)
 
 
+@pytest.mark.parametrize(
+    ("name", "free_bytes", "error"),
+    [("g_flipped_bit_sealed", 1 << 30, CorruptionError), (SMALL, 1, FileSystemError)],
+)
+def test_a_refusal_leaves_a_directory_with_a_volume_at_wal_as_it_was(
+    name: str, free_bytes: int, error: type[StorageError]
+) -> None:
+    vfs = load(name, disk=ContainerDisk)
+    vfs.make_directory(DATA / "wal")
+    vfs.mount_points.add(DATA / "wal")
+    before = files_of(DATA, vfs)
+    with pytest.raises(error):
+        run(DATA, vfs, hooks=MigrationHooks(free_bytes=lambda _: free_bytes))
+    assert files_of(DATA, vfs) == before
+
+
 def test_a_mount_point_is_migrated_within() -> None:
     vfs = mounted()
     before = files_of(DATA, vfs)

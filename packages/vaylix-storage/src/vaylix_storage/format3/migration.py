@@ -48,7 +48,7 @@ from vaylix_storage.directory._staging import (
     remove_built,
     sibling,
 )
-from vaylix_storage.directory._vacancy import is_empty
+from vaylix_storage.directory._vacancy import has_outside_wal, is_empty
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
@@ -312,6 +312,9 @@ class _Migration:
         if vfs.exists(self._new):
             remove_built(self._new, vfs)
         if self._is_within:
+            if has_outside_wal(self._path, vfs) and not vfs.exists(self._original):
+                # A refusal must come while the log is on its volume, where the old server needs it.
+                self._check_space(read_directory(self._path, vfs=vfs))
             self._source = self._original
             if not self._has_moved():
                 move_down(self._path, self._original, vfs)
@@ -324,8 +327,7 @@ class _Migration:
         )
         keyspace = keyspace_of(contents, self._source)
         extra = list(sections(contents))
-        if self._hooks.free_bytes is not None:
-            self._check_space(contents, self._hooks.free_bytes(self._new.parent))
+        self._check_space(contents)
         meta = SnapshotMeta(
             contents.last_sequence, contents.last_term, contents.last_timestamp_ms, now_ms
         )
@@ -369,7 +371,10 @@ class _Migration:
 
         return Section(name, counted())
 
-    def _check_space(self, contents: Format3Contents, free: int) -> None:
+    def _check_space(self, contents: Format3Contents) -> None:
+        if self._hooks.free_bytes is None:
+            return
+        free = self._hooks.free_bytes(self._new.parent)
         needed = _SPARE_BYTES + carried_bytes(self._source, self._vfs)
         for key, entry in contents.entries.items():
             needed += len(key) + len(entry.value) + _ENTRY_OVERHEAD_BYTES
