@@ -269,6 +269,31 @@ async def test_verify_counts_backfills(site) -> None:
     assert f"its {len(stored(site, '*.*'))} files are intact" in site.tool("verify").stderr
 
 
+async def test_an_older_snapshot_that_the_store_denies_only_keeps_its_gap(
+    site, monkeypatch
+) -> None:
+    def get(store, name, real=DirectoryStore.get):
+        if name in archived:
+            raise PermissionError("the object is archived")
+        return real(store, name)
+
+    await miss_entries(site)
+    await run_once(site)
+    for name in backfills(site):
+        (site.store / name).unlink()
+    archived = stored(site, "*.base")
+    monkeypatch.setattr(DirectoryStore, "get", get)
+    async with site.server() as client:
+        await site.write(client, b"new")
+
+        async def has_all_entries() -> bool:
+            return site.running.server.services.diagnostics.backup.has_all_entries()
+
+        await until(has_all_entries)
+        await wait_for_reason(client, "none")
+    assert (site.exported(), periods(site)) == ({"k": "new"}, 2)
+
+
 async def test_a_store_that_denies_backfills_still_gets_new_writes(site, monkeypatch) -> None:
     def deny_backfills(name, _size):
         if name.endswith(".backfill"):

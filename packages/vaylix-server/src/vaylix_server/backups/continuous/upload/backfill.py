@@ -150,7 +150,10 @@ class Backfiller:
             read = partial(self._files.meta, gap.base, gap.base_bytes)
             try:
                 gap.last_entry_ms = (await self._calls.in_store(read, _TASK)).timestamp_ms
-            except DamagedFileError:
+            except (DamagedFileError, StoreError) as error:
+                # A store can deny the read of one old file, for example after it has archived it.
+                if isinstance(error, StoreError) and not error.is_permanent:
+                    raise
                 # No entry has this time.
                 gap.last_entry_ms = -1
 
