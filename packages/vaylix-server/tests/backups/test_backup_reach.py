@@ -180,3 +180,16 @@ async def test_the_snapshot_of_a_diverged_node_warns(site) -> None:
     ((chain, head),) = database.heads.items()
     mark_suspects(store, (head.origin.node_id, cluster_id), range(10**6))
     assert_warns(site, "had diverged", "--chain", chain)
+
+
+async def test_a_restore_and_an_export_list_the_store_once(site, monkeypatch) -> None:
+    def list_files(store, prefix, real=DirectoryStore.list):
+        prefixes.append(prefix)
+        return real(store, prefix)
+
+    async with site.server() as client:
+        await site.write(client, b"1")
+    prefixes: list[str] = []
+    monkeypatch.setattr(DirectoryStore, "list", list_files)
+    assert_passes(site)
+    assert prefixes == ["", ""]

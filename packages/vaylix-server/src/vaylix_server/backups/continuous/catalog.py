@@ -192,6 +192,8 @@ class Database:
     first_modified_ms: int = 0
     # The head of the last readable piece of each chain; see `with_heads`.
     heads: Mapping[str, PieceHead] = field(default_factory=dict)
+    # All bases of the listing, also those of chains without a piece.
+    listed_bases: tuple[FileName, ...] = ()
 
     def files(self) -> Iterator[tuple[FileName, int]]:
         """Yield name and size of all files."""
@@ -364,6 +366,7 @@ def databases_in(listing: Iterable[StoredFile], key: BackupKey) -> dict[str, Dat
             f"{name}@{uptime_ms[name]}",
             modified_ms[name],
             first_ms[name],
+            listed_bases=tuple(base for chain in folders[name].values() for base in chain.bases),
         )
         for name in sorted(folders)
     }

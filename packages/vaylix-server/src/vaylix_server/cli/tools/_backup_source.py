@@ -15,11 +15,7 @@ from vaylix_server.backups.continuous.recovery.overview import describe
 from vaylix_server.backups.continuous.recovery.periods import MissingChangesError
 from vaylix_server.backups.continuous.recovery.predecessors import is_continued
 from vaylix_server.backups.continuous.recovery.restore import read_databases, rebuild
-from vaylix_server.backups.continuous.recovery.shortfalls import (
-    DIVERGED,
-    list_bases,
-    newest_shortfall,
-)
+from vaylix_server.backups.continuous.recovery.shortfalls import DIVERGED, newest_shortfall
 from vaylix_server.backups.continuous.recovery.waiting import await_upload
 from vaylix_server.cli.tools._backup_output import (
     note,
@@ -162,7 +158,6 @@ def read_state(
     if waits:
         chosen, is_complete = await_upload(files, chosen, chain, begun_ms, note)
     is_newest = time_ms is None and since_ms is None
-    bases = list_bases(files, chosen, chain) if is_newest else []
     try:
         restored = rebuild(
             files,
@@ -182,7 +177,7 @@ def read_state(
         raise
     if strict and restored.is_suspect:
         raise _refusal(DIVERGED)
-    if is_newest and (shortfall := newest_shortfall(restored, chain, bases, begun_ms)):
+    if is_newest and (shortfall := newest_shortfall(restored, chain, begun_ms)):
         if strict:
             raise _refusal(shortfall)
         warn_of(shortfall)

@@ -14,11 +14,7 @@ from vaylix_server.backups.continuous.names import is_cluster
 from vaylix_server.backups.continuous.recovery.choice import Lifetime
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from vaylix_server.backups.continuous.catalog import Database
-    from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.names import FileName
     from vaylix_server.backups.continuous.recovery.restore import Restored
 
 
@@ -47,35 +43,21 @@ DIVERGED: Final = Shortfall(
 )
 
 
-def list_bases(files: BackupFiles, database: Database, chain: str | None) -> list[FileName]:
-    """Return the bases of a database, also those of chains that its catalog omits.
-
-    A base that has arrived since the database was listed is left out, like the pieces after it.
-    """
-    found = (
-        files.key.parse(stored.name)
-        for stored in files.list(f"{database.name}/")
-        if stored.name.endswith(".base") and stored.modified_ms <= database.modified_ms
-    )
-    return [file for file in found if file is not None and chain in {None, file.chain}]
-
-
-def newest_shortfall(
-    restored: Restored, chain: str | None, bases: Iterable[FileName], now_ms: int
-) -> Shortfall | None:
-    """Return the clearest sign that the newest state lacks writes, given `list_bases`."""
+def newest_shortfall(restored: Restored, chain: str | None, now_ms: int) -> Shortfall | None:
+    """Return the clearest sign that the newest state lacks writes."""
     database = restored.database.only(chain).serving(None)
     return (
-        _later_base(restored, bases)
+        _later_base(restored, chain)
         or _upload_lag(restored, database)
         or _old_end(restored, database, now_ms)
     )
 
 
-def _later_base(restored: Restored, bases: Iterable[FileName]) -> Shortfall | None:
+def _later_base(restored: Restored, chain: str | None) -> Shortfall | None:
     # A single server can go back, and an abandoned chain then has more entries, but older ones.
     since_ms = 0 if is_cluster(restored.database.name) else restored.time_ms
     index = restored.machine.last_applied
+    bases = (base for base in restored.database.listed_bases if chain in {None, base.chain})
     later = [base.time_ms for base in bases if base.last_index > index and base.time_ms >= since_ms]
     if not later:
         return None
