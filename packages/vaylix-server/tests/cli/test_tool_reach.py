@@ -11,7 +11,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.cli.command import root_command
-from vaylix_storage import RealVfs
+from vaylix_storage import RealVfs, Store
 from vaylix_storage.format3 import read_directory
 from vaylix_storage.offline.testing import NOW_MS, Sample
 
@@ -35,6 +35,22 @@ def sample(tmp_path):
 def test_a_copy_reaches_up_to_its_last_write(sample, tmp_path, flags):
     done = run("storage copy", sample.path, f"--target-dir={tmp_path}/copy", *flags)
     assert (done.exit_code, done.stderr) == (0, describe_reach(NOW_MS + 15) + "\n")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "storage dump --data-dir=data",
+        "storage copy --data-dir=data --target-dir=new",
+        f"pitr restore --source-dir=data --target-dir=new --to-timestamp-ms={NOW_MS * 2000}",
+    ],
+)
+def test_a_write_that_is_dated_after_the_year_9999_fails_no_tool(tmp_path, monkeypatch, line):
+    monkeypatch.chdir(tmp_path)
+    with Store.open("data", now_ms=lambda: NOW_MS * 1000) as store:
+        store.set(b"k", b"v")
+    done = CliRunner().invoke(root_command(), line.split(), catch_exceptions=False)
+    assert (done.exit_code, describe_reach(None) in done.stderr) == (0, True), done.stderr
 
 
 def test_a_dump_warns_and_exits_with_8_only_for_a_gap(sample):

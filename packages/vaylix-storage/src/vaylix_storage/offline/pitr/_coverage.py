@@ -140,6 +140,9 @@ def _too_late(
 
 
 def _time_text(time_ms: int) -> str:
-    """Return a time as `--to-time` takes it."""
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
+    """Return a time as `--to-time` takes it, or as a number if it is after the year 9999."""
+    try:
+        moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
+    except OverflowError:
+        return str(time_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
