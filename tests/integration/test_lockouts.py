@@ -55,9 +55,30 @@ async def test_the_shell_reaches_each_node_once_and_names_one_that_is_down(tmp_p
 
         await lock_out(address_of(first))
         await second.stop()
-        partial = await shell([address_of(leader)], "unlock", "user", "web")
+        partial = await shell(everywhere, "unlock", "user", "web")
         assert partial.stdout == "1\n"
+        assert partial.stderr.count("not unlocked at") == 1
         assert f"warning: not unlocked at {second.name}: " in partial.stderr
+
+
+async def test_with_one_node_in_the_url_the_shell_stays_there_and_names_the_others(tmp_path):
+    async with LocalCluster(tmp_path, **LOGINS) as cluster:
+        nodes = await cluster.roles()
+        await lock_out(*map(address_of, nodes))
+        for node in nodes:
+            result = await shell([f"localhost:{node.settings.port}"], "unlock", "user", "web")
+            assert result.stdout == "1\n"
+            named = [each for each in nodes if f"at {address_of(each)}: name" in result.stderr]
+            assert named == [each for each in nodes if each is not node]
+            assert (await shell([address_of(node)], "show", "locks")).stdout == "\n"
+
+
+async def test_a_script_asks_for_the_other_nodes_once_and_so_keeps_its_rate_limit(tmp_path):
+    async with LocalCluster(tmp_path, requests_per_second=1, request_burst=20, **LOGINS) as cluster:
+        # Polling HEALTH would exceed the rate limit.
+        await (node := cluster.nodes[0]).wait_for_line("the data agree")
+        result = await shell([address_of(node)], *["-c", "unlock user web"] * 12)
+        assert result.stdout == "0\n" * 12
 
 
 async def test_the_shell_reaches_the_named_servers_of_an_engine_and_warns_of_the_others(tmp_path):

@@ -1,7 +1,7 @@
 """Combines the replies of several nodes to SHOW LOCKS or UNLOCK USER. Pure.
 
 Each node has its own lockouts, and an application may log in at any node. So shell and console
-send both commands to all nodes. The combined reply has the form of a single node's reply.
+send both commands to several. The combined reply has the form of a single node's reply.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ def _fields(reply: Reply) -> dict[str, str]:
 
 
 def unnamed_servers(listed: Collection[str], named: Collection[str]) -> list[NodeReply]:
-    """Return a failure for each address in the list of a data engine that the user has not named.
+    """Return a failure for each address of a cluster or data engine that the user has not named.
 
-    No client connects there, since write access to that list would then reveal the password. A
-    named address may be spelled otherwise, so none is missing if the engine lists no more.
+    No client connects there: write access to the list of an engine would then reveal the password.
+    A named address may be spelled otherwise, so none is missing if the list is no longer.
     """
     missing = [each for each in listed if each not in named] if len(listed) > len(named) else []
     return [NodeReply(address, {}, {}, "name this server in the URL") for address in missing]

@@ -71,20 +71,18 @@ def note_lines(notes: Sequence[str]) -> str:
 
 
 def ask_all(
-    settings: Settings, call: Call[dict[str, str]] | None, skipped: str = ""
+    settings: Settings, call: Call[dict[str, str]] | None
 ) -> tuple[list[Answer], list[str]]:
     """Ask the servers of the settings, then the other members of their cluster.
 
     Return their answers, and notes. Without a call, the nodes are asked only for their HEALTH.
-    So is the node with the name `skipped`.
     """
-    # Such a client stays at its node.
-    first = replace(settings, other_hosts=(), recover=False)
+    first = _at_first_server(settings)
     members, notes = {}, []
     with Client(first) as client:
         health = client.health()
         name = health.get("node_id", first.address)
-        if call is None or name == skipped:
+        if call is None:
             reply = reports.NodeReply(name, health, {})
         elif call.command.opcode.name.lower() in health.get("extensions", "").split(","):
             reply = reports.NodeReply(name, health, client.execute(call))
@@ -95,23 +93,34 @@ def ask_all(
                 members = member_addresses(client.show_cluster())
         except ServerError as error:
             notes.append(f"Only the servers of the URL are listed: SHOW CLUSTER gets {error.code}")
-    named = [replace(first, host=host, port=port).address for host, port in settings.other_hosts]
-    names = {address: name for name, address in members.items()}
-    ask = partial(_ask, first, call, skipped)
-    answers = [Answer(reply, first)]
+    answers = [Answer(reply, first), *ask_other_hosts(settings, call, members)]
+    rest = sorted(members.keys() - {answer.reply.node for answer in answers})
     with ThreadPoolExecutor() as pool:
-        answers += pool.map(ask, [names.get(address, address) for address in named], named)
-        rest = sorted(members.keys() - {answer.reply.node for answer in answers})
-        answers += pool.map(ask, rest, [members[name] for name in rest])
+        answers += pool.map(partial(_ask, first, call), rest, [members[name] for name in rest])
     # Several addresses may lead to one node.
     answers.sort(key=lambda answer: not answer.reply.failure)
     distinct = {answer.reply.node: answer for answer in answers}
     return [distinct[name] for name in sorted(distinct)], notes
 
 
-def _ask(
-    first: Settings, call: Call[dict[str, str]] | None, skipped: str, name: str, address: str
-) -> Answer:
+def ask_other_hosts(
+    settings: Settings, call: Call[dict[str, str]] | None, members: Mapping[str, str]
+) -> list[Answer]:
+    """Ask the servers of the settings after the first. `members` has addresses by node name."""
+    first = _at_first_server(settings)
+    named = [replace(first, host=host, port=port).address for host, port in settings.other_hosts]
+    names = {address: name for name, address in members.items()}
+    ask = partial(_ask, first, call)
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(ask, [names.get(address, address) for address in named], named))
+
+
+def _at_first_server(settings: Settings) -> Settings:
+    """Return the settings of a client that stays at its node."""
+    return replace(settings, other_hosts=(), recover=False)
+
+
+def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address: str) -> Answer:
     if first.socket_path is not None:
         why = "a local socket leads to one node; use --url"
         return Answer(reports.NodeReply(name, {}, {}, why), first)
@@ -123,7 +132,7 @@ def _ask(
         with Client(node) as client:
             health = client.health()
             name = health.get("node_id", name)
-            entries = {} if call is None or name == skipped else client.execute(call)
+            entries = {} if call is None else client.execute(call)
             return Answer(reports.NodeReply(name, health, entries), node)
     except ClientError as error:
         return Answer(reports.NodeReply(name, health, {}, f"{error.message} ({error.code})"), first)
