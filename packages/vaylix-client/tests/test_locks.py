@@ -683,6 +683,18 @@ async def test_a_refused_check_for_other_waiters_fails_no_acquire(kind):
         assert await driver.token()
 
 
+async def test_an_acquire_outlasts_the_rate_limit_after_its_check_for_other_waiters(kind):
+    def limit_once(_):
+        server.before = lambda _: server.replies.pop(Atomic, None)
+        server.replies[Atomic] = error_reply(ErrorCode.RATE_LIMITED)
+
+    async with running(kind) as (server, driver):
+        await take_after(server, driver, PEER)
+        server.before = limit_once
+        assert await driver.token()
+        assert list(map(type, server.received)) == [Wait] + [Atomic] * 3
+
+
 async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monkeypatch):
     monkeypatch.setattr(lock_queue, "HISTORIES_MAX", 2)
 
