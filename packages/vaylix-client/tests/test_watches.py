@@ -347,10 +347,10 @@ async def test_a_watch_that_is_dropped_after_a_timeout_releases_its_connection(k
 @pytest.mark.parametrize("closed", ["watch", "client", None])
 async def test_a_blocking_watch_keeps_its_thread_until_it_is_closed_or_idle(monkeypatch, closed):
     monkeypatch.setattr(blocking_watch, "IDLE_SECONDS", 600 if closed else 0)
-    others, threads = set(threading.enumerate()), set()
     async with ToyServer() as server, opened("blocking", server.url) as client:
         watch = client.watch("k")
         await following(watch)
+        others, threads = set(threading.enumerate()), set()
         for number in range(20):
             state = following(watch)
             await waiting(server)
@@ -378,6 +378,10 @@ def threads_after_fork():
 
 _watch.IDLE_SECONDS, _watch._FORK_SECONDS_MAX = 600, 60
 with blocking.connect(sys.argv[1]) as client, client.watch("k") as watch:
+    watch.next()
+    for thread in set(threading.enumerate()) - {threading.current_thread()}:
+        thread.join()
+    client.set("k", "u")
     watch.next()
     print(threads_after_fork())
     client.set("k", "v")
