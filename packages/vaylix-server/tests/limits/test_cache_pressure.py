@@ -114,6 +114,20 @@ async def test_emptied_caches_work_again_if_they_did_not_hold_the_memory(
         assert server.output.getvalue().count(WARNING) == 1
 
 
+async def test_caches_keep_their_sizes_while_other_keys_take_more(tmp_path, process):
+    async def is_refused():
+        return isinstance(await client.ask(vtp.Set(b"other", b"token")), vtp.ErrorReply)
+
+    async with serve_full_caches(tmp_path, process) as (server, client):
+        others = tuple(b"other/%04d" % number for number in range(160))
+        assert await client.ask(vtp.MSet(tuple((key, PAGE) for key in others))) == vtp.Ok()
+        process.base, process.growth = LIMIT, 30_000
+        await until(is_refused)
+        assert WARNING not in server.output.getvalue()
+        assert await client.ask(vtp.Del(others[:80])) == vtp.CountReply(80)
+        await until_keys(client, lambda count: count < 90)
+
+
 def shares(*observations, weight=0.25):
     """Return the share after each pair of a load and the time of the last trim."""
     pressure = cache_pressure.CachePressure(0.9, 0.85, lambda _: None)
