@@ -114,18 +114,37 @@ async def test_emptied_caches_work_again_if_they_did_not_hold_the_memory(
         assert server.output.getvalue().count(WARNING) == 1
 
 
-async def test_caches_keep_their_sizes_while_other_keys_take_more(tmp_path, process):
+async def add_other_keys(client, count):
+    """Write `count` keys that take as much as a hundred pages each, and return them."""
+    keys = tuple(b"o/%04d" % number for number in range(count))
+    value = PAGE + b"x" * 99_000
+    assert await client.ask(vtp.MSet(tuple((key, value) for key in keys))) == vtp.Ok()
+    return keys
+
+
+async def test_caches_keep_their_sizes_if_other_keys_have_filled_the_memory(tmp_path, process):
     async def is_refused():
-        return isinstance(await client.ask(vtp.Set(b"other", b"token")), vtp.ErrorReply)
+        return isinstance(await client.ask(vtp.Set(b"a/0000", PAGE)), vtp.ErrorReply)
+
+    async def has_grown():
+        return process.base > 2 * LIMIT
 
     async with serve_full_caches(tmp_path, process) as (server, client):
-        others = tuple(b"other/%04d" % number for number in range(160))
-        assert await client.ask(vtp.MSet(tuple((key, PAGE) for key in others))) == vtp.Ok()
+        others = await add_other_keys(client, 8)
         process.base, process.growth = LIMIT, 30_000
         await until(is_refused)
+        process.base = LIMIT
+        assert await client.ask(vtp.Del(others)) == vtp.CountReply(8)
+        await until(has_grown)
+        assert await client.ask(vtp.DbSize()) == vtp.CountReply(120)
         assert WARNING not in server.output.getvalue()
-        assert await client.ask(vtp.Del(others[:80])) == vtp.CountReply(80)
-        await until_keys(client, lambda count: count < 90)
+
+
+async def test_caches_shrink_beside_more_other_keys_that_leave_enough_memory(tmp_path, process):
+    async with serve_full_caches(tmp_path, process) as (_, client):
+        await add_other_keys(client, 6)
+        process.base, process.growth = LIMIT, 30_000
+        await until_keys(client, lambda count: count == 6)
 
 
 def shares(*observations, weight=0.25):
