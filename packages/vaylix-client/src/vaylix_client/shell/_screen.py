@@ -13,7 +13,12 @@ import click
 
 from vaylix_client.hints import remedy_for
 from vaylix_client.shell._reports import format_report
-from vaylix_client.shell._streams import StreamError, unwritable_output, whole_output
+from vaylix_client.shell._streams import (
+    StreamError,
+    shares_standard_error,
+    unwritable_output,
+    whole_output,
+)
 from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
@@ -170,7 +175,9 @@ class Screen:
     def remark(self, text: str) -> None:
         """Write a line about a result, if there is one, to standard error."""
         # Scripts for 0.9, which pipe lines into the shell, may expect an empty standard error.
-        if text and (self.is_strict or self._is_quiet or self._out.isatty()):
+        is_wanted = self.is_strict or self._is_quiet
+        # With `2>&1`, the line would become a part of the result, such as a dump.
+        if text and (self._out.isatty() or (is_wanted and not shares_standard_error(self._out))):
             complain(text)
 
     def hint(self, text: str) -> None:

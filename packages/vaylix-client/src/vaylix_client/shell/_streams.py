@@ -53,6 +53,14 @@ def check_standard_streams(*, is_read: bool) -> None:
         out.reconfigure(errors="backslashreplace")
 
 
+def shares_standard_error(stream: TextIO) -> bool:
+    """Return whether standard error leads into the same file or pipe, as after `2>&1`."""
+    try:
+        return os.path.sameopenfile(stream.fileno(), 2)
+    except OSError:
+        return False
+
+
 @contextmanager
 def whole_output(stream: TextIO) -> Iterator[None]:
     """If the output is an empty file, sync what the block writes, or remove it after a failure.
