@@ -248,9 +248,9 @@ def test_a_changed_password_of_one_node_counts_for_all(tmp_path: Path) -> None:
         cluster.nodes[others[1]].kill()
         cluster.start(others[1]).wait_until_listening()
         cluster.password = "another"
-        while not can_log_in(cluster, others[1]):
+        # A node can know the new password before it is ready.
+        while not can_log_in(cluster, others[1]) or cluster.health(others[1])["ready"] != "true":
             assert time.monotonic() < end + 30, "the restarted node does not catch up"
-        assert cluster.health(others[1])["ready"] == "true"
         assert can_log_in(cluster, cluster.wait_for_leader())
 
 

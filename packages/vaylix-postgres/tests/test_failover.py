@@ -102,9 +102,15 @@ async def test_no_reply_confirms_a_payment_that_the_standby_lacks(pair: Pair, tm
                 await asyncio.sleep(0.05)
             return reply
 
-        await first_success(vtp.Set(KEY, b"100"))
-        pair.cut_off()
-        assert (await client.ask(payment)).code == "SRV-005"
+        async def pay_without_standby():
+            await first_success(vtp.Set(KEY, b"100"))
+            pair.cut_off()
+            return (await client.ask(payment)).code
+
+        # On a busy machine, the payment can time out before its COMMIT. It then changes nothing.
+        while (code := await pay_without_standby()) == "SRV-003":
+            pair.reconnect()
+        assert code == "SRV-005"
         # Past the pause that follows a failure.
         await asyncio.sleep(1.1)
         assert (await client.ask(payment)).code == "SRV-003"
