@@ -148,6 +148,17 @@ async def test_a_node_that_accepts_no_views_gets_none_and_shows_its_own(
         assert (fields["seen_by"], fields["failure_tolerance"]) == (other.name, "unknown")
 
 
+@pytest.mark.medium
+async def test_a_read_replica_shows_no_leader_once_its_leader_has_stepped_down(tmp_path) -> None:
+    async with LocalCluster(tmp_path, 2) as cluster:
+        leader, other = await cluster.roles()
+        replica = await cluster.add("r", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        await view(replica, seen_by=leader.name)
+        await other.stop()
+        warning = "no leader: this node reaches 1 of 2 voters; an election needs 2"
+        await view(replica, {leader: "reachable"}, warning=warning)
+
+
 @pytest.mark.long
 def test_a_frozen_voter_is_unreachable_although_its_connections_stay_open(tmp_path) -> None:
     with ClusterProcesses(tmp_path) as cluster:
