@@ -45,7 +45,7 @@ def unnamed_servers(listed: Collection[str], named: Collection[str]) -> list[Nod
     """Return a failure for each address of a cluster or data engine that the user has not named.
 
     No client connects there: write access to the list of an engine would then reveal the password.
-    A named address may be spelled otherwise, so none is missing if the list is no longer.
+    A named address may be spelled otherwise, so only a longer list shows a missing one.
     """
     missing = [each for each in listed if each not in named] if len(listed) > len(named) else []
     return [NodeReply(address, {}, {}, "name this server in the URL") for address in missing]
