@@ -86,7 +86,9 @@ def _gap_before(found: Survey, base: FileName, base_bytes: int | None) -> Gap | 
     own = [file for file in usable if file.chain == base.chain]
     # In a cluster, the backfills that lead to the base of another node cover the same entries.
     covering = backfills_after(end, usable if is_one_history else own)
-    if covering and covering[-1].time_ms >= base.time_ms - 1:
+    # Several entries can share a millisecond, so the time alone does not show that all are there.
+    last = covering[-1] if covering else None
+    if last and last.time_ms >= base.time_ms - 1 and last.last_index >= base.last_index:
         return None
     return Gap(end=end, base=base, backfills=backfills_after(end, own), base_bytes=base_bytes)
 
