@@ -89,11 +89,12 @@ class SegmentChain:
         """End the active segment, which has entries; all of them are on the disk then."""
         old_info, old_writer = self.active, self.writer
         old_writer.finish()
-        info, writer = self.files.start(old_info, old_info.last_index + 1, hard_state, ())
-        self.sealed.append(old_info)
-        self.active, self.writer = info, writer
-        old_writer.close()
-        self.files.tidy((old_info,), (), self.active.path)
+        with self.files.changing_names():
+            info, writer = self.files.start(old_info, old_info.last_index + 1, hard_state, ())
+            self.sealed.append(old_info)
+            self.active, self.writer = info, writer
+            old_writer.close()
+            self.files.tidy((old_info,), (), self.active.path)
 
     def cut(self, index: int, hard_state: HardState) -> None:
         """Start a segment after `index`, which is before the last index, durably.
@@ -130,25 +131,25 @@ class SegmentChain:
         old_writer = self.writer
         infos = [*self.sealed, self.active]
         predecessor = sealed[-1] if sealed else None
-        self.active, self.writer = self.files.start(
-            predecessor, first_index, hard_state, [carried] if carried else ()
-        )
-        old_writer.close()
-        self.sealed = sealed
-        kept = {info.path for info in sealed}
-        superseded = [info.path for info in infos if info.path not in kept]
-        self.files.tidy(sealed, superseded, self.active.path)
+        with self.files.changing_names():
+            self.active, self.writer = self.files.start(
+                predecessor, first_index, hard_state, [carried] if carried else ()
+            )
+            old_writer.close()
+            self.sealed = sealed
+            kept = {info.path for info in sealed}
+            superseded = [info.path for info in infos if info.path not in kept]
+            self.files.tidy(sealed, superseded, self.active.path)
 
     def remove_before(self, index: int) -> list[Path]:
         """Remove the sealed segments without an entry from `index` on; return their paths."""
-        removed = []
-        while self.sealed and self.sealed[0].last_index < index:
-            info = self.sealed.pop(0)
-            if not self.sealed or self.sealed[0].last_index >= index:
-                self.files.keep_last_term(info, self.sealed)
-            self.files.remove(info)
-            removed.append(info.path)
-        return removed
+        removed = [info for info in self.sealed if info.last_index < index]
+        if removed:
+            with self.files.changing_names():
+                self.files.keep_last_term(removed[-1], self.sealed[len(removed) :])
+                for _ in removed:
+                    self.files.remove(self.sealed.pop(0))
+        return [info.path for info in removed]
 
     def close_cleanly(self) -> None:
         """Give the active segment, which has got its closing frame, the name of a clean stop."""

@@ -10,12 +10,12 @@ The order of calls in `start` and `tidy` is what makes a crash between any two o
 The last step is done before the log is used: from then on, a directory whose newest segment has a
 sealed name has lost one.
 
-Only step 1 needs a free file descriptor, since the directory is kept open for the others.
+Only step 1 needs a free file descriptor, since `changing_names` keeps the directory open.
 """
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._vfs import open_directory
@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 _SALT_BYTES: Final = 32
 
 
-class SegmentNotStartedError(OSError):
-    """A segment could not be prepared. No live file has changed."""
+class LogUnchangedError(OSError):
+    """A change of the log could not be prepared. No live file has changed."""
 
 
 class SegmentFiles:
@@ -80,12 +80,26 @@ class SegmentFiles:
         self.removed_term: tuple[int, int] | None = None
         self._random_bytes = random_bytes
         self._next_number = next_number
-        self._open_directory = open_directory(vfs, directory)
+        self._open_directory: File | None = None
 
-    def close(self) -> None:
-        """Close the directory. Segments can still be read."""
-        if self._open_directory is not None:
-            self._open_directory.close()
+    @contextmanager
+    def changing_names(self) -> Iterator[None]:
+        """Keep the directory open around `start`, `tidy` and `remove`. Raises LogUnchangedError.
+
+        A name that has changed must be synced, even if another thread takes the last descriptor.
+        The directory is closed in between, since a process may have hundreds of logs.
+        """
+        try:
+            directory = open_directory(self._vfs, self._directory)
+        except OSError as error:
+            raise LogUnchangedError(error.errno, error.strerror) from error
+        outer, self._open_directory = self._open_directory, directory
+        try:
+            yield
+        finally:
+            self._open_directory = outer
+            if directory is not None:
+                directory.close()
 
     def start(
         self,
@@ -97,7 +111,7 @@ class SegmentFiles:
         """Start a segment that holds the frames to be carried over and the hard state.
 
         When this returns, the segment is on the disk and its predecessor is valid up to its `end`.
-        Raises SegmentNotStartedError as long as that may be tried again.
+        Raises LogUnchangedError as long as that may be tried again.
         """
         header = SegmentHeader(
             self._next_number,
@@ -126,7 +140,7 @@ class SegmentFiles:
                     self._vfs.unlink(staging)
             if isinstance(error, StorageError):
                 raise
-            raise SegmentNotStartedError(error.errno, error.strerror) from error
+            raise LogUnchangedError(error.errno, error.strerror) from error
         self._next_number += 1
         self._vfs.rename(staging, path)
         self._sync_names()
@@ -168,9 +182,14 @@ class SegmentFiles:
         self._sync_names()
 
     def name_closed(self, info: SegmentInfo) -> None:
-        """Give the last segment the name of a clean stop, durably."""
+        """Give the last segment the name of a clean stop; durably, if a descriptor is free."""
         self._rename(info, closed_name(info.first_index, info.last_index))
-        self._sync_names()
+        try:
+            self._sync_names()
+        except OSError as error:
+            # A power cut may undo the rename, which is as harmless as a crash before it.
+            if not lacks_descriptors(error):
+                raise
 
     def _sync_names(self) -> None:
         try:

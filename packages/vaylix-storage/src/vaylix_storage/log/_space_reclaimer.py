@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_storage._vfs import NO_SPACE
 from vaylix_storage.errors import StorageError
-from vaylix_storage.log._segment_files import SegmentNotStartedError
+from vaylix_storage.log._segment_files import LogUnchangedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,21 +49,25 @@ class SpaceReclaimer:
         except StorageError:
             # What the archive lacks stays. The next retention meets the same error and reports it.
             return False
-        oldest = sealed.pop(0)
-        self._files.keep_last_term(oldest, sealed)
-        self._files.remove(oldest)
+        try:
+            with self._files.changing_names():
+                oldest = sealed.pop(0)
+                self._files.keep_last_term(oldest, sealed)
+                self._files.remove(oldest)
+        except LogUnchangedError:
+            return False
         self.freed_bytes += oldest.end.offset
         return True
 
     def retry(self, sealed: list[SegmentInfo], work: Callable[[], _T]) -> _T:
         """Do `work`; while the disk is too full for it, remove a segment and do it again.
 
-        Only SegmentNotStartedError and StorageError say that it can be done again.
+        Only LogUnchangedError and StorageError say that it can be done again.
         """
         while True:
             try:
                 return work()
-            except (SegmentNotStartedError, StorageError) as error:
+            except (LogUnchangedError, StorageError) as error:
                 if not _is_disk_full(error) or not self.remove_oldest(sealed):
                     raise
 
