@@ -58,3 +58,18 @@ async def test_a_password_without_a_user_logs_in_unless_the_socket_does(
         async with open_console(resolve([url], {}, Contexts, password_file=str(file))) as driver:
             await driver.see("One node, ready")
             await driver.see(user)
+
+
+@pytest.mark.parametrize("password", [SECRET, "an earlier one"])
+async def test_a_script_that_logs_in_by_itself_gets_only_its_own_replies(tmp_path, password):
+    (file := tmp_path / "password").write_text(password)
+    arguments = ["--url", f"vaylix+unix://{tmp_path / 'clients.sock'}", "--fail"]
+    script = f"auth vaylix {SECRET}\nset a 1\nget a\n"
+    async with serve(tmp_path):
+        without, given = [
+            await asyncio.to_thread(CliRunner().invoke, main, arguments + more, input=script)
+            for more in ([], ["--password-file", str(file)])
+        ]
+    assert (without.exit_code, given.exit_code) == (0, 0)
+    assert given.stdout == without.stdout
+    assert ("the login was refused" in given.stderr) == (password != SECRET)

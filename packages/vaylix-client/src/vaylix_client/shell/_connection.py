@@ -108,6 +108,11 @@ class ShellConnection:
         """Whether there is a connection, or was."""
         return self._link is not None
 
+    @property
+    def is_login_optional(self) -> bool:
+        """Whether the login is a password without a user, for a Unix socket."""
+        return self._node.is_login_optional and self._login == self._node.login
+
     def is_lost(self) -> bool:
         """Whether the connection has ended. Polls the socket."""
         assert self._link is not None, "never connected"
@@ -157,8 +162,7 @@ class ShellConnection:
         """Send the login, if there shall be one, and return its reply."""
         if self._login is None:
             return None
-        is_optional = self._node.is_login_optional and self._login == self._node.login
-        if is_optional and is_logged_in(self._login, self.exchange(WhoAmI())):
+        if self.is_login_optional and is_logged_in(self._login, self.exchange(WhoAmI())):
             # The server's own socket has identified the user.
             self._login = None
             return None
