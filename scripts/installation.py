@@ -25,10 +25,12 @@ import sys
 import sysconfig
 import tempfile
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
+from machine import workers
 from mirrors import variables_for_uv
 
 if TYPE_CHECKING:
@@ -216,12 +218,30 @@ def _install(environment: Path, work: Path) -> None:
     run(*uv, "venv", environment)
     locked = Path(__file__).with_name("locked.py")
     run(sys.executable, locked, environment, "--all-packages", "--no-default-groups")
-    # Not with `uv sync`, which would cache a slower wheel for every later installation.
-    run(*uv, "build", "--all-packages", "--wheel", f"--out-dir={work / 'wheels'}")
+    # The largest native module takes half of the time, on one core, so it must start first.
+    # `uv build --all-packages` would choose any order.
+    projects = (path.parent for path in ROOT.glob("packages/*/pyproject.toml"))
+    packages = iter([*sorted(projects, key=_native_bytes, reverse=True), ROOT])
+
+    def build_remaining() -> None:
+        # A failure ends this loop, so a stopped build starts no further one.
+        for package in packages:
+            # Not with `uv sync`, which would cache a slower wheel for every later installation.
+            run(*uv, "build", "--wheel", f"--out-dir={work / 'wheels'}", package)
+
+    count = workers()
+    with ThreadPoolExecutor(count) as pool:
+        for builds in [pool.submit(build_remaining) for _ in range(count)]:
+            builds.result()
     wheels = sorted(work.glob("wheels/*.whl"))
     run(*uv, "pip", "install", f"--python={environment}", "--no-deps", *wheels)
     if _digest() != environment.parent.name:
         raise SystemExit("The sources changed during the build.")
+
+
+def _native_bytes(package: Path) -> int:
+    sources = (path for path in package.glob("src/**/*") if path.suffix in (".pyx", ".pxi", ".h"))
+    return sum(path.stat().st_size for path in sources)
 
 
 def _build(environment: Path, niceness: int) -> None:

@@ -29,7 +29,7 @@ with installed() as commands:
 UV = """#!/bin/sh
 case $2 in
 venv) mkdir -p "$3/bin" ;;
-build) "$UV_PYTHON" -IS "$(dirname "$0")/compiler.py" ;;
+build) echo "${5##*/}" >>built && "$UV_PYTHON" -IS "$(dirname "$0")/compiler.py" ;;
 pip) printf %s "$VAYLIX_BUILD" >"${4#--python=}/bin/build" ;;
 esac
 """
@@ -71,7 +71,7 @@ class Checkout:
         self._listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self._listener.settimeout(60)
         (root / "scripts").mkdir()
-        for name in ("installation.py", "locked.py", "mirrors.py"):
+        for name in ("installation.py", "locked.py", "machine.py", "mirrors.py"):
             shutil.copy(SCRIPTS / name, root / "scripts")
         shutil.copy(nfs.__file__, root / "scripts")
         # With this `python3`, pip has no settings.
@@ -226,6 +226,20 @@ def test_without_a_compiler_or_with_a_chosen_build_there_is_only_one(checkout, v
     session = checkout.start(**variables)
     checkout.compiler(build).finish()
     assert "full build" not in read_until(session, f"serving {build}")
+
+
+@pytest.mark.medium
+def test_the_package_with_most_native_code_is_built_first(checkout):
+    for name, file, size in (("a", "a.py", 9), ("b", "b.pyx", 1), ("c", "c.h", 2)):
+        (source := checkout.root / "packages" / name / "src").mkdir(parents=True)
+        (source / file).write_text("#" * size)
+        (source.parent / "pyproject.toml").touch()
+    (checkout.root / "scripts/sitecustomize.py").write_text(f"{SITE}os.cpu_count = lambda: 1")
+    session = checkout.start(VAYLIX_BUILD="native")
+    for _ in range(4):
+        checkout.compiler("native").finish()
+    read_until(session, "serving")
+    assert (checkout.root / "built").read_text().split() == ["c", "b", "a", checkout.root.name]
 
 
 @pytest.mark.medium
