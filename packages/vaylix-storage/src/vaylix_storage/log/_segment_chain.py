@@ -145,10 +145,7 @@ class SegmentChain:
         """Remove the sealed segments without an entry from `index` on; return their paths."""
         removed = [info for info in self.sealed if info.last_index < index]
         if removed:
-            with self.files.changing_names():
-                self.files.keep_last_term(removed[-1], self.sealed[len(removed) :])
-                for _ in removed:
-                    self.files.remove(self.sealed.pop(0))
+            self.files.remove(self.sealed, len(removed))
         return [info.path for info in removed]
 
     def close_cleanly(self) -> None:

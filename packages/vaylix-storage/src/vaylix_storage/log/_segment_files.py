@@ -84,7 +84,7 @@ class SegmentFiles:
 
     @contextmanager
     def changing_names(self) -> Iterator[None]:
-        """Keep the directory open around `start`, `tidy` and `remove`. Raises LogUnchangedError.
+        """Keep the directory open around `start` and `tidy`. Raises LogUnchangedError.
 
         A name that has changed must be synced, even if another thread takes the last descriptor.
         The directory is closed in between, since a process may have hundreds of logs.
@@ -176,10 +176,18 @@ class SegmentFiles:
             self._rename(info, sealed_name(info.first_index, info.last_index))
         self._sync_names()
 
-    def remove(self, info: SegmentInfo) -> None:
-        """Remove the oldest segment, durably."""
-        self._vfs.unlink(info.path)
-        self._sync_names()
+    def remove(self, sealed: list[SegmentInfo], count: int) -> None:
+        """Remove the oldest segments from the list and, durably, from the disk.
+
+        Raises LogUnchangedError as long as that may be tried again.
+        """
+        # Before the directory takes a descriptor, which may be the last free one.
+        last_term = self._last_term(sealed[count - 1], sealed[count:])
+        with self.changing_names():
+            self.removed_term = last_term or self.removed_term
+            for _ in range(count):
+                self._vfs.unlink(sealed.pop(0).path)
+                self._sync_names()
 
     def name_closed(self, info: SegmentInfo) -> None:
         """Give the last segment the name of a clean stop; durably, if a descriptor is free."""
@@ -225,8 +233,8 @@ class SegmentFiles:
             except OSError as error:
                 raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
 
-    def keep_last_term(self, info: SegmentInfo, later: Sequence[SegmentInfo]) -> None:
-        """Set `removed_term` before a skipped segment is removed, unless it is damaged."""
+    def _last_term(self, info: SegmentInfo, later: Sequence[SegmentInfo]) -> tuple[int, int] | None:
+        """Return index and term of the last entry of a skipped segment, unless it is damaged."""
         if info.is_skipped:
             with suppress(CorruptionError, FileSystemError):
                 term = self._read_term(info, info.first_index)
@@ -234,7 +242,8 @@ class SegmentFiles:
                 if not later or term != self._read_term(later[0], later[0].first_index):
                     self.load_marks(info)
                     term = self._read_term(info, info.last_index)
-                self.removed_term = (info.last_index, term)
+                return info.last_index, term
+        return None
 
     def _read_term(self, info: SegmentInfo, index: int) -> int:
         frames = self.read_frames(info, info.mark_before(index).position, info.end)

@@ -49,11 +49,9 @@ class SpaceReclaimer:
         except StorageError:
             # What the archive lacks stays. The next retention meets the same error and reports it.
             return False
+        oldest = sealed[0]
         try:
-            with self._files.changing_names():
-                oldest = sealed.pop(0)
-                self._files.keep_last_term(oldest, sealed)
-                self._files.remove(oldest)
+            self._files.remove(sealed, 1)
         except LogUnchangedError:
             return False
         self.freed_bytes += oldest.end.offset
