@@ -25,8 +25,9 @@ import sys
 import sysconfig
 import tempfile
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
@@ -211,8 +212,7 @@ def _install(environment: Path, work: Path) -> None:
         variables["UV_COMPILE_BYTECODE"] = "1"
 
     def run(*command: str | Path) -> None:
-        if subprocess.call(command, cwd=ROOT, env=variables, stdin=subprocess.DEVNULL):
-            raise SystemExit(1)
+        subprocess.check_call(command, cwd=ROOT, env=variables, stdin=subprocess.DEVNULL)
 
     uv = (os.environ.get("UV", "uv"), "--quiet")
     run(*uv, "venv", environment)
@@ -221,18 +221,12 @@ def _install(environment: Path, work: Path) -> None:
     # The largest native module takes half of the time, on one core, so it must start first.
     # `uv build --all-packages` would choose any order.
     projects = (path.parent for path in ROOT.glob("packages/*/pyproject.toml"))
-    packages = iter([*sorted(projects, key=_native_bytes, reverse=True), ROOT])
-
-    def build_remaining() -> None:
-        # A failure ends this loop, so a stopped build starts no further one.
-        for package in packages:
-            # Not with `uv sync`, which would cache a slower wheel for every later installation.
-            run(*uv, "build", "--wheel", f"--out-dir={work / 'wheels'}", package)
-
-    count = workers()
-    with ThreadPoolExecutor(count) as pool:
-        for builds in [pool.submit(build_remaining) for _ in range(count)]:
-            builds.result()
+    packages = [*sorted(projects, key=_native_bytes, reverse=True), ROOT]
+    # Not with `uv sync`, which would cache a slower wheel for every later installation.
+    build = partial(run, *uv, "build", "--wheel", f"--out-dir={work / 'wheels'}")
+    # After a failure or a signal, this pool starts no further build and waits for none.
+    with ThreadPool(workers()) as pool:
+        list(pool.imap_unordered(build, packages))
     wheels = sorted(work.glob("wheels/*.whl"))
     run(*uv, "pip", "install", f"--python={environment}", "--no-deps", *wheels)
     if _digest() != environment.parent.name:
@@ -268,6 +262,9 @@ def _build(environment: Path, niceness: int) -> None:
             work.mkdir()
             _install(environment, work)
             (environment / "ready").touch()
+        except subprocess.CalledProcessError:
+            # The command has printed the reason.
+            sys.exit(1)
         finally:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
             stop_group()
