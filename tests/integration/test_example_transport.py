@@ -2,6 +2,9 @@
 
 import asyncio
 import socket
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -10,6 +13,7 @@ from vaylix_client import blocking, connect
 from vaylix_client.contexts import Contexts
 from vaylix_client.shell import main
 from vaylix_example import unix
+from vaylix_protocol import ErrorCode
 from vaylix_server import Settings, StartupError, compose
 from vaylix_tui.settings import resolve
 from vaylix_tui.testing import open_console
@@ -64,12 +68,32 @@ async def test_a_password_without_a_user_logs_in_unless_the_socket_does(
 async def test_a_script_that_logs_in_by_itself_gets_only_its_own_replies(tmp_path, password):
     (file := tmp_path / "password").write_text(password)
     arguments = ["--url", f"vaylix+unix://{tmp_path / 'clients.sock'}", "--fail"]
-    script = f"auth vaylix {SECRET}\nset a 1\nget a\n"
+    script = f"ping\nauth vaylix {SECRET}\nset a 1\nget a\n"
     async with serve(tmp_path):
         without, given = [
             await asyncio.to_thread(CliRunner().invoke, main, arguments + more, input=script)
             for more in ([], ["--password-file", str(file)])
         ]
     assert (without.exit_code, given.exit_code) == (0, 0)
-    assert given.stdout == without.stdout
-    assert ("the login was refused" in given.stderr) == (password != SECRET)
+    assert given.output == without.output
+
+
+async def test_the_shell_sends_a_password_without_a_user_only_for_a_command_that_needs_it(tmp_path):
+    async def run(password, *command, script=""):
+        (file := tmp_path / "password").write_text(password)
+        arguments = [shell, "--url", url, "--password-file", file, *command]
+        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return await asyncio.to_thread(subprocess.run, arguments, input=script, **options)
+
+    shell = Path(sys.executable).with_name("vaylix-client")
+    url = f"vaylix+unix://{tmp_path / 'clients.sock'}"
+    async with serve(tmp_path):
+        # More than the failures that lock a user out.
+        for _ in range(6):
+            assert (await run("an earlier one", "ping")).returncode == 0
+        for command in (["set", "a", "1"], ["export"], ["lock", "job", "--", "true"]):
+            refused = await run("an earlier one", *command)
+            assert (refused.returncode, ErrorCode.AUTH_FAILED.code in refused.stdout) == (4, True)
+            assert (await run(SECRET, *command)).returncode == 0
+        result = await run(SECRET, script="auth nobody wrong\nget a\n")
+        assert ErrorCode.AUTH_REQUIRED.code in result.stdout

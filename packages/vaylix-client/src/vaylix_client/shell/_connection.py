@@ -108,11 +108,6 @@ class ShellConnection:
         """Whether there is a connection, or was."""
         return self._link is not None
 
-    @property
-    def is_login_optional(self) -> bool:
-        """Whether the login is a password without a user, for a Unix socket."""
-        return self._node.is_login_optional and self._login == self._node.login
-
     def is_lost(self) -> bool:
         """Whether the connection has ended. Polls the socket."""
         assert self._link is not None, "never connected"
@@ -159,13 +154,19 @@ class ShellConnection:
         raise search.failure
 
     def log_in(self) -> Reply | None:
-        """Send the login, if there shall be one, and return its reply."""
-        if self._login is None:
-            return None
-        if self.is_login_optional and is_logged_in(self._login, self.exchange(WhoAmI())):
-            # The server's own socket has identified the user.
-            self._login = None
-            return None
+        """Send the login, if there shall be one now, and return its reply."""
+        return None if self._login is None or self._is_login_optional() else self._log_in()
+
+    def _is_login_optional(self) -> bool:
+        """Whether the login waits for a command that needs it.
+
+        A Unix socket may identify the user, and a script may log in by `auth`. An outdated password
+        must then neither fail the script nor lock the user out.
+        """
+        return self._node.is_login_optional and self._login == self._node.login
+
+    def _log_in(self) -> Reply:
+        assert self._login is not None
         reply = self._send_login()
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
@@ -230,7 +231,15 @@ class ShellConnection:
         Raise `InvalidCallError` for one that cannot be sent, and `ConnectError` for a connection
         that was lost, from the error that tells what is known of the command.
         """
+        if isinstance(command, Auth) and self._is_login_optional():
+            # If this one fails, no command may run as another user.
+            self._login = None
         reply = self._exchange(command)
+        needs_login = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_REQUIRED.code
+        if needs_login and self._is_login_optional():
+            reply = self._log_in()
+            if isinstance(reply, Ok):
+                reply = self._exchange(command)
         if isinstance(command, Auth) and isinstance(reply, Ok):
             self._note_login((command.username, command.password), command)
         return reply
@@ -383,7 +392,7 @@ class ShellConnection:
             authenticate=login is not None,
             user=node.user if login is None else login[0],
             password=node.password if login is None else login[1],
-            is_login_optional=False,
+            is_login_optional=self._is_login_optional(),
             call_timeout_seconds=Settings.call_timeout_seconds,
         )
 
