@@ -22,6 +22,11 @@ class StateReplacedError(StorageError):
     code = ErrorCode.NOT_LEADER.code
     name = ErrorCode.NOT_LEADER.title
 
+    def __init__(self) -> None:
+        super().__init__(
+            "this follower has replaced its data with a snapshot of the leader; try again"
+        )
+
 
 class IterationLock:
     """Shared by snapshots, backups, restores and digests; for the loop's thread."""
@@ -61,9 +66,7 @@ class IterationLock:
         another iteration, so a later one was installed.
         """
         if self.is_replaced(index):
-            raise StateReplacedError(
-                "this follower has replaced its data with a snapshot of the leader; try again"
-            )
+            raise StateReplacedError
 
     @asynccontextmanager
     async def gc_paused(self) -> AsyncIterator[None]:
