@@ -11,7 +11,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.balancer import Balancer
-from support.client_kinds import KINDS, call, opened
+from support.client_kinds import KINDS, call, following, opened
 from support.nodes import until
 from support.outdated_node import NEW, PASSWORDS, log_in, with_outdated_node
 from vaylix_client import Pool
@@ -113,6 +113,46 @@ async def test_a_pool_logs_in_soon_after_its_node_has_caught_up(tmp_path, monkey
             assert {error.code for error in errors} == {"SRV-008"}
             await heal()
             assert await pool.whoami()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("is_right", [True, False])
+async def test_a_watch_lasts_until_a_current_node_decides(tmp_path, monkeypatch, kind, is_right):
+    monkeypatch.setattr(logins, "UNCOUNTED_REPEAT_SECONDS", 0.0)
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as (nodes, _):
+        outdated, _, leader = nodes
+        metrics = outdated.server.services.metrics
+        assert await leader.ask(vtp.GrantRole("admin", "new")) == vtp.Ok()
+        with closing(Balancer({node.name: node.settings.port for node in nodes})) as balancer:
+            balancer.only = leader.name
+            async with opened(
+                kind, url_of(balancer.address[1]), user="new", password=NEW
+            ) as client:
+                watch = client.watch("k")
+                await following(watch)
+                change = following(watch)
+                balancer.only = outdated.name
+                balancer.disconnect()
+                await until(lambda: metrics.auth_failures > 2 * DOUBTS_MAX or change.done())
+                assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+                if not is_right:
+                    assert await leader.ask(vtp.AlterUserPassword("new", NEW + "3")) == vtp.Ok()
+                balancer.only = leader.name
+                if is_right:
+                    assert (await change).value == b"v"
+                else:
+                    with pytest.raises(AuthenticationError) as caught:
+                        await change
+                    assert not refusals.is_login_in_doubt(caught.value.message)
+        assert not outdated.server.services.authenticator.locks()
+
+
+async def test_a_watch_without_a_state_raises_a_refusal_in_doubt(tmp_path, monkeypatch):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), _):
+        async with Pool(url_of(outdated.settings.port), user="new", password=NEW) as pool:
+            with pytest.raises(AuthenticationError):
+                await following(pool.watch("k"))
+        assert outdated.server.services.metrics.auth_failures == DOUBTS_MAX
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -20,6 +20,8 @@ import pytest
 import vaylix_client
 from vaylix_client import blocking, errors
 from vaylix_client._aio import lock_keeper
+from vaylix_client._base import logins
+from vaylix_client._connection.search import DOUBTS_MAX
 from vaylix_client._connection.steps import Pause
 from vaylix_client._locks import lease, lock_clock, lock_queue, lock_steps
 from vaylix_client.blocking import _lock as blocking_lock
@@ -36,6 +38,7 @@ from vaylix_protocol import (
     Set,
     Wait,
     error_reply,
+    refusals,
 )
 
 OTHER = b"0" * 32 + b":other"
@@ -427,6 +430,19 @@ async def test_a_refused_login_is_not_repeated_by_renewals(kind, clock):
         clock.seconds += 9
         with pytest.raises(errors.LockLostError, match="SRV-008"):
             await driver.call(lock.release)
+
+
+async def test_renewals_repeat_a_login_that_an_outdated_node_has_refused(kind, clock, monkeypatch):
+    monkeypatch.setattr(logins, "UNCOUNTED_REPEAT_SECONDS", 0.0)
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        server.replies[Auth] = refusals.login_in_doubt(error_reply(ErrorCode.AUTH_FAILED))
+        server.disconnect()
+        clock.seconds += 5
+        while server.count(Auth) <= DOUBTS_MAX:
+            await until(lambda: lock._lease.renew_at > clock.seconds)
+            clock.seconds = lock._lease.renew_at
+        del server.replies[Auth]
+        await renewed(lock, clock, 0)
 
 
 @pytest.mark.parametrize("kind", ["client", "blocking client"])
