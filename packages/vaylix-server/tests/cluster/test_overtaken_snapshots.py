@@ -34,8 +34,8 @@ async def leave_behind(cluster, monkeypatch):
     )
     assert await leader.ask(vtp.Set(b"0", b"old")) == vtp.Ok()
     await until(lambda: key_count(behind))
-    is_cut_off = True
-    lose_messages(monkeypatch, behind, lambda _: is_cut_off)
+    receive = Member.receive
+    lose_messages(monkeypatch, behind, lambda _: True)
     for node in (leader, other):
         for number in range(KEY_COUNT):
             assert await leader.ask(vtp.Set(b"%d" % number, bytes(10_000))) == vtp.Ok()
@@ -43,10 +43,9 @@ async def leave_behind(cluster, monkeypatch):
         assert await node.ask(vtp.Save()) == vtp.Ok()
 
     async def receive_snapshot(on_accept):
-        nonlocal is_cut_off
         member, results = behind.server.services.cluster, []
         member.on_snapshot_received = lambda _: results.append(on_accept(member._driver))
-        is_cut_off = False
+        monkeypatch.setattr(Member, "receive", receive)
         await until(lambda: results)
 
     return behind, receive_snapshot
