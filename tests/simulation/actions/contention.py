@@ -12,7 +12,7 @@ from simulation.actions.registry import action, skip_unless
 from simulation.contest import Claim, Contest, EarlierProgram, Program
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
-from simulation.world.network import network
+from simulation.world.network import LOCAL_LATENCY_SECONDS, network
 
 _WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
 # A waiter may see so many jobs of the others. Without a common queue, they yield only at random.
@@ -72,8 +72,11 @@ async def pass_lock_on_after_fault(site, node):
 @action(weight=1, needs_writes=True)
 async def take_lock_in_loops(site, _node):
     """Workers at the leader ask again as soon as they have released the lock."""
+    # Over long links an acquire outlasts its turn, and the next waiters compete with it.
+    is_local = network.latency_seconds <= LOCAL_LATENCY_SECONDS
+    jobs_max = _JOBS_IN_QUEUE_MAX if is_local else _JOBS_MAX
     async with _healthy_period(site, site.leader) as start:
-        await _take_turns(site, start(), [start() for _ in range(_WORKERS)], _JOBS_IN_QUEUE_MAX)
+        await _take_turns(site, start(), [start() for _ in range(_WORKERS)], jobs_max)
 
 
 @action(weight=1, needs_cluster=True, needs_writes=True)
