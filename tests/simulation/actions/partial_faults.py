@@ -59,6 +59,8 @@ async def lose_forwarded_writes(site, _node):
         leader = site.leader
         skip_unless(site.flags["follower-mode"] == "serve" and can_serve_without(site, leader))
         followers = [each for each in site.ready if each is not leader]
+        # A paused voter forwards nothing, so it cannot report a lost write.
+        skip_unless(2 * sum(each.is_voter for each in followers) > len(site.voters))
         heal = cut_off(site, leader, Fault.DROP_LARGE, from_applications=False, is_inbound=True)
         await asyncio.gather(*(progress.forwarded_writes_resume(site, each) for each in followers))
         heal()
