@@ -202,6 +202,7 @@ class Node:
         self.machine, self.cut_off_at, self.current = StateMachine(Keyspace()), None, None
         self.log = self.group_log = self.snapshots = self.group_snapshots = self
         self.read_time_ms = self._history.now_ms
+        self.suspect_entries = None
         self.follow()
         source = NodeSource(
             storage=self,
@@ -211,6 +212,7 @@ class Node:
             cluster_id=lambda: "cluster" if is_member else None,
             is_current=self.is_current,
             stale_ms=1000 * STALE if is_member else 0,
+            suspect_entries=lambda: self.suspect_entries,
         )
         self.problems = {}
         problems = SimpleNamespace(

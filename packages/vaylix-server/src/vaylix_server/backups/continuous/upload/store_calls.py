@@ -98,3 +98,9 @@ class StoreCalls:
             self._problems.report(reasons.BACKUP_FAILED, next(iter(self._failures.values())))
         else:
             self._problems.resolve(reasons.BACKUP_FAILED)
+
+    def end_failures(self) -> None:
+        """End the failures of all tasks. A cause that lasts is reported at the next attempt."""
+        if self._failures:
+            self._failures.clear()
+            self._problems.resolve(reasons.BACKUP_FAILED)

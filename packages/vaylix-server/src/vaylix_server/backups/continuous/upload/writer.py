@@ -298,6 +298,9 @@ class BackupWriter:
                 self._end_idle_chain()
             elif self._chain is None:
                 self._chain = await self._begin_chain()
+        if self._chain is None:
+            # The other tasks wait for a chain, so no retry would end their failures.
+            self._calls.end_failures()
         while (chain := self._chain) is not None:
             is_repeat = chain.unsent is not None
             await self._probe(chain)
@@ -456,6 +459,7 @@ class BackupWriter:
                 continue
             # Pruning relies on the node's own newest base.
             if self._source.suspect_entries():
+                self._calls.report("maintenance", None)
                 return
             if await self._calls.attempt("maintenance", self._renew_and_prune(chain)):
                 pause = usual
