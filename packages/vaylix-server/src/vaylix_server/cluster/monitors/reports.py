@@ -38,7 +38,7 @@ class MemberReports:
         return {name for name, (report, _) in self._reports.items() if report.is_diverged}
 
     def unready(self) -> set[str]:
-        """Return the members whose last report says that they do not serve all requests."""
+        """Return the members whose last report says that another should lead."""
         return {name for name, (report, _) in self._reports.items() if report.is_unready}
 
     def cut_links(self) -> set[frozenset[str]]:
