@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import json
+from pathlib import Path
 
 from simulation import invariants, restores
 from simulation.actions.backups import write_filler
@@ -18,6 +19,8 @@ from simulation.world.disk_faults import disk_faults, os_error
 _EXTRA_SECONDS = 8
 # The backfill has closed its gap, so it keeps its space for this long.
 _KEPT_SECONDS = 60
+# A gap with fewer bytes of backfills keeps them, also in a full store.
+_DELETED_BYTES_MIN = 1024 * 1024
 
 
 @action(weight=0.3, needs_writes=True)
@@ -30,7 +33,10 @@ async def backfill_to_full_store(site, _node):
     seconds = _KEPT_SECONDS + timeouts.upload_seconds
 
     def fill():
-        disk_faults.fill("backup", seconds + _EXTRA_SECONDS, free_bytes=0)
+        # The gap is small if the log has lost the job. The node then has no space to give up.
+        sizes = [path.stat().st_size for path in Path("backup").rglob("*.backfill*")]
+        if max(sizes, default=0) >= _DELETED_BYTES_MIN:
+            disk_faults.fill("backup", seconds + _EXTRA_SECONDS, free_bytes=0)
 
     await _backfill(site, fill, seconds)
 
