@@ -99,9 +99,9 @@ class LocalNode:
         self.is_running = False
         await self._running.aclose()
 
-    async def connect(self) -> WireClient:
-        loop = asyncio.get_running_loop()
-        _, client = await loop.create_connection(WireClient, "127.0.0.1", self.settings.port)
+    async def connect(self, settings=None) -> WireClient:
+        loop, client = asyncio.get_running_loop(), WireClient(settings)
+        await loop.create_connection(lambda: client, "127.0.0.1", self.settings.port)
         self._running.callback(client.close)
         await client.say_hello()
         if not self.settings.disable_auth:

@@ -73,6 +73,27 @@ async def test_writes_that_cannot_be_acknowledged_are_refused_before_they_are_lo
 
 
 @pytest.mark.medium
+async def test_a_follower_cannot_log_the_close_of_an_origin_while_writes_are_refused(tmp_path):
+    """The entry would wait for the missing voter, and the leader's reads would wait behind it."""
+    async with LocalCluster(tmp_path, write_ack_mode="all", follower_mode="serve") as cluster:
+        leader, follower, down = await cluster.roles()
+        lost = await follower.connect(
+            vtp.ConnectionSettings(capabilities=vtp.Capabilities.RECOVERY)
+        )
+        question = vtp.RecoverAfter(lost.hello.server_id, bytes(16), 0)
+        await down.stop()
+        await wait_until_refusing(leader, down)
+        for node in (leader, follower):
+            reply = await node.ask(question)
+            assert reply.code == "SRV-036"
+            assert f"waits for {down.name}" in reply.message
+
+        await down.start()
+        await leader.wait_for(status="ready")
+        assert await follower.ask(question) == vtp.Entries(())
+
+
+@pytest.mark.medium
 async def test_a_voter_that_answers_and_stores_nothing_is_missing_until_it_has_caught_up(
     tmp_path, monkeypatch
 ) -> None:
