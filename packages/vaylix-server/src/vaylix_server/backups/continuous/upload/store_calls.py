@@ -56,6 +56,7 @@ class StoreCalls:
         self.run = run
         self._silence_seconds = silence_seconds
         self._failures: dict[str, str] = {}
+        self._waiting_tasks: set[str] = set()
         # The upload of a base counts these, to distinguish a long upload from a silent store.
         self.base_chunks = 0
 
@@ -76,6 +77,7 @@ class StoreCalls:
     async def in_store(self, work: Callable[[], _T], task: str = "upload") -> _T:
         """Wait for a call of the store however long it takes, and report if it hangs."""
         future = self.run(work)
+        self._waiting_tasks.add(task)
         try:
             while not future.done():
                 chunks = self.base_chunks
@@ -84,6 +86,7 @@ class StoreCalls:
                     self.report(task, "the backup store does not answer")
             return future.result()
         finally:
+            self._waiting_tasks.discard(task)
             future.cancel()
             # The traceback of a failure refers to this frame.
             del future
@@ -100,7 +103,9 @@ class StoreCalls:
             self._problems.resolve(reasons.BACKUP_FAILED)
 
     def end_failures(self) -> None:
-        """End the failures of all tasks. A cause that lasts is reported at the next attempt."""
-        if self._failures:
-            self._failures.clear()
-            self._problems.resolve(reasons.BACKUP_FAILED)
+        """End the failures of the tasks that do not wait for the store.
+
+        A cause that lasts is reported at the next attempt.
+        """
+        for task in self._failures.keys() - self._waiting_tasks:
+            self.report(task, None)

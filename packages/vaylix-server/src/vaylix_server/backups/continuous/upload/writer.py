@@ -452,15 +452,17 @@ class BackupWriter:
         pause = usual = min(_RETRY_SECONDS, self.window_seconds / 4)
         while True:
             await asyncio.sleep(usual)
+            # Pruning relies on the node's own newest base.
+            if self._source.suspect_entries():
+                # No further listing of the store would end these failures.
+                self._calls.report("maintenance", None)
+                self._calls.report("key", None)
+                return
             chain = self._chain if self._chain and self._chain.last_piece else None
             if self._loop.time() < self._maintain_at or not (
                 chain or self._calls.is_failing("upload")
             ):
                 continue
-            # Pruning relies on the node's own newest base.
-            if self._source.suspect_entries():
-                self._calls.report("maintenance", None)
-                return
             if await self._calls.attempt("maintenance", self._renew_and_prune(chain)):
                 pause = usual
             else:
