@@ -31,10 +31,12 @@ async def maintenance_on(site, node):
             node.stopped_writes_in = health.get("current_term", "standalone")
 
     has_led = node is site.leader and site.spare_voters >= 0
+    # Read before the command, since a slow disk can delay it and move the leadership meanwhile.
+    calm_since = unix_time() - timeouts.extend(_CALM_SECONDS, elections=2)
     await eventually(attempt)
     if has_led and not network.cuts:
         await asyncio.sleep(2)
-        if not site.had_outage(unix_time() - timeouts.extend(_CALM_SECONDS, elections=2)):
+        if not site.had_outage(calm_since):
             rule = "a leader that gets `maintenance on` stays the leader"
             require(node is await eventually(site.find_leader), rule, node)
 
