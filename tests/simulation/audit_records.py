@@ -68,12 +68,13 @@ class _Event:
     times_ms: tuple
     stage: _Stage = _Stage.QUEUED
 
-    def is_in(self, records):
+    def matches_in(self, records):
         first_ms, last_ms = self.times_ms
-        return any(
-            first_ms <= each["timestamp_ms"] <= last_ms and self.fields.items() <= each.items()
+        return [
+            each
             for each in records.get((self.kind, self.peer), ())
-        )
+            if first_ms <= each["timestamp_ms"] <= last_ms and self.fields.items() <= each.items()
+        ]
 
 
 # By the process of the server.
@@ -143,7 +144,7 @@ def check_running(node, answered_before):
     """The faults of the disks have ended, so the events that have waited must be written, too."""
     events = [each for each in _events.get(node.process, ()) if each.answered_at < answered_before]
     records = _read(node.directory)
-    missing = [each for each in events if not each.is_in(records)]
+    missing = [each for each in events if not each.matches_in(records)]
     expect(not missing, RULE, node, len(missing), "are missing:", missing[:2])
 
 
@@ -164,10 +165,15 @@ def _on_exit(process):
 
 def _require_records(process, records, stage):
     """Require the events that have reached the stage, and those that precede a recorded one."""
-    found, absent = [], []
+    absent, claimed, last_sent_at = [], set(), -inf
     for event in _events[process]:
-        (found if event.is_in(records) else absent).append(event)
-    last_sent_at = max((each.sent_at for each in found), default=-inf)
+        matches = event.matches_in(records)
+        if not matches:
+            absent.append(event)
+        # With a wrong clock, a lost event can also match the record of an earlier one.
+        elif own := next((each for each in matches if id(each) not in claimed), None):
+            claimed.add(id(own))
+            last_sent_at = max(last_sent_at, event.sent_at)
     has_stopped_cleanly = process.exit_code == 0 and _has_sound_disk(process)
     has_stopped_cleanly |= process in _with_complete_stop
     lost = [
