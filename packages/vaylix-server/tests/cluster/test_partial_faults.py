@@ -224,6 +224,24 @@ async def test_a_serving_follower_that_cannot_dial_its_leader_leaves_the_balance
         await until(lambda: says("200 OK"))
 
 
+async def test_writes_that_time_out_behind_an_unconfirmed_login_are_reported(tmp_path) -> None:
+    settings = {"follower_mode": "serve", "disable_auth": False, **IMPATIENT}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await cut(peers_of(follower), leader.name)
+        await follower.wait_for_line(f"no link to {leader.name}")
+        client = await follower.connect()
+        for _ in range(4):
+            assert (await client.ask(Get(b"k"))).code == "SRV-037"
+        assert (await follower.health())["reason"] == "none", "reads do not count"
+
+        async def is_reported() -> bool:
+            assert (await client.ask(INCR)).code == "SRV-037"
+            return "writes_stalled: this node has no link" in (await follower.health())["reason"]
+
+        await until(is_reported)
+
+
 # The failure tolerance
 
 

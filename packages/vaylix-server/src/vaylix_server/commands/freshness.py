@@ -62,6 +62,16 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
     return frozenset(found)
 
 
+def _writes() -> frozenset[type[object]]:
+    found: list[type[object]] = []
+    for kind in COMMANDS:
+        change = kind.spec.change
+        if change is not None and change.target is vtp.Target.DATA:
+            found.append(kind)
+    return frozenset(found)
+
+
+_WRITES: Final = _writes()
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
 _NEEDS_READ_INDEX: Final = _about_users() | {
     vtp.ShowGrants,
@@ -139,6 +149,8 @@ class Freshness:
         self.retried = None
         failure = self._failure
         if failure is not None and self._needs_index:
+            # This write never reaches the forwarder, which counts the other timeouts.
+            self._caller.services.metrics.write_timeouts += _is_write(request)
             return failure
         action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
@@ -237,6 +249,11 @@ def _depends_on_keys(request: Request, refusal: ErrorReply) -> bool:
     if isinstance(request.command, vtp.Atomic):
         return is_memory_limit(refusal.message)
     return is_memory_quota(refusal.message)
+
+
+def _is_write(request: Request) -> bool:
+    command = request.command
+    return not command.reads_only if isinstance(command, vtp.Atomic) else type(command) in _WRITES
 
 
 def _is_data(request: Request) -> bool:
