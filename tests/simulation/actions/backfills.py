@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import json
-from pathlib import Path
 
 from simulation import invariants, restores
 from simulation.actions.backups import write_filler
@@ -25,17 +24,16 @@ _DELETED_BYTES_MIN = 1024 * 1024
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_slow_store(site, _node):
-    await _backfill(site, lambda: threads.sleep(timeouts.upload_seconds + _EXTRA_SECONDS))
+    await _backfill(site, lambda _: threads.sleep(timeouts.upload_seconds + _EXTRA_SECONDS))
 
 
 @action(weight=0.3, needs_writes=True)
 async def backfill_to_full_store(site, _node):
     seconds = _KEPT_SECONDS + timeouts.upload_seconds
 
-    def fill():
+    def fill(size_bytes):
         # The gap is small if the log has lost the job. The node then has no space to give up.
-        sizes = [path.stat().st_size for path in Path("backup").rglob("*.backfill*")]
-        if max(sizes, default=0) >= _DELETED_BYTES_MIN:
+        if size_bytes >= _DELETED_BYTES_MIN:
             disk_faults.fill("backup", seconds + _EXTRA_SECONDS, free_bytes=0)
 
     await _backfill(site, fill, seconds)
@@ -45,16 +43,16 @@ async def backfill_to_full_store(site, _node):
 async def backfill_to_failing_store(site, _node):
     """The error passes, so the backfill must go on without a restart."""
 
-    def fail():
+    def fail(_size_bytes):
         raise os_error(errno.EIO)
 
     await _backfill(site, fail, restarts=False)
 
 
 async def _backfill(site, fault, upload_seconds=None, *, restarts=True):
-    def disturb():
+    def disturb(size_bytes):
         reach(State.FAULT_IN_BACKFILL)
-        fault()
+        fault(size_bytes)
 
     nodes = site.running
     skip_unless(nodes == site.ready)

@@ -38,7 +38,7 @@ class DiskFaults:
         self.slow_until = 0
         # For each volume that stutters or hangs, a function that returns the seconds of a sync.
         self.delays = {}
-        # An action sets this. It is called before a backfill gets its name in the backup store.
+        # An action sets this. It is called with the size of a backfill that is being stored.
         self.before_backfill = None
         self._faults_left = 0
         self._visits_left = {}
@@ -87,8 +87,6 @@ class DiskFaults:
 
     def before(self, process, operation, path, tear):
         """Return if the operation is to happen. `tear` does the part that precedes a kill."""
-        if self.before_backfill and path.endswith(".backfill") and operation == "rename":
-            self.before_backfill()
         if self.delays and operation == "sync":
             self._wait_for_sync(volume_of(path))
         if not self._faults_left:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+from pathlib import Path
 from types import SimpleNamespace
 
 from simulation.reached import State, reach
@@ -85,6 +86,8 @@ def _sync(descriptor):
 
 def _rename(source, target):
     old, new = _relative(source), _relative(target)
+    if disk_faults.before_backfill and new and new.endswith(".backfill") and _server():
+        disk_faults.before_backfill(Path(source).stat().st_size)
     _begin("rename", new)
     if old and new and os.path.lexists(old):
         page_cache.before_rename(old, new)
