@@ -224,7 +224,8 @@ async def test_a_serving_follower_that_cannot_dial_its_leader_leaves_the_balance
         await until(lambda: says("200 OK"))
 
 
-async def test_writes_that_time_out_behind_an_unconfirmed_login_are_reported(tmp_path) -> None:
+@pytest.mark.parametrize("pipeline", [[INCR], [Get(b"k"), INCR]], ids=["alone", "behind a read"])
+async def test_writes_that_time_out_behind_an_unconfirmed_login_are_reported(tmp_path, pipeline):
     settings = {"follower_mode": "serve", "disable_auth": False, **IMPATIENT}
     async with LocalCluster(tmp_path, **settings) as cluster:
         leader, follower, _ = await cluster.roles()
@@ -236,7 +237,7 @@ async def test_writes_that_time_out_behind_an_unconfirmed_login_are_reported(tmp
         assert (await follower.health())["reason"] == "none", "reads do not count"
 
         async def is_reported() -> bool:
-            assert (await client.ask(INCR)).code == "SRV-037"
+            assert {reply.code for reply in await client.ask_all(pipeline)} == {"SRV-037"}
             return "writes_stalled: this node has no link" in (await follower.health())["reason"]
 
         await until(is_reported)

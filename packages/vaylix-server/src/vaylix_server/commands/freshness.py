@@ -136,7 +136,9 @@ class Freshness:
         if kind in _ASKS_FIRST and (caller.login.is_authenticated or kind is vtp.Auth):
             return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
         if caller.login.is_unconfirmed and (kind in _CHANGES or _is_data(request)):
-            return self._repeated_failure() or self._retry(request, needs_index=True)
+            if (failure := self._repeated_failure()) is not None:
+                return self._count_timeout(request, failure)
+            return self._retry(request, needs_index=True)
         action = self._check_in_order(request, check)
         if not isinstance(action, ErrorReply) or not self.may_be_obsolete(request, action):
             return action
@@ -149,9 +151,7 @@ class Freshness:
         self.retried = None
         failure = self._failure
         if failure is not None and self._needs_index:
-            # This write never reaches the forwarder, which counts the other timeouts.
-            self._caller.services.metrics.write_timeouts += _is_write(request)
-            return failure
+            return self._count_timeout(request, failure)
         action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
             return self._watch_login(action, is_confirmed=failure is None)
@@ -188,6 +188,11 @@ class Freshness:
         if isinstance(action, Submit):
             return _EXEC_OUT_OF_ORDER if kind is vtp.Exec else OUT_OF_ORDER
         return action
+
+    def _count_timeout(self, request: Request, failure: ErrorReply) -> ErrorReply:
+        """Count a write that fails here: it never reaches the forwarder, which counts the rest."""
+        self._caller.services.metrics.write_timeouts += _is_write(request)
+        return failure
 
     def _repeated_failure(self) -> ErrorReply | None:
         return self._failure if self._needs_index and self._is_covered() else None
