@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, lose_messages, until
+from support.local_cluster import LocalCluster, forwarded_results, lose_messages, until
+from vaylix_client import connect
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_replication.messages import Append
 from vaylix_server import hookimpl
@@ -83,14 +84,34 @@ async def test_a_follower_cannot_log_the_close_of_an_origin_while_writes_are_ref
         question = vtp.RecoverAfter(lost.hello.server_id, bytes(16), 0)
         await down.stop()
         await wait_until_refusing(leader, down)
-        for node in (leader, follower):
-            reply = await node.ask(question)
-            assert reply.code == "SRV-036"
-            assert f"waits for {down.name}" in reply.message
+        assert (await leader.ask(question)).code == "SRV-036"
+        reply = await follower.ask(question)
+        assert reply.code == "SRV-035"
+        assert "lacks a voter" in reply.message
 
         await down.start()
         await leader.wait_for(status="ready")
         assert await follower.ask(question) == vtp.Entries(())
+
+
+@pytest.mark.medium
+async def test_a_client_of_a_follower_gets_its_result_when_the_voter_is_back(tmp_path, monkeypatch):
+    settings = {"write_ack_mode": "all", "replication_ack_timeout_ms": 1500}
+    async with LocalCluster(tmp_path, follower_mode="serve", **settings) as cluster:
+        leader, follower, stuck = await cluster.roles()
+        async with await connect(f"vaylix://127.0.0.1:{follower.settings.port}") as client:
+            assert await client.incr("k") == 1
+            lose_messages(monkeypatch, stuck, lambda message: isinstance(message, Append))
+            answers = forwarded_results(monkeypatch, follower, are_lost=False)
+            write = asyncio.create_task(client.incr("k"))
+            await wait_until_refusing(leader, stuck)
+
+            async def has_asked_often() -> bool:
+                return write.done() or len(answers) > 6
+
+            await until(has_asked_often)
+            monkeypatch.undo()
+            assert await write == 2
 
 
 @pytest.mark.medium
