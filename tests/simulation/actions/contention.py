@@ -19,6 +19,9 @@ _WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
 _JOBS_IN_QUEUE_MAX, _JOBS_MAX = 2 * _WORKERS, 600
 # In this time a client gives up a silent connection, and ends its longest backoff.
 _RECONNECT_SECONDS = 12
+# Only the connection of the WAIT has followed the leader. That of the acquire has been idle, so it
+# first needs these messages: a refusal, and the dials, hellos and logins that find the leader.
+_LEADER_SEARCH_MESSAGES = 20
 
 
 @action(weight=1, needs_running_node=True, needs_writes=True)
@@ -66,7 +69,7 @@ async def pass_lock_on_after_fault(site, node):
         await eventually(site.find_leader)
         for claim in contests[0].live_waiters[:1]:
             await claim.freeze()
-        await _drain(contests)
+        await _drain(contests, _LEADER_SEARCH_MESSAGES * network.latency_seconds)
 
 
 @action(weight=1, needs_writes=True)
@@ -153,7 +156,7 @@ async def _let_requests_arrive():
     await asyncio.sleep(0.02 + 30 * network.latency_seconds)
 
 
-async def _drain(contests):
+async def _drain(contests, extra_seconds=0):
     while waiting := [each for each in contests if each.live_waiters]:
         for contest in waiting:
-            await contest.pass_on()
+            await contest.pass_on(extra_seconds=extra_seconds)
