@@ -1,15 +1,20 @@
 """A server loses no write, audit record or backup by a shortage of file descriptors."""
 
+import asyncio
+import errno
 import json
+import resource
 
 import pytest
 
 import vaylix_protocol as vtp
 from support.backup_site import health, site  # noqa: F401
 from support.local_cluster import until
-from support.shortages import ShortDirectory, shortages
+from support.processes import eventually
+from support.shortages import Shortage, ShortDirectory, shortages
 from vaylix_audit import finished_logs
 from vaylix_server.audit import trail
+from vaylix_server.testing import ServerProcess, serve_in_memory
 
 
 @pytest.mark.long
@@ -42,3 +47,37 @@ async def test_a_server_recovers_from_a_shortage_at_any_open(site, monkeypatch):
     assert len(site.exported()) == count + 1 > 20
     lines = [line for path in [*finished_logs(log), log] for line in path.read_bytes().splitlines()]
     assert [json.loads(line)["event_type"] for line in lines].count("probe") == count
+
+
+def sweep_count(metrics):
+    return int(dict(metrics.pairs)[b"vaylix.storage.expiration.sweep.count"])
+
+
+@pytest.mark.medium
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs the prlimit of Linux")
+def test_a_server_with_a_memory_limit_works_on_without_a_free_descriptor(tmp_path):
+    with ServerProcess(tmp_path, "--max-memory-bytes=1GiB") as server, server.admin() as client:
+        limits = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        assert int(dict(client.ask(vtp.Info()).pairs)[b"usage.memory_bytes"]) > 0
+        assert dict(client.ask(vtp.Health()).pairs)[b"ready"] == b"true"
+        client.ask_all([vtp.Set(b"k", b"v"), vtp.Expire(b"k", 1)])
+        eventually(lambda: sweep_count(client.ask(vtp.Metrics())))
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
+
+
+@pytest.mark.medium
+async def test_periodic_work_goes_on_after_a_step_has_lacked_a_descriptor(tmp_path, monkeypatch):
+    async def has_swept():
+        return sweep_count(await client.ask(vtp.Metrics()))
+
+    loop = asyncio.get_running_loop()
+    failure = loop.create_future()
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "call_exception_handler", failure.set_result)
+            patch.setattr(server.server.services.snapshotter, "poll", Shortage().open)
+            assert (await failure)["exception"].errno == errno.EMFILE
+        await client.ask_all([vtp.Set(b"k", b"v"), vtp.Expire(b"k", 1)])
+        await until(has_swept)

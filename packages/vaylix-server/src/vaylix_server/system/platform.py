@@ -11,6 +11,7 @@ import select
 import socket
 import struct
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,17 +24,23 @@ _UCRED: Final = struct.Struct("3i")
 _SO_NWRITE: Final = 0x1024
 _FOOTPRINT: Final = struct.Struct("72xQ16x")
 
+_last_resident_bytes = 0
+
 
 def resident_bytes() -> int:
-    """Return the memory of this process; its peak, if the system tells nothing else."""
+    """Return the memory of this process; its peak, if the system tells nothing else.
+
+    While the process lacks a descriptor to read the figure, the last figure stays.
+    """
+    global _last_resident_bytes  # noqa: PLW0603 - a property of the whole process
     if hasattr(_LIBC, "proc_pid_rusage"):
         usage = ctypes.create_string_buffer(_FOOTPRINT.size)
         _check(_LIBC.proc_pid_rusage(os.getpid(), 0, usage))
         return int(_FOOTPRINT.unpack(usage)[0])
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
-    except FileNotFoundError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    with suppress(OSError):
+        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        _last_resident_bytes = pages * resource.getpagesize()
+    return _last_resident_bytes or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
 def is_listening(sock: socket.socket) -> bool:
