@@ -13,7 +13,7 @@ import tracemalloc
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_protocol import ErrorReply, Ok
+from vaylix_protocol import ErrorReply, Ok, reasons
 from vaylix_server.limits.memory import container_limit, held_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -102,6 +102,14 @@ async def test_health_warns_at_nine_tenths_and_keys_expire_at_the_limit(tmp_path
         while await client.ask(vtp.Set(b"l", b"v")) != Ok():
             await asyncio.sleep(0.01)
         assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
+
+
+async def test_health_has_the_present_memory_use(tmp_path, held):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        for held[0] in range(9 * MIB, 9 * MIB + 20):
+            reason = dict((await client.ask(vtp.Health())).pairs)[b"reason"]
+            assert reasons.memory_use(reason.decode()) == (held[0], 10 * MIB)
 
 
 async def test_above_the_limit_growth_ends_when_the_process_rises(tmp_path, held):
