@@ -67,6 +67,22 @@ def test_a_server_with_a_memory_limit_works_on_without_a_free_descriptor(tmp_pat
 
 
 @pytest.mark.medium
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs the prlimit of Linux")
+def test_the_memory_limit_sees_growth_without_a_free_descriptor(tmp_path):
+    def memory_bytes():
+        return int(dict(client.ask(vtp.Info()).pairs)[b"usage.memory_bytes"])
+
+    with ServerProcess(tmp_path, "--max-memory-bytes=1GiB") as server, server.admin() as client:
+        before, limits = memory_bytes(), resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        # The first values fill memory that the process has freed since its start.
+        for number in range(256):
+            assert client.ask(vtp.Set(b"%d" % number, b"v" * 2**18)) == vtp.Ok()
+        assert memory_bytes() > before + 2**24
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
+
+
+@pytest.mark.medium
 async def test_periodic_work_goes_on_after_a_step_has_lacked_a_descriptor(tmp_path, monkeypatch):
     async def has_swept():
         return sweep_count(await client.ask(vtp.Metrics()))

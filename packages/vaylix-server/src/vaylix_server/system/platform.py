@@ -12,7 +12,7 @@ import socket
 import struct
 import sys
 from contextlib import suppress
-from pathlib import Path
+from functools import cache
 from typing import Final
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -23,24 +23,20 @@ _UCRED: Final = struct.Struct("3i")
 # macOS: the bytes in the send buffer of a socket; `ri_phys_footprint` of `rusage_info_v0`.
 _SO_NWRITE: Final = 0x1024
 _FOOTPRINT: Final = struct.Struct("72xQ16x")
-
-_last_resident_bytes = 0
+# Linux: room for the line of /proc/self/statm.
+_STATM_BYTES: Final = 256
 
 
 def resident_bytes() -> int:
-    """Return the memory of this process; its peak, if the system tells nothing else.
-
-    While the process lacks a descriptor to read the figure, the last figure stays.
-    """
-    global _last_resident_bytes  # noqa: PLW0603 - a property of the whole process
+    """Return the memory of this process; its peak, if the system tells nothing else."""
     if hasattr(_LIBC, "proc_pid_rusage"):
         usage = ctypes.create_string_buffer(_FOOTPRINT.size)
         _check(_LIBC.proc_pid_rusage(os.getpid(), 0, usage))
         return int(_FOOTPRINT.unpack(usage)[0])
     with suppress(OSError):
-        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
-        _last_resident_bytes = pages * resource.getpagesize()
-    return _last_resident_bytes or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+        pages = int(os.pread(_open_statm(os.getpid()), _STATM_BYTES, 0).split()[1])
+        return pages * resource.getpagesize()
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
 def is_listening(sock: socket.socket) -> bool:
@@ -84,6 +80,15 @@ def peer_uid(sock: socket.socket) -> int:
     uid, gid = ctypes.c_uint32(), ctypes.c_uint32()
     _check(_LIBC.getpeereid(sock.fileno(), ctypes.pointer(uid), ctypes.pointer(gid)))
     return uid.value
+
+
+@cache
+def _open_statm(_pid: int) -> int:
+    """Return a descriptor that stays open, so that a shortage of descriptors hides no growth.
+
+    The cache is by process: after a fork, the inherited descriptor still describes the parent.
+    """
+    return os.open("/proc/self/statm", os.O_RDONLY)
 
 
 def _poll(sock: socket.socket, event: int) -> bool:
