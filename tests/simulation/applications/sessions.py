@@ -51,8 +51,9 @@ class Sessions(Application):
             # A node that is paused, cut off or without a log takes seconds to refuse, so chance
             # alone may reach no other in time. The first error may only have ended a long query.
             others = [each for each in nodes if each not in slow_refusals[1:]]
-            # An avoided node may have recovered, and be the only one that runs.
-            others = others if any(each.process for each in others) else nodes
+            # An avoided node may have recovered, and be the only one that serves.
+            has_choice = any(each.process and not each.paused_in for each in others)
+            others = others if has_choice else nodes
             node = self._asked[host.name] = self.draw.choice(others)
             began = loop.now
             try:
