@@ -10,7 +10,7 @@ from support.local_cluster import LocalCluster, LocalNode, until
 from support.nodes import until as until_true
 from support.remedies import SHORT_LOG, add_copy, corrupt, restart, send, write_and_agree
 from vaylix_server.cli import tools
-from vaylix_server.cluster.monitors import data_check, view
+from vaylix_server.cluster.monitors import data_check, reports, view
 
 pytestmark = pytest.mark.long
 
@@ -87,6 +87,34 @@ async def test_a_copy_of_an_only_voter_does_not_outvote_its_read_replica(tmp_pat
         for _ in range(2):
             await until_undecided(cluster, right, f"c and {bad.name}")
         assert await right.ask(vtp.Get(b"k")) == vtp.Value(b"good")
+
+
+async def test_a_new_copy_waits_for_the_first_report_of_a_read_replica(tmp_path, monkeypatch):
+    monkeypatch.setattr(reports, "_TIMEOUT_MS_MIN", 600_000)
+    async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
+        (bad,) = await cluster.roles()
+        right = await cluster.add("r", replication_upstream=f"127.0.0.1:{bad.settings.port}")
+        await write_and_agree(bad, bad, right)
+        corrupt(bad)
+        with monkeypatch.context() as patch:
+            # Only the nodes that do not lead send reports.
+            patch.setattr(view.ViewExchange, "_report", lambda *_: None)
+            copy = await add_copy(cluster, bad, "c")
+            text = "c holds a copy, which confirms nothing until it agrees with r"
+            await copy.wait_for(data_unchecked=text)
+        await until_undecided(cluster, right, f"c and {bad.name}")
+        assert await right.ask(vtp.Get(b"k")) == vtp.Value(b"good")
+
+
+async def test_a_copy_does_not_wait_long_for_a_silent_read_replica(tmp_path, monkeypatch):
+    async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
+        (leader,) = await cluster.roles()
+        silent = await cluster.add("r", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        await write_and_agree(leader, leader, silent)
+        # The replica runs, since the leader would keep its log for a stopped one.
+        monkeypatch.setattr(view.ViewExchange, "_report", lambda *_: None)
+        copy = await add_copy(cluster, leader, "c")
+        await until_true(lambda: not (copy.settings.data_dir / "data-copied").exists())
 
 
 @pytest.mark.parametrize("origin", ["grown", "restored"])

@@ -31,12 +31,13 @@ from vaylix_server.snapshots.digest_rounds import DigestRounds
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Collection, Mapping
 
     from vaylix_node.internal.members.state import StateStore
     from vaylix_node.internal.raft.driver import Driver
+    from vaylix_replication import Configuration
     from vaylix_server.cluster.events import Events
-    from vaylix_server.cluster.messages import MemberView
+    from vaylix_server.cluster.monitors.reports import MemberReports
     from vaylix_server.cluster.serving import Serving
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.iteration_lock import IterationLock
@@ -62,10 +63,7 @@ def confirmed_value(values: Mapping[str, int], voters: Collection[str]) -> int |
 
 
 class DataCheck:
-    """Used on the loop's thread only. Raises `DirectoryError`.
-
-    `reports` returns what the other members have recently said of themselves.
-    """
+    """Used on the loop's thread only. Raises `DirectoryError`."""
 
     def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
@@ -76,7 +74,7 @@ class DataCheck:
         store: StateStore,
         driver: Driver,
         write_path: WritePath,
-        reports: Callable[[], Mapping[str, MemberView]],
+        reports: MemberReports,
         serving: Serving,
         events: Events,
     ) -> None:
@@ -98,6 +96,7 @@ class DataCheck:
             on_digest=self._add,
         )
         self._has_peers = False
+        self._peers_since = driver.status.now()
         # The newest first.
         self.digests: tuple[Digest, ...] = ()
         # The last of them that was confirmed since the start.
@@ -132,10 +131,10 @@ class DataCheck:
 
     def unchecked_copies(self) -> dict[str, list[str]]:
         """Return by copy the nodes that lack its newest digest, and so keep it from counting."""
-        status, own, reports = self._driver.status.raft, self._store.node_id, self._reports()
+        status, own, reports = self._driver.status.raft, self._store.node_id, self._reports.recent()
         held = {name: (*each.digests, *each.copy_digests) for name, each in reports.items()}
         held[own] = self.digests
-        needed = sorted(self._needed(status.configuration.voters)) if status else []
+        needed = sorted(self._needed(status.configuration)) if status else []
         awaited = {
             copy: [name for name in needed if newest not in held.get(name, ())]
             for copy in sorted(self._copies())
@@ -160,10 +159,12 @@ class DataCheck:
         """Compare the digests that have arrived, or hand over."""
         status = self._driver.status.raft
         assert status is not None
-        self._has_peers = len(status.configuration.members) > 1
+        had_peers, self._has_peers = self._has_peers, len(status.configuration.members) > 1
+        if not had_peers:
+            self._peers_since = self._driver.status.now()
         if self._is_active:
             self._rounds.poll()
-            self._verify_copy(status.configuration.voters)
+            self._verify_copy(status.configuration)
             self._compare(status.configuration.voters)
         elif self.divergence is None:
             self._agreed_at = self._driver.status.now()
@@ -184,24 +185,29 @@ class DataCheck:
         """Return by node the digests that can be compared with one of this node."""
         return {self._store.node_id: own.value} | {
             name: each.value
-            for name, report in self._reports().items()
+            for name, report in self._reports.recent().items()
             for each in (*report.digests, *report.copy_digests)
             if (each.scheme, each.index, each.term) == (own.scheme, own.index, own.term)
         }
 
     def _copies(self) -> set[str]:
-        others = {name for name, report in self._reports().items() if report.copy_digests}
+        others = {name for name, report in self._reports.recent().items() if report.copy_digests}
         return others | {self._store.node_id} if self.is_copy else others
 
-    def _needed(self, voters: Collection[str]) -> set[str]:
+    def _needed(self, configuration: Configuration) -> set[str]:
         """Return the nodes that must agree with a copy."""
-        return {*voters, *(name for name, report in self._reports().items() if report.digests)}
+        reports = self._reports.recent()
+        needed = {*configuration.voters, *(name for name, each in reports.items() if each.digests)}
+        # After a start or a join, the first report of a read replica may still be on its way.
+        if 1000 * (self._driver.status.now() - self._peers_since) < self._reports.timeout_ms:
+            needed |= {each.node_id for each in configuration.members} - reports.keys()
+        return needed
 
-    def _verify_copy(self, voters: Collection[str]) -> None:
+    def _verify_copy(self, configuration: Configuration) -> None:
         """Become a witness if all voters and witnesses have a digest of the copy."""
         if self._copy.index is None:
             return
-        needed = self._needed(voters)
+        needed = self._needed(configuration)
         for own in self.digests:
             values = self._values_at(own)
             if own.index >= self._copy.index and {*map(values.get, needed)} == {own.value}:
