@@ -96,7 +96,8 @@ class DataCheck:
             on_digest=self._add,
         )
         self._has_peers = False
-        self._peers_since = driver.status.now()
+        # When this node last began to hear the others: at a start, a join or a received snapshot.
+        self._listening_since = driver.status.now()
         # The newest first.
         self.digests: tuple[Digest, ...] = ()
         # The last of them that was confirmed since the start.
@@ -150,6 +151,8 @@ class DataCheck:
 
     def on_snapshot_received(self, index: int) -> None:
         """Be no witness from now on. The mark is durable before the snapshot is installed."""
+        # This node may have been cut off, and then has no recent reports.
+        self._listening_since = self._driver.status.now()
         try:
             self._copy.set(index)
         except (OSError, StorageError) as error:
@@ -161,7 +164,7 @@ class DataCheck:
         assert status is not None
         had_peers, self._has_peers = self._has_peers, len(status.configuration.members) > 1
         if not had_peers:
-            self._peers_since = self._driver.status.now()
+            self._listening_since = self._driver.status.now()
         if self._is_active:
             self._rounds.poll()
             self._verify_copy(status.configuration)
@@ -198,8 +201,8 @@ class DataCheck:
         """Return the nodes that must agree with a copy."""
         reports = self._reports.recent()
         needed = {*configuration.voters, *(name for name, each in reports.items() if each.digests)}
-        # After a start or a join, the first report of a read replica may still be on its way.
-        if 1000 * (self._driver.status.now() - self._peers_since) < self._reports.timeout_ms:
+        # The first report of a read replica may still be on its way.
+        if 1000 * (self._driver.status.now() - self._listening_since) < self._reports.timeout_ms:
             needed |= {each.node_id for each in configuration.members} - reports.keys()
         return needed
 
