@@ -6,9 +6,17 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, LocalNode, until
+from support.local_cluster import LocalCluster, LocalNode, lose_messages, until
 from support.nodes import until as until_true
-from support.remedies import SHORT_LOG, add_copy, corrupt, restart, send, write_and_agree
+from support.remedies import (
+    SHORT_LOG,
+    add_copy,
+    address_of,
+    corrupt,
+    restart,
+    send,
+    write_and_agree,
+)
 from vaylix_server.cli import tools
 from vaylix_server.cluster.monitors import data_check, reports, view
 
@@ -80,7 +88,7 @@ async def test_health_names_a_copy_and_the_silent_voter_that_it_waits_for(tmp_pa
 async def test_a_copy_of_an_only_voter_does_not_outvote_its_read_replica(tmp_path):
     async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
         (bad,) = await cluster.roles()
-        right = await cluster.add("r", replication_upstream=f"127.0.0.1:{bad.settings.port}")
+        right = await cluster.add("r", replication_upstream=address_of(bad))
         await write_and_agree(bad, bad, right)
         corrupt(bad)
         await add_copy(cluster, bad, "c")
@@ -93,7 +101,7 @@ async def test_a_new_copy_waits_for_the_first_report_of_a_read_replica(tmp_path,
     monkeypatch.setattr(reports, "_TIMEOUT_MS_MIN", 600_000)
     async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
         (bad,) = await cluster.roles()
-        right = await cluster.add("r", replication_upstream=f"127.0.0.1:{bad.settings.port}")
+        right = await cluster.add("r", replication_upstream=address_of(bad))
         await write_and_agree(bad, bad, right)
         corrupt(bad)
         with monkeypatch.context() as patch:
@@ -106,10 +114,35 @@ async def test_a_new_copy_waits_for_the_first_report_of_a_read_replica(tmp_path,
         assert await right.ask(vtp.Get(b"k")) == vtp.Value(b"good")
 
 
+async def test_a_member_that_was_cut_off_waits_for_that_report_again(tmp_path, monkeypatch):
+    async def has_short_log():
+        assert await leader.ask(vtp.Incr(b"n"))
+        assert await leader.ask(vtp.Save()) == vtp.Ok()
+        info = await leader.fields(vtp.Info())
+        return int(info["persistence.oldest_retained_sequence"]) > last_index + 1
+
+    monkeypatch.setattr(reports, "_TIMEOUT_MS_MIN", 600_000)
+    monkeypatch.setattr(view.ViewExchange, "_report", lambda *_: None)
+    async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
+        (leader,) = await cluster.roles()
+        for name in ("r", "c"):
+            copy = await cluster.add(name, replication_upstream=address_of(leader))
+            await copy.wait_for(ready="true")
+        with monkeypatch.context() as patch:
+            lose_messages(patch, copy, lambda _: True)
+            last_index = int((await leader.health())["last_applied_index"])
+            # As in a long partition: the leader gives up the log that the member lacks.
+            leader.server.services.cluster._member._release_log_before(2**40)
+            await until(has_short_log)
+            copy.server.services.cluster.status.data_check._listening_since -= 600
+        text = "c holds a copy, which confirms nothing until it agrees with r"
+        await copy.wait_for(data_unchecked=text)
+
+
 async def test_a_copy_does_not_wait_long_for_a_silent_read_replica(tmp_path, monkeypatch):
     async with LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG) as cluster:
         (leader,) = await cluster.roles()
-        silent = await cluster.add("r", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        silent = await cluster.add("r", replication_upstream=address_of(leader))
         await write_and_agree(leader, leader, silent)
         # The replica runs, since the leader would keep its log for a stopped one.
         monkeypatch.setattr(view.ViewExchange, "_report", lambda *_: None)
