@@ -50,7 +50,8 @@ class Limits:
         self.report = ack + max(3 * election, ack) + 2
         if _pairs(Fault.DROP_LARGE):
             # Each leader may hand over before it reports. One of three successors has led before.
-            self.report += 3 * (2 * election + 1)
+            # A longer ack timeout delays each handover.
+            self.report += 3 * timeouts.extend(2 * election + 1, acks=1)
         # Until the leader knows of a voter that is silent, or that stores nothing.
         self.notice = ack + election + 2
         # Until a follower that is cut off fails /trafficz.
