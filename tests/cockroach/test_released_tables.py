@@ -52,7 +52,9 @@ async def test_upgraded_tables_have_every_key_hash_and_shared_user(archive, cock
     await check_shared_tables(archive, tmp_path, settings)
 
 
-async def test_running_servers_use_an_upgrade(cockroach, released_store, tmp_path):  # noqa: F811
-    await upgrade_beside_a_release(
-        cockroach.url(cockroach.new_database()), released_store, tmp_path
-    )
+# A node that first reads a table during its renaming can keep the lease of the outdated schema.
+# The upgrade then waits about five minutes, which exceeds the time limit of a coroutine test.
+@pytest.mark.timeout(900)
+def test_running_servers_use_an_upgrade(cockroach, released_store, tmp_path):  # noqa: F811
+    url = cockroach.url(cockroach.new_database())
+    asyncio.run(upgrade_beside_a_release(url, released_store, tmp_path))

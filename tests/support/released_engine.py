@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import itertools
 import subprocess
 import sys
 from contextlib import aclosing, asynccontextmanager
@@ -19,6 +20,7 @@ from vaylix_server.write.engine import lifecycle
 from vaylix_storage import make_entry
 
 COMMIT = "69f1eafa38d35c53d7a61d29d5dd1b2a3869a882"
+KEYS_MAX = 1000
 
 
 @pytest.fixture(scope="session")
@@ -51,15 +53,15 @@ async def opened(store):
 
 async def upgrade_beside_a_release(url, released_store, directory):
     """Upgrade the tables that a release writes to, and watch its keys without a restart."""
-    written = []
+    written = set()
 
-    async def write():
-        key = b"p/%06d" % len(written)
+    async def write(number):
+        key = b"p/%06d" % number
         keys = EngineKeys(
             [key], without_value=(), value_bytes_max=9, with_revisions=True, revision_count=1
         )
         await old.transact(keys, lambda view: {key: make_entry(b"v", 1, 0, view.revisions[0])})
-        written.append(key.decode())
+        written.add(key.decode())
 
     settings = Settings(
         port=0,
@@ -71,7 +73,7 @@ async def upgrade_beside_a_release(url, released_store, directory):
         replication_ack_timeout_ms=20_000,
     )
     old, tool = released_store(url), vaylix_postgres.PostgresStore(url)
-    await write()
+    await write(0)
     with patch.object(lifecycle, "MAINTAIN_SECONDS", 0.1):
         async with (
             compose(settings) as server,
@@ -80,15 +82,17 @@ async def upgrade_beside_a_release(url, released_store, directory):
             with pytest.raises(ClientError, match="vaylix engine upgrade"):
                 await anext(client.watch_prefix("p/"))
             upgrading = asyncio.create_task(tool.upgrade(lambda _: None))
+            # An upgrade can take minutes, and the keys must still fit into one answer.
+            numbers = itertools.cycle(range(1, KEYS_MAX))
             while not upgrading.done():
-                await write()
+                await write(next(numbers))
                 await client.incr("count")
             await upgrading
             while "read_prefix" not in (await client.health())["extensions"]:
                 await asyncio.sleep(0.02)
             async with aclosing(client.watch_prefix("p/")) as states:
-                for _ in range(2):
-                    assert [item.key for item in await anext(states)] == written
-                    await write()
+                for number in (KEYS_MAX, KEYS_MAX + 1):
+                    assert [item.key for item in await anext(states)] == sorted(written)
+                    await write(number)
     await old.close()
     await tool.close()
