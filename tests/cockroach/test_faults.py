@@ -36,6 +36,7 @@ def test_nothing_is_lost_or_counted_twice_and_tokens_grow(cockroach, tmp_path):
             work.wait_for_progress()
             cockroach.start(0)
             until(lambda: cockroach.sql("SELECT count(*) FROM vaylix_entries", database, 0))
+            cockroach.wait_for_leaders()
             cockroach.spread(database, 1)
             cockroach.freeze(1)
             try:

@@ -113,6 +113,16 @@ class Cockroach:
         query = "SELECT min(array_length(replicas, 1)) FROM crdb_internal.ranges_no_leases"
         until(lambda: self.sql(query)[0][0] >= len(NODES))
 
+    def wait_for_leaders(self):
+        """Wait until each replica has heard from its Raft leader, as a restarted node must.
+
+        In 19.2, a replica that knows no leader can stay quiescent with a pending lease request.
+        Its range is then unavailable on that node for as long as the leader is lost.
+        """
+        # Every replica of every range has to apply the command of a consistency check.
+        query = "SELECT status FROM crdb_internal.check_consistency(true, '', '')"
+        until(lambda: all(status.startswith("RANGE_CONSISTENT") for (status,) in self.sql(query)))
+
     def spread(self, database, *nodes):
         """Split the entries into four ranges, and give their leases to these nodes in turn."""
         starts = [f"x'{(quarter << 50):016x}'" for quarter in range(4)]
