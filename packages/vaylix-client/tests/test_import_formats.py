@@ -129,6 +129,7 @@ def test_a_file_that_only_resembles_a_format_is_refused(run, toy, text, cause):
         ('{"key":"a","value":"1","key":"b"}', "last value of each is imported: 'key';"),
         ('{"version":1,"entries":[{"key":"a","value":""}],"entries":[]}', "imported: 'entries';"),
         ('{"header":{}}', "warning: file has no keys"),
+        ('{"header":{"clusterId":"1","raftTerm":"2"}}', "warning: file has no keys"),
         ("[]", "warning: file has no keys"),
         ("Unauthorized", "has no line NAME=value"),
         ("# a=1", "has no line NAME=value"),

@@ -34,7 +34,8 @@ _UNREADABLE: Final = {
 }
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
 _VALUES: Final = json.JSONDecoder()
-_ETCD_HEADER: Final = frozenset({"cluster_id", "member_id", "revision", "raft_term"})
+# Without underscores and in lower case: etcdctl writes `cluster_id`, gRPC tools write `clusterId`.
+_ETCD_HEADER: Final = frozenset({"clusterid", "memberid", "revision", "raftterm"})
 _FIELD_NAME: Final = re.compile(r'\s*+[{,]\s*+"((?:[^"\\]|\\.)*+)"\s*+:\s*+')
 _SEPARATOR: Final = re.compile(r"\s*+[\[,]\s*+(?=[^\]])")
 _LISTS: Final = {"entries": "backup", "kvs": "etcd"}
@@ -162,7 +163,8 @@ def _format_of_object(text: str) -> str:
 def _is_empty_etcd_export(fields: dict[str, msgspec.Raw]) -> bool:
     """Whether the field `header` is that of etcd, which omits `kvs` if no key matches."""
     with suppress(KeyError, msgspec.DecodeError):
-        header = msgspec.json.decode(fields["header"], type=dict[str, msgspec.Raw]).keys()
+        names = msgspec.json.decode(fields["header"], type=dict[str, msgspec.Raw])
+        header = {name.replace("_", "").lower() for name in names}
         has_only_etcd_fields = header <= _ETCD_HEADER and fields.keys() <= formats.ETCD_FIELDS
-        return has_only_etcd_fields or header >= {"cluster_id", "member_id"}
+        return has_only_etcd_fields or header >= {"clusterid", "memberid"}
     return False
