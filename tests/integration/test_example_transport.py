@@ -46,22 +46,31 @@ async def test_a_start_replaces_an_abandoned_socket_but_not_that_of_a_running_se
 async def test_a_password_without_a_user_logs_in_unless_the_socket_does(
     tmp_path, name, password, user
 ):
-    def blocking_user():
-        with blocking.connect(url, password=password) as client:
-            return client.whoami()["username"]
-
     url = f"vaylix+unix://{tmp_path / name}"
     (file := tmp_path / "password").write_text(password)
     async with serve(tmp_path):
-        async with await connect(url, password=password) as client:
-            assert (await client.whoami())["username"].startswith(user)
-        assert (await asyncio.to_thread(blocking_user)).startswith(user)
         arguments = ["--url", url, "--password-file", str(file), "whoami"]
         result = await asyncio.to_thread(CliRunner().invoke, main, arguments)
         assert f"username={user}" in result.output
         async with open_console(resolve([url], {}, Contexts, password_file=str(file))) as driver:
             await driver.see("One node, ready")
             await driver.see(user)
+
+
+async def test_a_program_with_an_outdated_password_and_no_user_logs_in_by_itself(tmp_path):
+    def blocking_user():
+        with blocking.connect(url, password="an earlier one") as client:
+            client.auth("vaylix", SECRET)
+            return client.whoami()["username"]
+
+    url = f"vaylix+unix://{tmp_path / 'clients.sock'}"
+    async with serve(tmp_path):
+        # More than the failures that lock a user out.
+        for _ in range(6):
+            async with await connect(url, password="an earlier one") as client:
+                await client.auth("vaylix", SECRET)
+                assert (await client.whoami())["username"] == "vaylix"
+            assert await asyncio.to_thread(blocking_user) == "vaylix"
 
 
 @pytest.mark.parametrize("password", [SECRET, "an earlier one"])
