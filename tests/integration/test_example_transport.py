@@ -88,21 +88,25 @@ async def test_a_script_that_logs_in_by_itself_gets_only_its_own_replies(tmp_pat
 
 
 async def test_the_shell_sends_a_password_without_a_user_only_for_a_command_that_needs_it(tmp_path):
-    async def run(password, *command, script=""):
+    url = f"vaylix+unix://{tmp_path / 'clients.sock'}"
+
+    async def run(password, *command, script="", url=url):
         (file := tmp_path / "password").write_text(password)
         arguments = [shell, "--url", url, "--password-file", file, *command]
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         return await asyncio.to_thread(subprocess.run, arguments, input=script, **options)
 
     shell = Path(sys.executable).with_name("vaylix-client")
-    url = f"vaylix+unix://{tmp_path / 'clients.sock'}"
     async with serve(tmp_path):
         # More than the failures that lock a user out.
         for _ in range(6):
             assert (await run("an earlier one", "ping")).returncode == 0
-        for command in (["set", "a", "1"], ["export"], ["lock", "job", "--", "true"]):
+        extensions = ("show clients", "unlock user vaylix", "report audit")
+        for command in map(str.split, ("set a 1", "export", "lock job -- true", *extensions)):
             refused = await run("an earlier one", *command)
             assert (refused.returncode, ErrorCode.AUTH_FAILED.code in refused.stdout) == (4, True)
             assert (await run(SECRET, *command)).returncode == 0
+        own_socket = f"vaylix+unix://{tmp_path / 'data/server.sock'}"
+        assert (await run("an earlier one", "show", "clients", url=own_socket)).returncode == 0
         result = await run(SECRET, script="auth nobody wrong\nget a\n")
         assert ErrorCode.AUTH_REQUIRED.code in result.stdout

@@ -33,6 +33,7 @@ from vaylix_client.errors import (
 )
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
 from vaylix_protocol import (
+    EXTENSION_OPCODE_MIN,
     Auth,
     CountReply,
     DbSize,
@@ -234,6 +235,13 @@ class ShellConnection:
         if isinstance(command, Auth) and self._is_login_optional():
             # If this one fails, no command may run as another user.
             self._login = None
+        is_extension = command.opcode >= EXTENSION_OPCODE_MIN
+        if is_extension and self._is_login_optional() and self._queued is None:
+            # Before a login, HEALTH lists no extensions, and the client would refuse this one.
+            # WHOAMI causes the login if the server needs one.
+            identity = self.exchange(WhoAmI())
+            if self._login is None:
+                return identity
         reply = self._exchange(command)
         needs_login = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_REQUIRED.code
         if needs_login and self._is_login_optional():
