@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 import vaylix_client
 import vaylix_protocol as vtp
+from simulation import log_time
 from simulation.node import OPERATOR, RefusedError
 from simulation.reached import State, reach
 from simulation.rules import require
@@ -200,7 +201,8 @@ class Contest:
         highest, self._highest_token = self._highest_token, lock.token
         require(lock.token > highest, "fencing tokens grow", lock.token, "after", highest)
         others = [each.lock for each in self.holders if not each.is_released.is_set()]
-        require(all(each.lost.is_set() for each in others), "a lock has one holder", self._key)
+        if not log_time.may_have_freed_lock(TTL_SECONDS):
+            require(all(each.lost.is_set() for each in others), "a lock has one holder", self._key)
 
 
 def _handover_seconds(silent_count):

@@ -9,13 +9,14 @@ from collections import defaultdict
 from contextvars import Context
 from dataclasses import dataclass
 
-from simulation import audit_records
+from simulation import audit_records, log_time
 from simulation.reached import State, reach
 from simulation.rules import ViolationError, fail_scenario
 from simulation.world.disk_faults import DiskFaults
 from simulation.world.loop import current_process
 from simulation.world.programs import ServerProcess
 from vaylix_node.internal.network.peers import Peers
+from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_node.internal.raft.driver import Driver
 from vaylix_node.internal.raft.log import ReplicationLog
 from vaylix_replication import RaftNode, _elections
@@ -45,6 +46,7 @@ def install():
     _observe(StateMachine, "replace_with", _on_snapshot)
     _observe(WritePath, "replace_state", _on_replaced_state)
     _observe(Driver, "change_members", _on_member_change)
+    _observe(ClusterClock, "lead", log_time.on_new_leader)
     _observe(ServerProcess, "write", _on_log_line)
     _observe(DiskFaults, "before", _on_file_operation)
     _observe(_elections, "is_up_to_date", _on_candidate)

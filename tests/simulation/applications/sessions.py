@@ -1,6 +1,7 @@
 import asyncio
 import base64
 
+from simulation import log_time
 from simulation.applications.base import Application, Counter
 from simulation.ports import call_http, client_error
 from simulation.reached import State, reach
@@ -10,6 +11,11 @@ from vaylix_client.errors import ClientError, NotSentError
 
 _TTL_SECONDS = 10
 _SLOW_SECONDS = 5
+
+
+def _is_alive(until):
+    """Whether a session that lasts until this time cannot have expired."""
+    return loop.now < until - log_time.skipped_seconds(2 * _TTL_SECONDS)
 
 
 class Sessions(Application):
@@ -29,8 +35,8 @@ class Sessions(Application):
         if not (await call_http(node, "PUT", f"kv/{self._lock}?acquire={session}"))[0]:
             reach(State.HTTP_LOCK_CONTENDED)
             return
-        if loop.now < until:
-            others = [each for each, end in self._held_until.items() if end > loop.now]
+        if _is_alive(until):
+            others = [each for each, end in self._held_until.items() if _is_alive(end)]
             require(not others, "a lock of the HTTP port has one holder", others)
         self._held_until[host.name] = until
         try:
@@ -81,7 +87,7 @@ class Sessions(Application):
     async def _session(self, host, node):
         began, (session, until) = loop.now, self._sessions.get(host.name, (None, 0))
         if session is None or not (await call_http(node, "PUT", f"session/renew/{session}"))[0]:
-            require(loop.now > until, "a session lasts for its TTL", session)
+            require(not _is_alive(until), "a session lasts for its TTL", session)
             options = {"TTL": f"{_TTL_SECONDS}s", "LockDelay": "1s"}
             session = (await call_http(node, "PUT", "session/create", options))[0]["ID"]
         # As in Consul, a session ends after twice its TTL.
@@ -97,7 +103,8 @@ class Sessions(Application):
         write = {"Verb": "cas", "Key": key, "Value": value, "Index": index if entries else 0}
         reply, _ = await call_http(node, "PUT", "txn", [{"KV": check}, {"KV": write}])
         if errors := reply.get("Errors"):
-            require(errors[0]["OpIndex"] or loop.now > until, "a session keeps its lock", errors)
+            has_lock = errors[0]["OpIndex"] > 0
+            require(has_lock or not _is_alive(until), "a session keeps its lock", errors)
             raise client_error(NotSentError, str(errors))
         return count
 
