@@ -1,6 +1,7 @@
 """The transport `unix` of the example plugins, and logins through Unix sockets."""
 
 import asyncio
+import re
 import socket
 import subprocess
 import sys
@@ -110,3 +111,23 @@ async def test_the_shell_sends_a_password_without_a_user_only_for_a_command_that
         assert (await run("an earlier one", "show", "clients", url=own_socket)).returncode == 0
         result = await run(SECRET, script="auth nobody wrong\nget a\n")
         assert ErrorCode.AUTH_REQUIRED.code in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("name", "first"),
+    [
+        ("data/server.sock", ""),
+        ("clients.sock", ""),
+        ("clients.sock", f"auth vaylix {SECRET}\n"),
+        ("clients.sock", "multi\ndiscard\n"),
+    ],
+)
+async def test_an_extension_command_of_a_script_costs_one_request(tmp_path, name, first):
+    (file := tmp_path / "password").write_text(SECRET)
+    arguments = ["--url", f"vaylix+unix://{tmp_path / name}", "--password-file", file, "--fail"]
+    script = first + "show clients\n" * 3
+    async with serve(tmp_path):
+        result = await asyncio.to_thread(CliRunner().invoke, main, map(str, arguments), script)
+    assert result.exit_code == 0, result.output
+    counts = [int(each) for each in re.findall(r"requests=(\d+)", result.output)]
+    assert counts == [counts[0], counts[0] + 1, counts[0] + 2]

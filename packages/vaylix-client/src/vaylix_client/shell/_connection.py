@@ -9,7 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in
+from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in, needs_login
 from vaylix_client._base.secret_files import TokenFile
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import FAILURES, LEFT, Failover, is_redirected
@@ -235,16 +235,18 @@ class ShellConnection:
         if isinstance(command, Auth) and self._is_login_optional():
             # If this one fails, no command may run as another user.
             self._login = None
-        is_extension = command.opcode >= EXTENSION_OPCODE_MIN
-        if is_extension and self._is_login_optional() and self._queued is None:
-            # Before a login, HEALTH lists no extensions, and the client would refuse this one.
-            # WHOAMI causes the login if the server needs one.
-            identity = self.exchange(WhoAmI())
-            if self._login is None:
-                return identity
-        reply = self._exchange(command)
-        needs_login = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_REQUIRED.code
-        if needs_login and self._is_login_optional():
+        try:
+            reply = self._exchange(command)
+        except InvalidCallError:
+            is_extension = command.opcode >= EXTENSION_OPCODE_MIN
+            if not (is_extension and self._is_login_optional() and self._queued is None):
+                raise
+            # The server refuses HEALTH before a login, so the client knows no extensions yet.
+            # WHOAMI is sent only now, since each request counts towards a rate limit.
+            reply = self._exchange(WhoAmI())
+            if not needs_login(reply):
+                raise
+        if needs_login(reply) and self._is_login_optional():
             reply = self._log_in()
             if isinstance(reply, Ok):
                 reply = self._exchange(command)
