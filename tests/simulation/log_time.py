@@ -18,7 +18,8 @@ _jumps = []
 def on_new_leader(clock, _term, time_ms):
     if clock.heard is None:
         lag_seconds = unix_time() - max(time_ms, clock.median_ms()) / 1000
-        _jumps.append((loop.now, max(0, _lags_seconds[-1] - lag_seconds)))
+        # Only the end of a lag is allowed. A jump beyond the real time is a fault of the server.
+        _jumps.append((loop.now, max(0, _lags_seconds[-1] - max(0, lag_seconds))))
     else:
         _, heard_ms, age_ms = clock.heard
         lag_seconds = unix_time() - (heard_ms + age_ms) / 1000
