@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import vaylix_protocol as vtp
+from support.backup_site import find_files
 from support.local_cluster import LocalCluster, until
 from vaylix_node.internal.members.state import read_state
 from vaylix_storage import RealVfs
@@ -25,7 +26,7 @@ def cluster_of_one(site, name: str) -> LocalCluster:
 
 
 def chains(site) -> set:
-    return {path.parent for path in site.store.glob("*/*/*.log")}
+    return {path.parent for path in find_files(site.store, "*/*/*.log")}
 
 
 async def write(site, cluster, value: bytes) -> None:

@@ -32,6 +32,15 @@ from vaylix_storage import Batch, BatchKind
 from vaylix_storage import commands as c
 
 
+def find_files(store: Path, pattern: str) -> list[Path]:
+    """Return the matching paths of a store that a running node may be pruning.
+
+    `Path.glob` of Python 3.11 raises an error if a folder is removed during the search.
+    """
+    names = glob.glob(pattern, root_dir=store, recursive=True)  # noqa: PTH207
+    return [store / name for name in names]
+
+
 class Site:
     """A store, its key, and servers that use them. `fault` is called before each upload."""
 
@@ -74,9 +83,7 @@ class Site:
 
     async def uploaded(self, time_ms: int, chains: int = 1) -> None:
         async def is_there() -> bool:
-            # Unlike `Path.rglob`, this passes over a folder that a node removes meanwhile.
-            found = glob.glob("**/*.log", root_dir=self.store, recursive=True)  # noqa: PTH207
-            pieces = map(Path, found)
+            pieces = find_files(self.store, "**/*.log")
             later = {path.parent for path in pieces if int(path.name.split("-")[2]) >= time_ms}
             return len(later) >= chains
 

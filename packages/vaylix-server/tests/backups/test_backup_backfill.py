@@ -1,7 +1,6 @@
 """A restart leaves no gap in the continuous backup while the log has the entries."""
 
 import errno
-import glob
 import os
 import shutil
 import threading
@@ -10,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 import vaylix_protocol as vtp
+from support.backup_site import find_files, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from support.backup_site import wait_for_reason
 from support.local_cluster import LocalCluster, until
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.upload import full_store, source, writer
@@ -33,8 +32,7 @@ def periods(site) -> int:
 
 
 def stored(site, pattern: str) -> set[str]:
-    # Unlike `Path.glob`, this passes over a folder that a node removes meanwhile.
-    return set(glob.glob(f"*/*/{pattern}", root_dir=site.store))  # noqa: PTH207
+    return {str(path.relative_to(site.store)) for path in find_files(site.store, f"*/*/{pattern}")}
 
 
 def backfills(site) -> set[str]:

@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.backup_site import health, wait_for_reason
+from support.backup_site import find_files, health, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol import hashes
@@ -527,7 +527,7 @@ async def test_a_backlog_is_uploaded_in_pieces_of_bounded_size(site, monkeypatch
 async def test_a_server_prunes_its_backup_and_what_is_left_restores(site) -> None:
     async with site.server(backup_window_seconds=1) as client:
         await site.write(client, b"1")
-        first = min(site.store.rglob("*.log"))
+        first = min(find_files(site.store, "**/*.log"))
         await until(lambda: asyncio.to_thread(lambda: not first.exists()))
         await site.write(client, b"2")
     assert await site.restored_value() == b"2"

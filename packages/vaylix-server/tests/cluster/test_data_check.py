@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from support.backup_site import find_files
 from support.http_port import HttpClient
 from support.local_cluster import LocalCluster, stop_all, until
 from support.nodes import until as until_true
@@ -315,7 +316,7 @@ async def test_a_node_that_has_diverged_uploads_pieces_but_no_base(tmp_path):
         node.settings = replace(node.settings, backup_url=f"{tmp_path}/to-{node.name}", **backup)
 
     def newest(node, kind):
-        paths = tmp_path.glob(f"to-{node.name}/*/*/*.{kind}")
+        paths = find_files(tmp_path / f"to-{node.name}", f"*/*/*.{kind}")
         return max((int(path.name.split("-")[1]) for path in paths), default=0)
 
     async with cluster:
