@@ -185,13 +185,21 @@ async def tolerance_is_true(site, node):
 
 
 @asynccontextmanager
-async def no_election(site):
-    """For a fault that another leader would have, too. The site must be settled."""
+async def no_election(site, *, has_quick_moments=False):
+    """For a fault that another leader would have, too. The site must be settled.
+
+    If the disks have quick moments, the others can pass the test of a leader whose write has
+    stalled. Each handover for such a stall excuses one election.
+    """
+    processes = [node.process for node in site.running if has_quick_moments]
+    earlier_handovers = sum(process.stall_handovers for process in processes)
     before = await site.leader.ask("health")
     yield
     after = await site.leader.ask("health")
-    is_same = (after["role"], after["current_term"]) == ("leader", before["current_term"])
-    require(is_same, "a slow link, or slow disks on all nodes, cause no election", after)
+    excused = sum(process.stall_handovers for process in processes) - earlier_handovers
+    elections = int(after["current_term"]) - int(before["current_term"])
+    holds = elections <= excused if elections else after["role"] == "leader"
+    require(holds, "a slow link, or slow disks on all nodes, cause no election", after)
 
 
 async def reports_of_slow_disks_end(site):

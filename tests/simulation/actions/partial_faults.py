@@ -228,7 +228,7 @@ async def slow_disk_beyond_election(site, node):
 
 @action(weight=0.5, **_ON_A_MEMBER)
 async def stutter_all_disks(site, _node):
-    await _delay_all_disks(site, _stutter, _STUTTER_SECONDS)
+    await _delay_all_disks(site, _stutter, _STUTTER_SECONDS, has_quick_moments=True)
 
 
 @action(weight=0.5, **_ON_A_MEMBER)
@@ -295,10 +295,10 @@ def _stutter():
     return 0.8 if loop.now % 7 < 6 else 0
 
 
-async def _delay_all_disks(site, seconds_of_sync, seconds):
+async def _delay_all_disks(site, seconds_of_sync, seconds, *, has_quick_moments=False):
     async with site.workload.paused():
         await _settle(site)
-        async with progress.no_election(site):
+        async with progress.no_election(site, has_quick_moments=has_quick_moments):
             volumes = [node.process.volume for node in site.running]
             end = disk_faults.delay_syncs(volumes, seconds_of_sync)
             await progress.writes_work_or_are_reported(site, seconds)
