@@ -65,16 +65,23 @@ async def test_its_screens_draw_no_error_from_an_idle_cluster(tmp_path, monkeypa
 
 
 async def test_a_read_replica_is_shown_as_such_and_a_joining_node_is_not(tmp_path, monkeypatch):
+    async def is_far_behind():
+        lag_ms = (await leader.fields(vtp.ShowReplication()))["follower.reader.lag_ms"]
+        return int(lag_ms) > leader.settings.replication_election_timeout_max_ms
+
     async with LocalCluster(tmp_path) as cluster:
         leader, *_ = await cluster.roles()
-        await cluster.add("reader", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        reader = await cluster.add("reader", replication_upstream=upstream)
+        await reader.wait_for(status="ready")
         async with console_on(cluster, monkeypatch) as driver:
             await driver.see("reader  read replica")
             assert driver.screen.count("read replica") == 1
             # A paused node cannot catch up, so it stays without a vote.
-            reader = cluster.nodes[-1]
-            await reader.ask(vtp.PauseReplication())
+            assert await reader.ask(vtp.PauseReplication()) == vtp.Ok()
             await leader.ask(vtp.Set(b"k", b"v"))
+            # A node that was up to date within an election timeout can count as caught up.
+            await until(is_far_behind)
             await leader.ask(vtp.ClusterJoin("reader", f"127.0.0.1:{reader.settings.port}"))
             await driver.see("reader  follower")
             assert "reader" not in driver.console.fleet.cluster.voters
