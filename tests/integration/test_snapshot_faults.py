@@ -57,6 +57,8 @@ def faulty_server(
     wrapper = (
         *STRACE,
         "--decode-fds=path",
+        # Without a filter, a call that another thread interrupts is split over two lines.
+        "--status=failed",
         f"--output={directory / 'trace'}",
         f"--trace={call}",
         f"--inject={call}:error={error}:when={when}",
