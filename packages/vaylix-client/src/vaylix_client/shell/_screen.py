@@ -172,12 +172,15 @@ class Screen:
         if self._output is OutputMode.JSONL:
             self.show(reply)
 
+    def has_merged_streams(self) -> bool:
+        """Whether a line on standard error would become a part of the result, as after `2>&1`."""
+        return not self._out.isatty() and shares_standard_error(self._out)
+
     def remark(self, text: str) -> None:
         """Write a line about a result, if there is one, to standard error."""
         # Scripts for 0.9, which pipe lines into the shell, may expect an empty standard error.
-        is_wanted = self.is_strict or self._is_quiet
-        # With `2>&1`, the line would become a part of the result, such as a dump.
-        if text and (self._out.isatty() or (is_wanted and not shares_standard_error(self._out))):
+        is_wanted = self.is_strict or self._is_quiet or self._out.isatty()
+        if text and is_wanted and not self.has_merged_streams():
             complain(text)
 
     def hint(self, text: str) -> None:
