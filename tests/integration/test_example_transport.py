@@ -22,12 +22,13 @@ from vaylix_tui.testing import open_console
 pytestmark = pytest.mark.medium
 
 SECRET = "Meadow-House-42"
+SHELL = Path(sys.executable).with_name("vaylix-client")
 
 
-def serve(directory):
+def serve(directory, **settings):
     path, data = directory / "clients.sock", directory / "data"
-    settings = Settings(transport="unix", bind=str(path), data_dir=data, password=SECRET)
-    return compose(settings, extra_plugins=[unix])
+    settings |= {"transport": "unix", "bind": str(path), "data_dir": data, "password": SECRET}
+    return compose(Settings(**settings), extra_plugins=[unix])
 
 
 async def test_a_start_replaces_an_abandoned_socket_but_not_that_of_a_running_server(tmp_path):
@@ -93,11 +94,10 @@ async def test_the_shell_sends_a_password_without_a_user_only_for_a_command_that
 
     async def run(password, *command, script="", url=url):
         (file := tmp_path / "password").write_text(password)
-        arguments = [shell, "--url", url, "--password-file", file, *command]
+        arguments = [SHELL, "--url", url, "--password-file", file, *command]
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         return await asyncio.to_thread(subprocess.run, arguments, input=script, **options)
 
-    shell = Path(sys.executable).with_name("vaylix-client")
     async with serve(tmp_path):
         # More than the failures that lock a user out.
         for _ in range(6):
@@ -131,3 +131,13 @@ async def test_an_extension_command_of_a_script_costs_one_request(tmp_path, name
     assert result.exit_code == 0, result.output
     counts = [int(each) for each in re.findall(r"requests=(\d+)", result.output)]
     assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
+
+
+@pytest.mark.parametrize(("burst", "command"), [(2, "export"), (3, "lock job -- true")])
+async def test_an_unused_password_takes_nothing_from_the_rate_limit(tmp_path, burst, command):
+    (file := tmp_path / "password").write_text("an earlier one")
+    url = f"vaylix+unix://{tmp_path / 'data/server.sock'}"
+    arguments = [SHELL, "--url", url, "--password-file", file, *command.split()]
+    async with serve(tmp_path, requests_per_second=1, request_burst=burst):
+        result = await asyncio.to_thread(subprocess.run, arguments, capture_output=True)
+    assert result.returncode == 0, result.stderr

@@ -390,7 +390,19 @@ class ShellConnection:
 
     def client(self) -> Client:
         """Return a client with the present login, which follows the leader among the servers."""
+        if self._is_login_optional() and self._is_identified_by_socket():
+            self._login = None
         return Client(self.client_settings())
+
+    def _is_identified_by_socket(self) -> bool:
+        """Ask on a separate connection, since WHOAMI counts towards a connection's rate limit."""
+        link = dial(self._node, None)
+        try:
+            deadline = time.monotonic() + self._node.connect_timeout_seconds
+            (identity,) = link.exchange_all([RawCommand(WhoAmI())], None, deadline)
+        finally:
+            link.abort(LEFT)
+        return is_logged_in(None, identity)
 
     def client_settings(self) -> Settings:
         """Return the present server and login, with the other servers behind it."""
@@ -415,7 +427,7 @@ class ShellConnection:
                 error = server_error(reply)
                 error.hint = self.hint_for(reply)
                 raise error
-            return self.client()
+        return self.client()
 
     def count_keys(self) -> int | None:
         """Return the number of keys, if the server tells it. Not for use in a transaction."""
