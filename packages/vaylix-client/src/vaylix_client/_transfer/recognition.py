@@ -34,7 +34,7 @@ _UNREADABLE: Final = {
 }
 _ANY_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
 _VALUES: Final = json.JSONDecoder()
-# Without underscores and in lower case: etcdctl writes `cluster_id`, gRPC tools write `clusterId`.
+# Without separators and in lower case: etcdctl writes `cluster_id`, gRPC tools write `clusterId`.
 _ETCD_HEADER: Final = frozenset({"clusterid", "memberid", "revision", "raftterm"})
 _FIELD_NAME: Final = re.compile(r'\s*+[{,]\s*+"((?:[^"\\]|\\.)*+)"\s*+:\s*+')
 _SEPARATOR: Final = re.compile(r"\s*+[\[,]\s*+(?=[^\]])")
@@ -164,7 +164,9 @@ def _is_empty_etcd_export(fields: dict[str, msgspec.Raw]) -> bool:
     """Whether the field `header` is that of etcd, which omits `kvs` if no key matches."""
     with suppress(KeyError, msgspec.DecodeError):
         names = msgspec.json.decode(fields["header"], type=dict[str, msgspec.Raw])
-        header = {name.replace("_", "").lower() for name in names}
-        has_only_etcd_fields = header <= _ETCD_HEADER and fields.keys() <= formats.ETCD_FIELDS
-        return has_only_etcd_fields or header >= {"clusterid", "memberid"}
+        header = {re.sub(r"[-_]", "", name).lower() for name in names}
+        if fields.keys() <= formats.ETCD_FIELDS:
+            return not header or not header.isdisjoint(_ETCD_HEADER)
+        # Another field may be a key that the user wants to import, so more evidence is needed.
+        return header >= {"clusterid", "memberid"}
     return False
