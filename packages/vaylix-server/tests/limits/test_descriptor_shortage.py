@@ -4,6 +4,8 @@ import asyncio
 import errno
 import json
 import resource
+import subprocess
+import sys
 
 import pytest
 
@@ -80,6 +82,29 @@ def test_the_memory_limit_sees_growth_without_a_free_descriptor(tmp_path):
             assert client.ask(vtp.Set(b"%d" % number, b"v" * 2**18)) == vtp.Ok()
         assert memory_bytes() > before + 2**24
         resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
+
+
+EMBEDDING_PROGRAM = """
+import asyncio, os, pathlib, sys
+import vaylix_protocol as vtp
+from vaylix_server.testing import serve_in_memory
+
+async def memory_bytes(path):
+    async with serve_in_memory(pathlib.Path(path)) as server:
+        client = await server.login()
+        return int(dict((await client.ask(vtp.Info())).pairs)[b"usage.memory_bytes"])
+
+asyncio.run(memory_bytes(sys.argv[1]))
+os.closerange(3, 64)
+files = [open(os.devnull) for _ in range(64)]
+print(asyncio.run(memory_bytes(sys.argv[1])))
+"""
+
+
+@pytest.mark.medium
+def test_a_program_may_reuse_all_descriptors_between_two_embedded_servers(tmp_path):
+    program = [sys.executable, "-c", EMBEDDING_PROGRAM, tmp_path]
+    assert int(subprocess.check_output(program)) > 0
 
 
 @pytest.mark.medium

@@ -34,7 +34,7 @@ def resident_bytes() -> int:
         _check(_LIBC.proc_pid_rusage(os.getpid(), 0, usage))
         return int(_FOOTPRINT.unpack(usage)[0])
     with suppress(OSError):
-        pages = int(os.pread(_open_statm(os.getpid()), _STATM_BYTES, 0).split()[1])
+        pages = int(os.pread(_statm_descriptor(), _STATM_BYTES, 0).split()[1])
         return pages * resource.getpagesize()
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
@@ -82,13 +82,22 @@ def peer_uid(sock: socket.socket) -> int:
     return uid.value
 
 
-@cache
-def _open_statm(_pid: int) -> int:
-    """Return a descriptor that stays open, so that a shortage of descriptors hides no growth.
+def _statm_descriptor() -> int:
+    """Return a descriptor that stays open, so that a shortage of descriptors hides no growth."""
+    descriptor, opened = _open_statm(os.getpid())
+    with suppress(OSError):
+        if os.path.samestat(os.fstat(descriptor), opened):
+            return descriptor
+    # An embedding program has closed the descriptor, and another file may have its number by now.
+    _open_statm.cache_clear()
+    return _open_statm(os.getpid())[0]
 
-    The cache is by process: after a fork, the inherited descriptor still describes the parent.
-    """
-    return os.open("/proc/self/statm", os.O_RDONLY)
+
+@cache
+def _open_statm(_pid: int) -> tuple[int, os.stat_result]:
+    # The cache is by process: after a fork, the inherited descriptor still describes the parent.
+    descriptor = os.open("/proc/self/statm", os.O_RDONLY)
+    return descriptor, os.fstat(descriptor)
 
 
 def _poll(sock: socket.socket, event: int) -> bool:
