@@ -133,6 +133,24 @@ async def test_an_extension_command_of_a_script_costs_one_request(tmp_path, name
     assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
 
 
+async def test_further_connections_of_a_script_keep_the_user_of_its_auth(tmp_path):
+    (file := tmp_path / "password").write_text(SECRET)
+    url = f"vaylix+unix://{tmp_path / 'data/server.sock'}"
+    script = f"""
+        create user other password {SECRET}
+        grant role admin to other
+        revoke role admin from vaylix
+        set job:1 kept
+        auth vaylix {SECRET}
+        del --prefix job: --yes
+    """
+    async with serve(tmp_path), await connect(url) as client:
+        arguments = ["--url", url, "--password-file", str(file)]
+        result = await asyncio.to_thread(CliRunner().invoke, main, arguments, script)
+        assert await client.get("job:1") == b"kept"
+    assert ErrorCode.PERMISSION_DENIED.code in result.output
+
+
 @pytest.mark.parametrize(("burst", "command"), [(2, "export"), (3, "lock job -- true")])
 async def test_an_unused_password_takes_nothing_from_the_rate_limit(tmp_path, burst, command):
     (file := tmp_path / "password").write_text("an earlier one")

@@ -98,6 +98,7 @@ class ShellConnection:
         # Whether the connection has ended without a failed command: in a failover, or a check.
         self._is_left = False
         self._login: Login = None
+        self._has_logged_in = False
         # The commands of the open transaction, which a failover queues again.
         self._queued: list[Command] | None = None
         self._is_default_password = not settings.has_password
@@ -162,9 +163,11 @@ class ShellConnection:
         """Whether the login waits for a command that needs it.
 
         A Unix socket may identify the user, and a script may log in by `auth`. An outdated password
-        must then neither fail the script nor lock the user out.
+        must then neither fail the script nor lock the user out. After a login, every connection
+        repeats it, since the user of the socket may have more rights.
         """
-        return self._node.is_login_optional and self._login == self._node.login
+        is_unused = self._login == self._node.login and not self._has_logged_in
+        return self._node.is_login_optional and is_unused
 
     def _log_in(self) -> Reply:
         assert self._login is not None
@@ -216,7 +219,7 @@ class ShellConnection:
     def _note_login(self, login: Credentials, accepted: Auth) -> None:
         assert self._link is not None, "not connected"
         self._is_default_password &= login == self._login
-        self._login, self._ask = login, None
+        self._login, self._ask, self._has_logged_in = login, None, True
         self._link.note_login(login)
         self._link.keep_logged_in(login, accepted)
 
