@@ -14,7 +14,7 @@ PARTS = (
     *("postgres", "cockroach", "export", "store", "nodes"),
     *("ports", "backups", "continuous", "restored", "diverged"),
     *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend", "postgres_encrypted"),
-    *("backfilled", "evicted", "audit_logs"),
+    *("backfilled", "evicted", "audit_logs", "audited_keys", "restored_backend", "restored_short"),
 )
 # With only loopback, no node of CockroachDB can report to anybody.
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
@@ -41,7 +41,7 @@ def main() -> None:
     parser.add_argument("commit")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     arguments = parser.parse_args()
-    commit = git("rev-parse", "--short=7", f"{arguments.commit}^{{commit}}").decode().strip()
+    commit = git("rev-parse", "--short=8", f"{arguments.commit}^{{commit}}").decode().strip()
     target = HERE / "releases" / commit
     if target.exists():
         parser.error(f"{target} exists, and a record is never made again")

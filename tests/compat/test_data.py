@@ -43,7 +43,7 @@ from vaylix_storage import Store, StoreDict
 
 # The tests of these parts start clusters or processes, and are long for the older records.
 SLOW_PARTS = ("cluster", "ports", "nodes", "export", "backups")
-NEWEST_RECORDS = ("c1dfe6d", "1053a8b")
+NEWEST_RECORDS = ("1053a8b", "9fa322c1")
 
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:
@@ -56,7 +56,7 @@ def each_archive(*parts: str) -> pytest.MarkDecorator:
 
 
 @pytest.mark.medium
-@each_archive("snapshot_and_log", "log_only", "stopped", "restored")
+@each_archive("snapshot_and_log", "log_only", "stopped", "restored", "restored_short")
 async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     contents = Contents(archive)
@@ -99,7 +99,7 @@ async def test_the_redis_port_finds_and_changes_each_field_of_a_hash(
 
 
 @pytest.mark.medium
-@each_archive("plugin_backend")
+@each_archive("plugin_backend", "restored_backend")
 async def test_the_directory_of_a_plugin_is_served_only_by_its_backend(
     archive: Path, tmp_path: Path
 ) -> None:
@@ -119,7 +119,7 @@ async def test_the_directory_of_a_plugin_is_served_only_by_its_backend(
 
 
 @pytest.mark.medium
-@each_archive("stopped")
+@each_archive("stopped", "audited_keys")
 async def test_an_audit_log_is_continued_and_verifies(
     archive: Path, tmp_path: Path, capfdbinary
 ) -> None:
@@ -162,6 +162,22 @@ async def test_audit_logs_in_one_directory_keep_their_checkpoints_and_summaries(
     summaries = [event for event in events if event.event_type in AUDIT_SUMMARIES]
     assert {event.event_type for event in summaries} == set(AUDIT_SUMMARIES)
     assert all(int(event.details["count"]) > 0 for event in summaries)
+
+
+@pytest.mark.medium
+@each_archive("audited_keys")
+def test_a_search_finds_the_recorded_changes_of_keys_and_passwords(archive, tmp_path):
+    def found(*words: str) -> str:
+        with (tmp_path / "found").open("w+") as output:
+            run_client(server, "report", "audit", *words, password=ADMIN_PASSWORD, stdout=output)
+            output.seek(0)
+            return output.read()
+
+    unpack(archive, tmp_path)
+    with ServerProcess(tmp_path / "data", f"--password={ADMIN_PASSWORD}") as server:
+        assert found("app:text", "--key").count("key=app:text port=vtp2") == 3
+        assert found("hash:text", "--key").count("key=hash:text port=resp") == 6
+        assert "replaced" in found("administrator_password")
 
 
 @each_archive("stopped")

@@ -6,6 +6,7 @@ python write_data.py TARGET PART...
 import asyncio
 import base64
 import json
+import os
 import runpy
 import secrets
 import shutil
@@ -32,14 +33,10 @@ from vaylix_node import Node, NodeStoppedError
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 from vaylix_storage import Store, StoreDict, make_entry
-
-try:
-    from vaylix_server.backups.continuous.recovery.restore import read_databases
-except ModuleNotFoundError:  # The installed release is 0.18.
-    from vaylix_server.backups.continuous.restore import read_databases
 
 POSTGRES_SUPPORT = Path(__file__).parents[1] / "support/postgres.py"
 COCKROACH_SUPPORT = Path(__file__).parents[1] / "support/cockroach.py"
@@ -231,10 +228,10 @@ def run_client(
     subprocess.run([program, f"--url={url}", *arguments], check=True, **streams)
 
 
-def run_tool(*words: object) -> dict[str, str]:
+def run_tool(*words: object, **variables: str) -> dict[str, str]:
     """Run an offline tool; return the fields of its report."""
     command = [sys.executable, "-m", "vaylix_server", *map(str, words)]
-    report = subprocess.check_output(command, text=True)
+    report = subprocess.check_output(command, text=True, env=os.environ | variables)
     return dict(word.split("=", 1) for word in report.split() if "=" in word)
 
 
@@ -368,19 +365,37 @@ def stopped(root: Path) -> None:
     assert (root / "data/audit.log.cursor").exists()
 
 
-def plugin_backend(root: Path) -> None:
-    """Kill a server on the release's example backend, which leaves its marker and lock file."""
+@contextmanager
+def example_backend() -> Iterator[dict[str, str]]:
+    """Yield the variables with which a program finds the release's backend on SQLite."""
     sources = Path(sys.prefix).with_name("examples") / "plugins/vaylix-example/src"
     with tempfile.TemporaryDirectory() as site:
         (metadata := Path(site, "vaylix_example-1.dist-info")).mkdir()
         (metadata / "METADATA").write_text("Name: vaylix-example\nVersion: 1\n")
         (metadata / "entry_points.txt").write_text("[vaylix.server]\nsqlite=vaylix_example.sqlite")
-        environment = {"PYTHONPATH": f"{site}:{sources}"}
-        flags = (*FLAGS, "--storage-backend=sqlite")
-        with ServerProcess(root / "data", *flags, environment=environment) as server:
-            write(server, root, has_snapshot=True)
-            server.kill()
+        yield {"PYTHONPATH": f"{site}:{sources}"}
+
+
+def plugin_backend(root: Path) -> None:
+    """Kill a server on the example backend, which leaves its marker and lock file."""
+    flags = (*FLAGS, "--storage-backend=sqlite")
+    with (
+        example_backend() as environment,
+        ServerProcess(root / "data", *flags, environment=environment) as server,
+    ):
+        write(server, root, has_snapshot=True)
+        server.kill()
     assert (root / "data/server.lock").exists()
+
+
+def audited_keys(root: Path) -> None:
+    """Leave an audit log with records of keys, and that of a new administrator's password."""
+    with ServerProcess(root / "data", "--password=earlier"):
+        pass
+    with ServerProcess(root / "data", *FLAGS, "--audit-keys=app:*,hash:text") as server:
+        write(server, root, has_snapshot=False)
+    log = (root / "data/audit.log").read_text()
+    assert all(event_type in log for event_type in ("key_change", "administrator_password"))
 
 
 def flood(server: ServerProcess) -> None:
@@ -690,12 +705,38 @@ def evicted(root: Path) -> None:
     (root / "noted.json").write_text(json.dumps(noted))
 
 
-def restored(root: Path) -> None:
-    """Leave a directory that `backup restore` has made, and a backup with its database and that."""
+def write_to_backup(root: Path) -> tuple[str, ...]:
+    """Leave only the continuous backup of a server, and return the flags that name it."""
     flags = (f"--backup-url={root / 'store'}", f"--backup-key-file={new_backup_key(root)}")
     with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data), *FLAGS, *flags) as server:
         wait_for_chains(root / "store", 1)
         write(server, root, has_snapshot=False)
+    return flags
+
+
+def restored_backend(root: Path) -> None:
+    """Leave a directory of the example backend that `backup restore` has filled."""
+    flags = (*write_to_backup(root), "--storage-backend=sqlite", f"--target-dir={root / 'data'}")
+    with example_backend() as environment:
+        run_tool("backup", "restore", *flags, **environment)
+    assert "node_id" in json.loads((root / "data/restore.json").read_bytes())
+
+
+def restored_short(root: Path) -> None:
+    """Leave a directory that `pitr restore` has made for a time which its source did not reach."""
+    with tempfile.TemporaryDirectory() as source:
+        with ServerProcess(Path(source), *FLAGS) as server:
+            write(server, root, has_snapshot=False)
+            server.kill()
+        directories = f"--source-dir={source}", f"--target-dir={root / 'data'}"
+        run_tool("pitr", "restore", *directories, f"--to-time={time_between_writes()}")
+    report = json.loads((root / "data/restore.json").read_bytes())
+    assert all(report[name] for name in ("reached_ms", "warning")), report
+
+
+def restored(root: Path) -> None:
+    """Leave a directory that `backup restore` has made, and a backup with its database and that."""
+    flags = write_to_backup(root)
     run_tool("backup", "restore", *flags, f"--target-dir={root / 'data'}")
     with ServerProcess(root / "data", *FLAGS, *flags):
         wait_for_chains(root / "store", 2)
@@ -896,8 +937,7 @@ async def write_with_nodes(root: Path) -> None:
         await start_all(stack)
         await nodes["n2"].propose(b"restarted")
         await asyncio.sleep(3)
-        if hasattr(Node, "take_snapshot"):
-            await asyncio.gather(*(node.take_snapshot() for node in nodes.values()))
+        await asyncio.gather(*(node.take_snapshot() for node in nodes.values()))
         while not all(is_compacted(root / name) for name in nodes):
             await nodes["n2"].propose(b"more")
             await asyncio.sleep(0.05)
@@ -947,7 +987,7 @@ PARTS = {
         *(postgres, cockroach, export, store, nodes),
         *(ports, backups, continuous, restored, diverged),
         *(postgres_shared, cockroach_shared, store_dict, plugin_backend, postgres_encrypted),
-        *(backfilled, evicted, audit_logs),
+        *(backfilled, evicted, audit_logs, audited_keys, restored_backend, restored_short),
     )
 }
 
