@@ -10,7 +10,7 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 PARTS = (
-    *("api", "snapshot_and_log", "log_only", "stopped", "cluster"),
+    *("snapshot_and_log", "log_only", "stopped", "cluster"),
     *("postgres", "cockroach", "export", "store", "nodes"),
     *("ports", "backups", "continuous", "restored", "diverged"),
     *("postgres_shared", "cockroach_shared", "store_dict", "plugin_backend", "postgres_encrypted"),
@@ -51,13 +51,10 @@ def main() -> None:
         export(commit, checkout)
         subprocess.run(["uv", "sync", "--frozen", "--all-packages"], cwd=checkout, check=True)
         python = checkout / ".venv/bin/python"
-        if "api" in arguments.only:
-            api = subprocess.check_output([python, HERE / "api_description.py", checkout])
-            (record / "api.txt").write_bytes(api)
         write_data = [python, HERE / "write_data.py", record]
         if isolated := [part for part in arguments.only if part.startswith("cockroach")]:
             subprocess.run([*ISOLATED, *write_data, *isolated], check=True)
-        if data := [part for part in arguments.only if part not in ("api", *isolated)]:
+        if data := [part for part in arguments.only if part not in isolated]:
             subprocess.run([*write_data, *data], check=True)
         shutil.copytree(record, target)
 

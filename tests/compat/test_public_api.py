@@ -1,20 +1,38 @@
 """A name becomes public by a line in public_api.toml, never by accident."""
 
 import importlib
+import inspect
 import re
 import tomllib
 from pathlib import Path
 
 import pytest
 
-from compat import api_description as api
-
 HERE = Path(__file__).parent
 LISTED = tomllib.loads((HERE / "public_api.toml").read_text(encoding="utf-8"))
 ADVICE = """
-If users need a new name, add it to [modules] in tests/compat/public_api.toml: a released name can
-never be withdrawn. Otherwise export it only from a module that has a leading underscore, or
-`internal`, in its path. See tests/compat/README.md."""
+If users need a new name, show it in the manual, and add it to [modules] in
+tests/compat/public_api.toml. Otherwise export it only from a module that has a leading underscore,
+or `internal`, in its path. See tests/compat/README.md."""
+
+
+def module_of(path: Path) -> str:
+    return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
+
+
+def is_hook(value: object) -> bool:
+    return inspect.isfunction(value) and any(name.endswith("_spec") for name in vars(value))
+
+
+def exports_of(module: object) -> set[str]:
+    """Return the hooks and `__all__` of a module; without `__all__`, the names that it defines."""
+    defined = [
+        name
+        for name, value in vars(module).items()
+        if name[0] != "_" and getattr(value, "__module__", None) == module.__name__
+    ]
+    hooks = [name for name in defined if is_hook(getattr(module, name))]
+    return {*getattr(module, "__all__", defined), *hooks}
 
 
 def is_private(module: str) -> bool:
@@ -25,11 +43,11 @@ def is_private(module: str) -> bool:
 
 def test_modules_export_exactly_the_names_that_are_listed() -> None:
     sources = HERE.parents[1].glob("packages/*/src")
-    modules = {api.module_of(path.relative_to(at)) for at in sources for path in at.rglob("*.py")}
+    modules = {module_of(path.relative_to(at)) for at in sources for path in at.rglob("*.py")}
     exported = {
         module: {
             name
-            for name in api.exports_of(importlib.import_module(module))
+            for name in exports_of(importlib.import_module(module))
             if f"{module}.{name}" not in LISTED["legacy"]
         }
         for module in modules
@@ -44,13 +62,3 @@ def test_modules_export_exactly_the_names_that_are_listed() -> None:
             problems.append(f'listed, but not exported by a public module:  "{module}" = "{gone}"')
     if problems:
         pytest.fail("\n".join([*problems, ADVICE]), pytrace=False)
-
-
-def test_the_record_of_a_release_holds_each_legacy_name() -> None:
-    released = set()
-    for path in HERE.glob("releases/*/api.txt"):
-        for title, lines in api.parse_record(path.read_text(encoding="utf-8")).items():
-            module = title.removeprefix("module ")
-            released |= {module, *(f"{module}.{name}" for name in lines)}
-    unreleased = set(LISTED["legacy"]) - released
-    assert not unreleased, "a name that no release has can be removed, or made private"
