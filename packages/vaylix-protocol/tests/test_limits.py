@@ -382,7 +382,7 @@ def test_replies_that_cannot_be_encoded_are_refused(reply: Reply) -> None:
 
 def test_integers_beyond_64_bits_are_refused_by_the_fast_path_sender_too() -> None:
     with pytest.raises(LocalProtocolError):
-        ConnectedPair().server.send_integer(REQUEST_ID, 2**63)
+        ConnectedPair().server.send_reply(REQUEST_ID, Integer(2**63))
 
 
 @pytest.mark.parametrize("reply", [ErrorReply(LONG, "", ""), ErrorReply("", LONG, "")])

@@ -51,17 +51,14 @@ from vaylix_protocol._coordination import (
 )
 from vaylix_protocol._events import (
     NO_METADATA,
-    PLAIN_SET_BYTES,
     ClientHello,
     ConnectionBroken,
     ConnectionClosed,
     Event,
-    GetRun,
     Metadata,
     Request,
     Response,
     ServerHello,
-    SetRun,
 )
 from vaylix_protocol._hello import (
     Negotiation,
@@ -126,7 +123,6 @@ __all__ = [
     "IS_COMPILED",
     "KEY_BYTES_MAX",
     "NO_METADATA",
-    "PLAIN_SET_BYTES",
     "PREFIX_KEYS_MAX",
     "PROTOCOL_VERSION",
     "ROOT_WORDS",
@@ -158,7 +154,6 @@ __all__ = [
     "Event",
     "ExecResults",
     "ExpireMs",
-    "GetRun",
     "Guard",
     "Integer",
     "Item",
@@ -187,7 +182,6 @@ __all__ = [
     "Selector",
     "ServerHello",
     "SetCondition",
-    "SetRun",
     "Spec",
     "Status",
     "Strings",

@@ -82,7 +82,7 @@ class FrameReader:
 
         Check `failure` afterwards: bodies before the broken frame are returned all the same.
         """
-        return self.read_from(self.join(data), 0)
+        return self._read_joined(self._join(data))
 
     def read_one(self, data: bytes) -> list[bytes]:
         """Do what `read` does, but return one body at most; `has_more` if others may follow.
@@ -97,11 +97,11 @@ class FrameReader:
         stop = HEADER_BYTES + length
         first = bytes(self._buffer[:stop])
         del self._buffer[:stop]
-        bodies = self.read_from(first, 0)
+        bodies = self._read_joined(first)
         self.has_more = bool(bodies) and len(self._buffer) >= HEADER_BYTES
         return bodies
 
-    def join(self, data: bytes) -> bytes:
+    def _join(self, data: bytes) -> bytes:
         """Return what was left over with `data` behind it; empty while that is not one frame."""
         if not self._buffer:
             return data
@@ -112,15 +112,14 @@ class FrameReader:
         self._buffer.clear()
         return data
 
-    def read_from(self, data: bytes, position: int) -> list[bytes]:
-        """Do what `read` does with the joined `data`, from `position` on."""
+    def _read_joined(self, data: bytes) -> list[bytes]:
         assert self.failure is None
         bodies: list[bytes] = []
         self.has_more = False
-        if position == len(data):
+        if not data:
             return bodies
         try:
-            position = self._cut(data, position, bodies)
+            position = self._cut(data, 0, bodies)
         except RemoteProtocolError as failure:
             # The traceback would keep the buffers of this call alive.
             self.failure = failure.with_traceback(None)

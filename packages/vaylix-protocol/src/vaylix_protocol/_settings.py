@@ -6,15 +6,9 @@ A *frame* is one message on the wire: a header and a payload.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from vaylix_protocol._constants import FRAME_BYTES_MAX, U16_MAX, Capabilities, Compression
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from vaylix_protocol._events import Event
-
 
 # The published server's threshold. The published clients compress everything; a client may use any
 # threshold, and below about 1 KiB compression costs more than it saves.
@@ -36,12 +30,6 @@ class ConnectionSettings:
       sends; 1 byte to 8 MiB. If the two ends differ, the smaller limit applies in both directions.
     - `compression_threshold_bytes`: smaller messages are sent uncompressed, even with ZSTD.
     - `outstanding_max`: the most requests of a client that may be unanswered at a time.
-    - `groups_runs`: a server gets consecutive GETs, or SETs without options, as one `GetRun` or
-      `SetRun` event, instead of a `Request` for each.
-    - `take_plain`: with `groups_runs`, a function of the server that decodes these requests
-      instead. It gets all unconsumed input, the size limit of a frame, the size of the largest
-      value that a reply holds uncompressed, and the list of events. It appends any events for the
-      GETs and SETs without options that the input begins with, and returns the offset of the rest.
     - `expanded_bytes_max`: a call of `receive_data` ends with `has_more` once it has decompressed
       this many bytes. It always decodes at least one frame.
 
@@ -56,8 +44,6 @@ class ConnectionSettings:
     max_frame_bytes: int = FRAME_BYTES_MAX
     compression_threshold_bytes: int = _COMPRESSION_THRESHOLD_BYTES
     outstanding_max: int = _OUTSTANDING_MAX
-    groups_runs: bool = False
-    take_plain: Callable[[bytes, int, int, list[Event]], int] | None = None
     expanded_bytes_max: int = FRAME_BYTES_MAX
 
     def __post_init__(self) -> None:
