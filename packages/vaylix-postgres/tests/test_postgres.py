@@ -288,7 +288,7 @@ async def test_many_scans_at_once_take_few_connections(postgres: Postgres, tmp_p
     url = postgres.new_database()
     settings = replace(settings_for(url), disable_auth=True)
     async with serve_in_memory(tmp_path, settings) as server:
-        clients = [await server.greet() for _ in range(20)]
+        clients = [await server.handshake() for _ in range(20)]
         pages = await asyncio.gather(*(client.ask(vtp.Scan(0)) for client in clients))
         assert pages == [vtp.ScanPage(0, ())] * 20
         with psycopg.connect(url) as connection:

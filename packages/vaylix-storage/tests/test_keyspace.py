@@ -357,7 +357,7 @@ def test_a_list_is_refused_one_byte_before_it_fits(live: Keyspace) -> None:
     needed = 4 + 2 * (6 + 1 + 1)
     assert live.list_all(NOW, needed) == [(b"k", b"v"), (b"p", b"w")]
     refused = CommandFailure(
-        FailureCode.LIST_TOO_LARGE, reply_bytes=needed, reply_bytes_max=needed - 1
+        FailureCode.REPLY_TOO_LARGE, reply_bytes=needed, reply_bytes_max=needed - 1
     )
     assert live.list_all(NOW, needed - 1) == refused
     # Dead keys that still take memory do not count.
@@ -507,7 +507,7 @@ def test_failures_have_the_published_words() -> None:
     failure = CommandFailure(FailureCode.NUMERIC_OVERFLOW, b"n")
     assert failure.message == "numeric overflow for key 'n'"
     assert failure.code.value == "ENG-016"
-    failure = CommandFailure(FailureCode.LIST_TOO_LARGE, reply_bytes=12, reply_bytes_max=11)
+    failure = CommandFailure(FailureCode.REPLY_TOO_LARGE, reply_bytes=12, reply_bytes_max=11)
     assert "12 bytes" in failure.message
     assert "11; " in failure.message
     assert failure.code.value == "SRV-013"

@@ -110,7 +110,7 @@ def test_all_lists_of_a_transaction_share_one_bound() -> None:
     listed, refused, written = result.results
     assert listed == [(b"k", b"v" * 600)]
     assert isinstance(refused, CommandFailure)
-    assert refused.code is FailureCode.LIST_TOO_LARGE
+    assert refused.code is FailureCode.REPLY_TOO_LARGE
     assert written is Answer.OK
     assert run(keyspace, List()) == [[(b"k", b"v" * 600), (b"l", b"w")]]
 

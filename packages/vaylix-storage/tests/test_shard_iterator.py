@@ -117,15 +117,6 @@ def test_two_iterators_at_a_time_are_refused() -> None:
     assert rest_of(KeyspaceDump(keyspace.begin_iteration()))
 
 
-def test_the_names_of_earlier_releases_begin_and_abandon_an_iteration() -> None:
-    keyspace = Keyspace()
-    keyspace.begin_walk()
-    with pytest.raises(StorageBusyError):
-        keyspace.begin_iteration()
-    keyspace.abandon_walk()
-    assert keyspace.begin_iteration().next_shard() is None
-
-
 def test_an_iterator_keeps_one_old_value_of_a_key_and_frees_it_afterwards() -> None:
     keyspace, size = Keyspace(), 100_000
     tracemalloc.start()

@@ -12,11 +12,11 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.environment import USER_VARIABLES
-from vaylix_tui import Act, Column, Panel, Row, TableScreen
+from vaylix_tui import Panel, TableScreen
 from vaylix_tui.app import Console
 from vaylix_tui.panels import Panels, load_panels
 from vaylix_tui.settings import ConsoleSettings
-from vaylix_tui.testing import ConsoleDriver, Hands, ToyCluster, entries
+from vaylix_tui.testing import ConsoleDriver, ToyCluster, entries
 
 SAMPLE = Path(__file__).parents[3] / "examples" / "plugins" / "vaylix-busy"
 
@@ -125,33 +125,3 @@ async def test_a_load_leaves_the_attributes_of_a_panel_alone():
             await driver.see("All 3 nodes are healthy")
             await driver.press("7")
             await driver.see("loaded never, 3 denials")
-
-
-class WithAliases(TableScreen):
-    title_text = "Aliases"
-    acts = (Act("u", "Users", "Open the users", "users"),)
-    columns = (Column("TARGET"),)
-
-    def __init__(self, _):
-        super().__init__()
-
-    async def load(self):
-        node = self.console.place_of(vtp.Del((b"k",)))
-        self.rows.fill([Row("write", (f"writes go to {node.name}",))])
-
-    def do_users(self):
-        self.console.take_line("users")
-
-
-@pytest.mark.medium
-async def test_a_panel_may_use_the_aliases_of_renamed_names():
-    panels = Panels(panels=(Panel(name="aliases", screen=WithAliases),))
-    async with ToyCluster() as toys:
-        console = Console(settings_for(toys), panels)
-        async with console.run_test() as pilot:
-            driver = Hands(console, pilot)
-            await driver.see("All 3 nodes are healthy")
-            await driver.press("7")
-            await driver.see("writes go to node-1")
-            await driver.press("u")
-            await driver.see("ROLES OR GRANTS")

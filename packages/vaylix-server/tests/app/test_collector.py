@@ -21,8 +21,8 @@ from vaylix_storage.commands import Set
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
-    SortedWalk,
-    backup_pieces,
+    SortedIterator,
+    backup_chunks,
 )
 
 # Python 3.14.0 to 3.14.4, whose collector has no third threshold.
@@ -197,7 +197,7 @@ def test_what_a_backup_holds_is_collected_in_small_parts() -> None:
     gc.callbacks.append(note)
     try:
         with GcPause():
-            for _ in backup_pieces(writer, SortedWalk(keyspace.begin_iteration(), 1)):
+            for _ in backup_chunks(writer, SortedIterator(keyspace.begin_iteration(), 1)):
                 pass
     finally:
         gc.callbacks.remove(note)

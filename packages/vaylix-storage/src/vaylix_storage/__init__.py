@@ -73,7 +73,7 @@ from vaylix_storage.keyspace._results import (
     Tag,
     reply_bytes,
 )
-from vaylix_storage.keyspace._shard_iterator import ShardIterator, ShardWalk
+from vaylix_storage.keyspace._shard_iterator import ShardIterator
 from vaylix_storage.log._log import Log
 from vaylix_storage.log._options import LogBase, LogOptions, RecoveryReport, SyncPolicy
 from vaylix_storage.log._recovery import RecoveryOutcome
@@ -136,7 +136,6 @@ __all__ = [
     "SectionCounts",
     "SegmentStat",
     "ShardIterator",
-    "ShardWalk",
     "SimpleResult",
     "SnapshotInfo",
     "SnapshotMeta",

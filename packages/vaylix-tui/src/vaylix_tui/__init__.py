@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from vaylix_tui.hookspecs import hookimpl
-    from vaylix_tui.screens.acts import Act, Action
+    from vaylix_tui.screens.acts import Action
     from vaylix_tui.screens.panel import Panel, PanelContext
     from vaylix_tui.screens.table import TableScreen
     from vaylix_tui.widgets.rows import Column, Row
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     __version__: str
 
 __all__ = [
-    "Act",
     "Action",
     "Column",
     "Panel",
@@ -31,7 +30,6 @@ __all__ = [
 
 # Imported lazily, so that Ctrl-C can end the command cleanly while it starts.
 _MODULES = {
-    "Act": "vaylix_tui.screens.acts",
     "Action": "vaylix_tui.screens.acts",
     "Column": "vaylix_tui.widgets.rows",
     "Panel": "vaylix_tui.screens.panel",

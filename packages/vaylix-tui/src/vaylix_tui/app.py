@@ -395,12 +395,3 @@ class Console(TypeAheadApp):
                 screen.do(acts[key])
 
         self.push_screen(Choice(rows), on_dismiss)
-
-    # What existing panels may call.
-
-    def info_of(self, node: NodeFacts) -> dict[str, str]:
-        """Return the last INFO of a node that answers."""
-        return dict(node.info) if node.answers else {}
-
-    place_of = node_for
-    take_line = run_line

@@ -411,8 +411,6 @@ class Operations:
         if warnings := line_warnings(line.strip()):
             self._console.report("; ".join(warnings), Grade.WARNING)
 
-    take_line = run_line  # An alias that existing panels may call.
-
     def _dispatch(self, line: str, command: vtp.Command | vtp.Help | vtp.Exit) -> None:
         console = self._console
         if isinstance(command, vtp.Exit):

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 __all__ = [
     "NAMES",
     "ConsoleDriver",
-    "Hands",
     "ToyCluster",
     "cluster",
     "electing",
@@ -96,9 +95,6 @@ class ConsoleDriver:
                 await self._pilot.pause()
         except TimeoutError:
             raise AssertionError(f"no {text!r} on the screen:\n{self.screen}") from None
-
-
-Hands = ConsoleDriver  # The former name of `ConsoleDriver`, which existing tests import.
 
 
 @asynccontextmanager

@@ -115,7 +115,7 @@ def _summarise(reports: list[Report], seconds: float) -> str:
 def _list_events(reports: list[Report]) -> str:
     total: Counter[str] = Counter()
     for report in reports:
-        total.update(report.happenings)
+        total.update(report.events)
     lines = textwrap.wrap(
         ", ".join(f"{name} {count}" for name, count in sorted(total.items())), 100
     )

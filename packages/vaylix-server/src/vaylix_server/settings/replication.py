@@ -233,13 +233,6 @@ class Replication:
         if settings.forms_cluster:
             _check_bootstrap(settings)
 
-    # The name of `initial_members` in earlier releases.
-    founders = initial_members
-    # The name of `read_replica_upstream` in earlier releases.
-    reads_along_at = read_replica_upstream
-    # The name of `check_cluster` in earlier releases.
-    check_founders = check_cluster
-
 
 def _check_bootstrap(settings: Replication) -> None:
     if settings.node_id is None:

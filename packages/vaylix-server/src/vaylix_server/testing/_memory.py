@@ -164,8 +164,6 @@ class MemoryServer:
         await client.say_hello()
         return client
 
-    greet = handshake  # The earlier name, kept for compatibility.
-
     async def login(self, user: str | None = None, password: str | None = None) -> WireClient:
         """Connect a client and authenticate it, as the administrator by default."""
         client = await self.handshake()

@@ -428,14 +428,6 @@ class Keyspace(KeyspaceState):
         """
         self._table.abandon_iteration()
 
-    def begin_walk(self) -> ShardIterator:
-        """Call `begin_iteration`; this was its name in earlier releases."""
-        return self.begin_iteration()
-
-    def abandon_walk(self) -> None:
-        """Call `abandon_iteration`; this was its name in earlier releases."""
-        self.abandon_iteration()
-
     def replace_with(self, other: Keyspace) -> None:
         """Take over the content of another keyspace, which is left empty. No key is copied."""
         self.drop_restore()

@@ -54,7 +54,6 @@ class FailureCode(Enum):
     NOT_AN_INTEGER = "ENG-015"
     NUMERIC_OVERFLOW = "ENG-016"
     REPLY_TOO_LARGE = "SRV-013"
-    LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # Its earlier name.
     NO_SUCH_RESTORE = "ENG-011"
     ONCE_KEY_IN_USE = "ENG-018"
     WRONG_KIND = "ENG-020"

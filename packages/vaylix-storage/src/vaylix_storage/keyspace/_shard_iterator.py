@@ -109,10 +109,6 @@ class ShardIterator:
             end()
 
 
-# The name of `ShardIterator` in earlier releases.
-ShardWalk = ShardIterator
-
-
 def sorted_run(
     next_shard: Callable[[], Shard | None], count: int, now_ms: int
 ) -> Iterator[tuple[bytes, Entry]] | None:

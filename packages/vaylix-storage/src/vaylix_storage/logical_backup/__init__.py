@@ -28,9 +28,7 @@ from vaylix_storage.logical_backup._restore_batches import restore_batches
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 from vaylix_storage.logical_backup._sorted_iterator import (
     SortedIterator,
-    SortedWalk,
     backup_chunks,
-    backup_pieces,
 )
 
 __all__ = [
@@ -46,11 +44,9 @@ __all__ = [
     "EntryLimits",
     "Sidecar",
     "SortedIterator",
-    "SortedWalk",
     "StoredBackup",
     "VerifyReport",
     "backup_chunks",
-    "backup_pieces",
     "check_document",
     "list_backups",
     "parse_document",

@@ -50,8 +50,6 @@ class Action:
         return rights.allow(self.permission, changes=self.changes)
 
 
-Act = Action  # The former name of `Action`, which existing plugins import.
-
 COMMON: Final = (
     Action("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),
     Action("colon", "Command", "Run a command of the server; :help lists them", "command"),

@@ -28,13 +28,11 @@ from vaylix_replication.testing.simulation.cluster import (
     simulate,
 )
 from vaylix_replication.testing.simulation.events import EventKind
-from vaylix_replication.testing.simulation.happenings import Happening
 from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
 __all__ = [
     "QUICK_TIMEOUTS",
     "EventKind",
-    "Happening",
     "Report",
     "Simulation",
     "SimulationOptions",

@@ -46,7 +46,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     # timeouts.
     leader_after_timeouts: float
     # How often each kind of event has occurred.
-    happenings: dict[EventKind, int] = {}
+    events: dict[EventKind, int] = {}
 
     @property
     def is_quick(self) -> bool:
@@ -63,7 +63,6 @@ class Simulation:
         self.schedule = world.schedule
         self.network = world.network
         self.events = world.events
-        self.happenings = self.events  # The former name.
         self.processes: dict[str, Process] = {}
         self._nemesis = Nemesis(world, self.processes)
         first = world.node_ids[: options.voters]
@@ -99,7 +98,7 @@ class Simulation:
             answered_count=sum(operation.end is not None for operation in operations),
             term=max(process.raft.term for process in self.processes.values()),
             leader_after_timeouts=elected_after,
-            happenings=dict(self.events),
+            events=dict(self.events),
         )
 
     def _heal(self) -> None:

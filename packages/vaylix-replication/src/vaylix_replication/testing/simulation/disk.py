@@ -38,8 +38,8 @@ class PendingWrite(msgspec.Struct, eq=False):
 class Disk:
     """The part of a node that survives its process."""
 
-    def __init__(self, configuration: Configuration, happenings: Counter[EventKind]) -> None:
-        self._events = happenings
+    def __init__(self, configuration: Configuration, events: Counter[EventKind]) -> None:
+        self._events = events
         self.log = MemoryLog()
         self.snapshots = MemorySnapshots()
         self.first_snapshot = SnapshotMeta(configuration=configuration)

@@ -32,12 +32,12 @@ class Network:
         options: SimulationOptions,
         source: random.Random,
         schedule: Schedule,
-        happenings: Counter[EventKind],
+        events: Counter[EventKind],
         slow_links: SlowLinks | None = None,
     ) -> None:
         self._source = source
         self._random = source.random
-        self._events = happenings
+        self._events = events
         self._schedule = schedule
         self._receivers: dict[str, Callable[[Message], None]] = {}
         self._wire = options.wire

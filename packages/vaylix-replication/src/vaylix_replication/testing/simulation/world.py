@@ -28,7 +28,6 @@ class World:
         self.checks = Checks()
         self.history = History()
         self.events: Counter[EventKind] = Counter()
-        self.happenings = self.events  # The former name.
         self.network = Network(
             options, self.source("network"), self.schedule, self.events, slow_links
         )
