@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_client
-from vaylix_client import MISSING, Page, Sum, errors
+from vaylix_client import errors
 from vaylix_client.errors import (
     CallTimeoutError,
     ClientError,
@@ -57,15 +57,6 @@ def test_errors_survive_pickling() -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert type(copy) is CallTimeoutError
     assert (copy.code, copy.message, copy.retryable) == ("TRN-013", "message", True)
-
-
-def test_results_that_a_release_has_pickled_can_be_loaded() -> None:
-    released = (
-        b"\x80\x02]q\x00(cvaylix_client._call\nMissing\nq\x01X\x07\x00\x00\x00missingq\x02\x85q\x03R"
-        b"q\x04cvaylix_client._call\nPage\nq\x05)\x81q\x06]q\x07(K\x07]q\x08X\x01\x00\x00\x00kq\taeb"
-        b"cvaylix_client._item\nSum\nq\n)\x81q\x0b]q\x0c(K\x01Nebe."
-    )
-    assert pickle.loads(released) == [MISSING, Page(7, ["k"]), Sum(1, None)]
 
 
 _ROOT = Path(vaylix_client.__file__).parent

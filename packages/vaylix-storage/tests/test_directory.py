@@ -10,7 +10,10 @@ import zlib
 from collections.abc import Callable
 from pathlib import Path
 
+import json
+from contextlib import closing
 import pytest
+from vaylix_storage.offline.testing import Sample
 
 from support.crashes import Arm, stops
 from vaylix_storage import (
@@ -530,3 +533,13 @@ def test_placeholders_and_an_empty_log_volume_count_as_no_data(name: str, tmp_pa
     with Store.open(tmp_path / "data") as store:
         assert store.get(b"k") == b"v"
     assert entry.exists()
+
+
+def test_an_identity_without_a_checksum_is_accepted() -> None:
+    sample = Sample()
+    sample.fill(clean=True)
+    identity = json.loads(sample.memory.content(sample.path / "node.json"))
+    del identity["checksum"]
+    sample.memory.overwrite(sample.path / "node.json", json.dumps(identity).encode())
+    with closing(sample.open()) as engine:
+        assert engine.directory.identity.node_id == identity["node_id"]

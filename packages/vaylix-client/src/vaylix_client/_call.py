@@ -2,8 +2,6 @@
 
 Calls are pure values. Building one sends nothing; a client (asyncio, blocking), a pool, a pipeline
 or a transaction executes it, and all of them give back the type that the call names.
-
-This module and `_item` cannot move: pickles of their public classes contain the module's name.
 """
 
 from __future__ import annotations

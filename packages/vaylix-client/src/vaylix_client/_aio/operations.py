@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from abc import abstractmethod
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_client._aio.driver import run_steps
@@ -146,6 +147,6 @@ class AsyncOperations(AsyncExecutor):
             return await self.execute(step.call)
         return await self._execute_until(step.call, step.deadline)
 
+    @abstractmethod
     async def _execute_until(self, call: Call[T], deadline: float) -> T:
-        # Not abstract, so that subclasses without once keys keep working.
-        raise NotImplementedError
+        """Make a call that ends at this deadline."""
