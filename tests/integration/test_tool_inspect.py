@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
+from support.sample_history import ARCHIVE, SOURCE, PastWriter, files_below
 from vaylix_server.cli import command as cli
-from vaylix_storage.offline.past_testing import ARCHIVE, SOURCE, PastWriter, files_below
 from vaylix_storage.testing import MemoryVfs
 
 # The time of each batch of two entries. Two are alike, as with a clock that stands still.

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from support.nodes import until
+from support.solo_node import SoloNode, make_batches
 from vaylix_node.internal.network import peers as peers_module
 from vaylix_node.internal.network.dialer import Dialer
 from vaylix_node.internal.network.links import LINK_BYTES_MAX
@@ -20,7 +21,6 @@ from vaylix_node.internal.network.stream import PeerStream, encode_frame
 from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, Refusal
 from vaylix_node.internal.options import Terms
 from vaylix_replication.messages import Heartbeat
-from vaylix_replication.testing.solo import SoloNode, make_batches
 
 KEY = b"k" * 32
 HEARTBEAT = Heartbeat(

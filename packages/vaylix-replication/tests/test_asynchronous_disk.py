@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from support.solo_node import GROUP, SoloNode, make_batches
 from vaylix_replication import Batch, BatchKind, HardState, Write
 from vaylix_replication._log import RaftLog
 from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnapshot
 from vaylix_replication.ports import SnapshotMeta
 from vaylix_replication.testing import MemoryLog
-from vaylix_replication.testing.solo import GROUP, SoloNode, make_batches
 
 
 def report_oldest(node: SoloNode) -> None:

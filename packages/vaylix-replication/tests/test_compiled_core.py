@@ -8,9 +8,9 @@ import sys
 import msgspec
 import pytest
 
+from support.solo_node import SoloNode, make_batches
 from vaylix_replication import JoinAsLearner, RaftNode, Role, decode_message, encode_message
 from vaylix_replication.testing import LockstepGroup, lockstep
-from vaylix_replication.testing.solo import SoloNode, make_batches
 
 # The long tests run on the compiled build.
 pytestmark = pytest.mark.long

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from support.solo_node import GROUP, SoloNode
 from vaylix_replication import JoinAsLearner, Leave
 from vaylix_replication.messages import ReadIndex, ReadIndexReply
 from vaylix_replication.testing.simulation import SimulationOptions, simulate
-from vaylix_replication.testing.solo import GROUP, SoloNode
 
 
 def leader_of(voters: str, *, allows_leases: bool = False) -> SoloNode:

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from support.solo_node import make_batches
 from vaylix_replication import Batch, Configuration, SnapshotMeta, decode_message, encode_message
 from vaylix_replication.errors import MalformedMessageError
 from vaylix_replication.messages import (
@@ -25,7 +26,6 @@ from vaylix_replication.messages import (
     Vote,
     VoteReply,
 )
-from vaylix_replication.testing.solo import make_batches
 
 NUMBER = st.integers(0, 2**63 - 1)
 ENVELOPE = {

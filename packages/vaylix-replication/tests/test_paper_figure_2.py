@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from support.solo_node import GROUP, SoloNode, make_batches
 from vaylix_replication import HardState, RaftNode, Restored, Role, SnapshotMeta
 from vaylix_replication.errors import CorruptionError
 from vaylix_replication.messages import (
@@ -18,7 +19,6 @@ from vaylix_replication.messages import (
     Vote,
     VoteReply,
 )
-from vaylix_replication.testing.solo import GROUP, SoloNode, make_batches
 
 # -- State ----------------------------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from support.solo_node import COMMAND, GROUP, SoloNode, make_batches
 from vaylix_replication import Batch, Leave, ReadState, Role
 from vaylix_replication.errors import NotLeaderError, ReadBacklogFullError
 from vaylix_replication.messages import (
@@ -14,7 +15,6 @@ from vaylix_replication.messages import (
     ReadIndexReply,
 )
 from vaylix_replication.testing import LockstepGroup
-from vaylix_replication.testing.solo import COMMAND, GROUP, SoloNode, make_batches
 
 
 def confirm(node: SoloNode, sender: str, number: int | None = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from support.solo_node import COMMAND, GROUP, SoloNode, make_batches
 from vaylix_replication import Batch, BatchKind, HardState, Join, ProgressMode, Role, Settings
 from vaylix_replication._limits import BATCHES_MAX
 from vaylix_replication.errors import (
@@ -26,7 +27,6 @@ from vaylix_replication.messages import (
     encode_message,
 )
 from vaylix_replication.testing import LockstepGroup
-from vaylix_replication.testing.solo import COMMAND, GROUP, SoloNode, make_batches
 
 
 def alive(node: SoloNode, sender: str) -> None:

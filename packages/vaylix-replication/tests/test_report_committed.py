@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from vaylix_replication.testing.solo import SoloNode, make_batches
+from support.solo_node import SoloNode, make_batches
 
 
 def test_a_follower_commits_a_reported_entry_only_if_it_has_that_entry() -> None:

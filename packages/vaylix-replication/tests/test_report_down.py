@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from support.solo_node import SoloNode
 from vaylix_replication import Role
 from vaylix_replication.errors import LeaderHeardError, SettingsError
 from vaylix_replication.testing import LockstepGroup
-from vaylix_replication.testing.solo import SoloNode
 
 ELECTION_TICKS_MIN = 30
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from support.solo_node import SoloNode
 from vaylix_replication import HardState, Role
 from vaylix_replication.errors import CorruptionError, DivergedPeerError, RefusedError
 from vaylix_replication.messages import Append, AppendReply, VoteReply
-from vaylix_replication.testing.solo import SoloNode
 
 
 def leader_of_four_entries() -> SoloNode:

@@ -4,8 +4,8 @@ from math import inf
 
 import pytest
 
+from support.solo_node import SoloNode
 from vaylix_replication import Role
-from vaylix_replication.testing.solo import SoloNode
 
 
 @pytest.mark.parametrize("bound", [1e6, 1000.5, inf])

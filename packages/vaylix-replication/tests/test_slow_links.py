@@ -7,6 +7,7 @@ import contextlib
 import msgspec
 import pytest
 
+from support.solo_node import GROUP, SoloNode
 from vaylix_replication import Batch, Role
 from vaylix_replication.errors import BacklogFullError
 from vaylix_replication.messages import (
@@ -17,7 +18,6 @@ from vaylix_replication.messages import (
     InstallSnapshotReply,
 )
 from vaylix_replication.testing.simulation import Simulation, SimulationOptions, SlowLinks
-from vaylix_replication.testing.solo import GROUP, SoloNode
 
 SECOND = 1_000_000
 MB = 1_000_000

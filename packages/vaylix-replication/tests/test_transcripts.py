@@ -1,6 +1,6 @@
 """Scenarios as text. To rewrite them after a change that was meant:
 
-python -m vaylix_replication.testing.transcript packages/vaylix-replication/tests/transcripts/*
+python -m support.raft_transcript packages/vaylix-replication/tests/transcripts/*
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_replication.testing.transcript import main, run_transcript
+from support.raft_transcript import main, run_transcript
 
 TRANSCRIPTS = sorted((Path(__file__).parent / "transcripts").glob("*.txt"))
 

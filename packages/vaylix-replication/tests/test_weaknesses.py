@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from support.solo_node import COMMAND, GROUP, SoloNode, make_batches
 from vaylix_replication import Batch, Configuration, HardState, Role
 from vaylix_replication.errors import CorruptionError, ForeignMessageError
 from vaylix_replication.messages import (
@@ -21,7 +22,6 @@ from vaylix_replication.messages import (
 )
 from vaylix_replication.ports import SnapshotMeta
 from vaylix_replication.testing import LockstepGroup
-from vaylix_replication.testing.solo import COMMAND, GROUP, SoloNode, make_batches
 
 
 def others(group: LockstepGroup) -> list[str]:

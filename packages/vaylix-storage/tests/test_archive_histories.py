@@ -8,6 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from support.sample_directory import keyspace_of
+from support.sample_history import (
+    ARCHIVE,
+    SOURCE,
+    TARGET,
+    PastWriter,
+    State,
+    files_below,
+    provider_of,
+    state_of,
+)
 from vaylix_storage import (
     Engine,
     EngineOptions,
@@ -25,17 +36,6 @@ from vaylix_storage.offline import (
     rotate_keys,
 )
 from vaylix_storage.offline.internal import is_behind_archive
-from vaylix_storage.offline.past_testing import (
-    ARCHIVE,
-    SOURCE,
-    TARGET,
-    PastWriter,
-    State,
-    files_below,
-    provider_of,
-    state_of,
-)
-from vaylix_storage.offline.testing import keyspace_of
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash
 
 pytestmark = pytest.mark.long

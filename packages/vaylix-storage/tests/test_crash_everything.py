@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from support.batch_list import ARCHIVE, OPTIONS, make_batch, meta_of
 from vaylix_storage import (
     IS_COMPILED,
     Batch,
@@ -44,7 +45,6 @@ from vaylix_storage.log._log import Log
 from vaylix_storage.offline import key_status, rewrap_keys, rotate_keys
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 from vaylix_storage.testing._simulated_disk import Names
-from vaylix_storage.testing.batch_list import ARCHIVE, OPTIONS, make_batch, meta_of
 
 FIXTURE = Path(__file__).parent / "data" / "format3" / "b2_clean_stop_snapshot_only"
 FILES = {"backups/deep/one.json": b"{}"} | {

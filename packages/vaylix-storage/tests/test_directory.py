@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import stat
 import struct
 import zlib
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
-import json
-from contextlib import closing
 import pytest
-from vaylix_storage.offline.testing import Sample
 
 from support.crashes import Arm, stops
+from support.sample_directory import Sample
 from vaylix_storage import (
     Batch,
     DataDirectory,

@@ -12,6 +12,17 @@ from pathlib import Path
 
 import pytest
 
+from support.batch_list import (
+    ARCHIVE,
+    NOW_MS,
+    PATH,
+    make_batch,
+    meta_of,
+    open_engine,
+    state_of,
+    take_snapshot,
+    write_snapshot,
+)
 from vaylix_storage import (
     Batch,
     Engine,
@@ -37,17 +48,6 @@ from vaylix_storage.testing import (
     MemoryVfs,
     SimulatedCrash,
     Survival,
-)
-from vaylix_storage.testing.batch_list import (
-    ARCHIVE,
-    NOW_MS,
-    PATH,
-    make_batch,
-    meta_of,
-    open_engine,
-    state_of,
-    take_snapshot,
-    write_snapshot,
 )
 
 SNAPSHOTS = PATH / "snapshots"

@@ -13,6 +13,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from support.batch_list import (
+    NOW_MS,
+    PATH,
+    make_batch,
+    meta_of,
+    open_engine,
+    state_of,
+    take_snapshot,
+)
 from support.crashes import Arm, stops
 from vaylix_storage import (
     Batch,
@@ -26,15 +35,6 @@ from vaylix_storage.testing import (
     SURVIVALS,
     MemoryVfs,
     Survival,
-)
-from vaylix_storage.testing.batch_list import (
-    NOW_MS,
-    PATH,
-    make_batch,
-    meta_of,
-    open_engine,
-    state_of,
-    take_snapshot,
 )
 
 pytestmark = [pytest.mark.long, pytest.mark.smoke]

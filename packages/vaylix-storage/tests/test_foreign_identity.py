@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from support.sample_directory import Sample
 from vaylix_storage.errors import ForeignFormatError
 from vaylix_storage.offline import dump_log, inspect, verify_directory
-from vaylix_storage.offline.testing import Sample
 
 
 def filled(seed: int) -> Sample:

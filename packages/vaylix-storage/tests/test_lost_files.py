@@ -6,10 +6,10 @@ from itertools import chain, combinations
 
 import pytest
 
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.offline import State, verify_directory
-from vaylix_storage.offline.testing import NOW_MS, Sample
 
 PARTS = ("wal", "wal.begun", "manifest.bin", "snapshots")
 SUBSETS = list(chain.from_iterable(combinations(PARTS, count) for count in range(1, 5)))

@@ -16,10 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from vaylix_storage.errors import StorageError
-from vaylix_storage.offline import Point, inspect, rotate_keys, verify_directory, window_of
-from vaylix_storage.offline import State as Verdict
-from vaylix_storage.offline.past_testing import (
+from support.sample_history import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -31,6 +28,9 @@ from vaylix_storage.offline.past_testing import (
     restore_to,
     state_of,
 )
+from vaylix_storage.errors import StorageError
+from vaylix_storage.offline import Point, inspect, rotate_keys, verify_directory, window_of
+from vaylix_storage.offline import State as Verdict
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 

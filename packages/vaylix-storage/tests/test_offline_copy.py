@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from support.crashes import stops
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import EnvKeyProvider, FileKeyProvider, RealVfs
 from vaylix_storage._vfs import File
 from vaylix_storage.directory._staging import is_unfinished
 from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError
 from vaylix_storage.offline import CopyResult, Progress, State, copy_directory, no_progress
 from vaylix_storage.offline._read_only import ContentFile
-from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival
 
 TARGET = Path("/copy")

@@ -8,6 +8,7 @@ from itertools import combinations
 import msgspec
 import pytest
 
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import Batch, BatchKind
 from vaylix_storage.commands import Expire, Set, SetOptions, encode_commands
 from vaylix_storage.errors import DirectoryLockedError, FileSystemError
@@ -23,7 +24,6 @@ from vaylix_storage.offline import (
     dump_log,
     verify_directory,
 )
-from vaylix_storage.offline.testing import NOW_MS, Sample
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ import pytest
 
 from support.container_disk import ContainerDisk
 from support.crashes import Arm, stops
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import FileSystemError, StorageError
 from vaylix_storage.offline import (
@@ -22,7 +23,6 @@ from vaylix_storage.offline import (
     restore,
     verify_directory,
 )
-from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import SURVIVALS, MemoryVfs
 
 TARGET = Path("/lib/target")

@@ -8,10 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider, Keyring, find_loose_modes
-from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
-from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
-from vaylix_storage.offline.past_testing import (
+from support.sample_history import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -22,6 +19,9 @@ from vaylix_storage.offline.past_testing import (
     small_history,
     state_of,
 )
+from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider, Keyring, find_loose_modes
+from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
+from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
 ELSEWHERE = Path("/keys/vaylix.key")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from support.sample_directory import Sample
 from vaylix_storage.offline import (
     DumpDamage,
     DumpEntry,
@@ -16,7 +17,6 @@ from vaylix_storage.offline import (
     verify_directory,
 )
 from vaylix_storage.offline._read_only import ReadOnlyVfs
-from vaylix_storage.offline.testing import Sample
 from vaylix_storage.testing import MemoryVfs
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from support.crashes import stops
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage.errors import CorruptionError, DirectoryLockedError, FileSystemError
 from vaylix_storage.offline import (
     RepairPlan,
@@ -15,7 +16,6 @@ from vaylix_storage.offline import (
     repair_directory,
     verify_directory,
 )
-from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import MemoryVfs, Survival
 
 pytestmark = pytest.mark.long

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import EnvKeyProvider, KeyProvider, RealVfs
 from vaylix_storage.errors import (
     DirectoryLockedError,
@@ -16,7 +17,6 @@ from vaylix_storage.errors import (
     MigrationRequiredError,
 )
 from vaylix_storage.offline import RateLimited, State, StorageReport, Verification, verify_directory
-from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import MemoryVfs
 
 

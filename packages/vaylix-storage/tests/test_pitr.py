@@ -9,10 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from vaylix_storage import Batch, BatchKind, HardState
-from vaylix_storage.errors import CorruptionError, DirectoryLockedError, RestorePointError
-from vaylix_storage.offline import Point, RestoreOptions, Window, inspect, restore, window_of
-from vaylix_storage.offline.past_testing import (
+from support.sample_history import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -24,6 +21,9 @@ from vaylix_storage.offline.past_testing import (
     small_history,
     state_of,
 )
+from vaylix_storage import Batch, BatchKind, HardState
+from vaylix_storage.errors import CorruptionError, DirectoryLockedError, RestorePointError
+from vaylix_storage.offline import Point, RestoreOptions, Window, inspect, restore, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

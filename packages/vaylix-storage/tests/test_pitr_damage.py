@@ -11,13 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_storage.errors import (
-    CorruptionError,
-    RestorePointError,
-    StorageError,
-)
-from vaylix_storage.offline import Point, inspect, window_of
-from vaylix_storage.offline.past_testing import (
+from support.sample_history import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -28,6 +22,12 @@ from vaylix_storage.offline.past_testing import (
     restore_to,
     state_of,
 )
+from vaylix_storage.errors import (
+    CorruptionError,
+    RestorePointError,
+    StorageError,
+)
+from vaylix_storage.offline import Point, inspect, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

@@ -9,16 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_storage import Batch
-from vaylix_storage.errors import (
-    CorruptionError,
-    DirectoryLockedError,
-    FileSystemError,
-    RestoreTargetError,
-    StorageError,
-)
-from vaylix_storage.offline import Point, RestoreOptions, restore
-from vaylix_storage.offline.past_testing import (
+from support.sample_history import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -30,6 +21,15 @@ from vaylix_storage.offline.past_testing import (
     small_history,
     state_of,
 )
+from vaylix_storage import Batch
+from vaylix_storage.errors import (
+    CorruptionError,
+    DirectoryLockedError,
+    FileSystemError,
+    RestoreTargetError,
+    StorageError,
+)
+from vaylix_storage.offline import Point, RestoreOptions, restore
 from vaylix_storage.offline.pitr._plan import RestorePlan
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Survival
 

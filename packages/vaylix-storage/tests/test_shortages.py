@@ -9,11 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
-from vaylix_storage.backend import wal_storage
-from vaylix_storage.errors import CorruptionError, LogPoisonedError
-from vaylix_storage.testing import MemoryVfs
-from vaylix_storage.testing.batch_list import (
+from support.batch_list import (
     ARCHIVE,
     NOW_MS,
     PATH,
@@ -22,6 +18,10 @@ from vaylix_storage.testing.batch_list import (
     state_of,
     take_snapshot,
 )
+from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
+from vaylix_storage.backend import wal_storage
+from vaylix_storage.errors import CorruptionError, LogPoisonedError
+from vaylix_storage.testing import MemoryVfs
 
 MIB = 1024 * 1024
 # All history is kept as long as there is space.

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from support.crashes import stops
+from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import Batch, BatchKind, RetentionPolicy, SnapshotMeta, Store
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.offline import (
@@ -17,7 +18,6 @@ from vaylix_storage.offline import (
     rotate_keys,
     verify_directory,
 )
-from vaylix_storage.offline.testing import NOW_MS, Sample
 from vaylix_storage.testing import MemoryVfs, Survival
 
 COPIES = Path(f"/data.repair-{NOW_MS}/wal")

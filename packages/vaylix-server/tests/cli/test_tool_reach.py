@@ -9,11 +9,11 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
+from support.sample_directory import NOW_MS, Sample
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.cli.command import root_command
 from vaylix_storage import RealVfs, Store
 from vaylix_storage.format3 import read_directory
-from vaylix_storage.offline.testing import NOW_MS, Sample
 
 FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
 

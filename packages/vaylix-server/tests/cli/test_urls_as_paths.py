@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from support.sample_directory import Sample
 from vaylix_server.cli.command import root_command
 from vaylix_server.settings import flag_of, read_configuration, variable_of
 from vaylix_storage import RealVfs
-from vaylix_storage.offline.testing import Sample
 
 URL = "s3://id:hunter2@bucket/x?token=hunter2"
 WARNING = "takes a local path, not a URL, so `s3://...` means the local folder `s3:`"

@@ -4,7 +4,7 @@ A transcript is a list of commands, each on a line that begins with `>`, with th
 A test runs the commands again and compares. After an intended change of behaviour, rewrite the
 file and check that you can explain each difference:
 
-    python -m vaylix_replication.testing.transcript tests/transcripts/*.txt
+    python -m support.raft_transcript tests/transcripts/*.txt
 
 Commands: `group NODES [SETTING=NUMBER ...]`, `elect`, `tick [TIMES]`, `propose TEXT`, `read NODE
 NUMBER`, `cut NODE ...`, `heal`, `compact NODE`, `start NODE`, `join NODE`, `learn NODE`,

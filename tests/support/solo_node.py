@@ -76,7 +76,7 @@ class SoloNode:
         applied: int = 0,
         semantics_version: int = 1,
         seed: int = 1,
-        **settings: Any,  # noqa: ANN401 - the fields of `Settings`
+        **settings: Any,
     ) -> None:
         self.log = MemoryLog()
         self.snapshots = MemorySnapshots()
@@ -105,7 +105,7 @@ class SoloNode:
             ),
             log=self.log,
             snapshots=self.snapshots,
-            draw=random.Random(seed).randint,  # noqa: S311 - seeded, not a secret
+            draw=random.Random(seed).randint,
         )
         self.run()
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from support.sample_directory import keyspace_of
 from vaylix_storage.commands import Command, Incr, encode_commands
 from vaylix_storage.directory._builder import keyspace_section
 from vaylix_storage.directory._engine import Engine, EngineOptions
@@ -16,7 +17,6 @@ from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keys._key_providers import FileKeyProvider
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.offline.pitr import Point, RestoreOptions, RestoreResult, restore
-from vaylix_storage.offline.testing import keyspace_of
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
 if TYPE_CHECKING:
