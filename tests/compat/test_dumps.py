@@ -1,4 +1,4 @@
-"""Every release reads the dumps of the present code, as a rollback needs, or refuses a hash."""
+"""The release before this one reads the dumps of the present code, as a rollback needs."""
 
 import os
 import subprocess
@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from compat.record import export, git
+from compat.test_rolling_upgrade import RELEASES
 from vaylix_protocol import hashes
 from vaylix_storage import Store
 from vaylix_storage.logical_backup import BackupHeader, DocumentWriter
 from vaylix_storage.logical_backup._document import TypedBackupEntry
 
-RELEASES = sorted(path.name for path in Path(__file__).with_name("releases").iterdir())
 PROGRAM = """
 import sys
 from pathlib import Path

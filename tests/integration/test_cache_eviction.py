@@ -1,4 +1,4 @@
-"""A cache evicts through any node and a failover, without native code, and beside a release."""
+"""A cache evicts through any node and a failover, and without native code."""
 
 import re
 import urllib.request
@@ -6,17 +6,13 @@ import urllib.request
 import pytest
 
 import vaylix_protocol as vtp
-from compat.test_rolling_upgrade import release, wrapper_of  # noqa: F401 - a fixture.
-from support.compared_nodes import wait_for_agreement
 from support.local_cluster import LocalCluster, until
 from support.processes import eventually
 from vaylix_client.blocking import connect
-from vaylix_client.errors import QuotaExceededError
-from vaylix_server.testing import ClusterProcesses, ServerProcess
+from vaylix_server.testing import ServerProcess
 
 pytestmark = pytest.mark.usefixtures("compared_nodes")
 
-WITHOUT_EVICTION = "c1dfe6dfc97a77548e0da734ab6d64a930280bf4"
 # The cache has capacity for eight pages.
 QUOTAS = "c/*=10000:evict,c/sessions/*=1MB"
 
@@ -69,38 +65,3 @@ def test_the_pure_form_evicts_beside_a_lock_and_exports_no_full_quota(tmp_path):
         'vaylix_storage_cache_limit_bytes{keys="c/*"} 10000.0',
         'vaylix_storage_cache_evicted_keys_total{keys="c/*"} 42.0',
     ]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("commit", [WITHOUT_EVICTION], ids=lambda commit: commit[:7])
-def test_a_node_of_the_release_applies_evictions_and_evicts_nothing_as_leader(release, tmp_path):  # noqa: F811
-    def lead(name):
-        if cluster.wait_for_leader() != name:
-            with cluster.admin(name) as admin:
-                eventually(lambda: admin.ask(vtp.PromoteFollower()) == vtp.Ok())
-        eventually(lambda: cluster.wait_for_leader() == name)
-
-    def restart(name, *flags, wrapper=()):
-        cluster.nodes[name].kill()
-        cluster._wrapper = wrapper
-        cluster.start(name, *flags).wait_until_listening()
-
-    with ClusterProcesses(tmp_path, "--follower-mode=serve") as cluster:
-        cluster.wait_for_leader()
-        restart("n1", f"--memory-quotas={QUOTAS}")
-        restart("n2", wrapper=wrapper_of(release))
-        lead("n1")
-        with client_of(cluster.nodes["n2"], cluster.password) as old:
-            old.mset(pages(0))
-            eventually(lambda: old.dbsize() == 8)
-            with pytest.raises(QuotaExceededError, match="one key of 10131 bytes"):
-                old.set("c/k", "x" * 10_000)
-            lead("n2")
-            old.mset(pages(50))
-            wait_for_agreement(cluster)
-            assert old.dbsize() == 58
-            lead("n1")
-            eventually(lambda: old.dbsize() == 8)
-        # After a kill, the release replays the evictions from the log.
-        restart("n1", wrapper=wrapper_of(release))
-        wait_for_agreement(cluster)

@@ -86,22 +86,3 @@ def test_a_log_without_the_secret_is_refused_unless_the_file_still_has_it(tmp_pa
         restart(cluster)
         kill_once_logged(cluster, tmp_path)
         restart(cluster)
-
-
-def test_the_secret_is_logged_only_once_every_member_would_keep_it(tmp_path, monkeypatch):
-    (tmp_path / "sitecustomize.py").write_text(
-        "from vaylix_node.internal.members import handshake\n"
-        "from vaylix_node.internal.network import wire\n"
-        "handshake.Hello = lambda logs_secret, **fields: wire.Hello(**fields)\n"
-    )
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    with ClusterProcesses(tmp_path, *FLAGS, count=2) as cluster:
-        with cluster.admin(cluster.wait_for_leader()) as client:
-            assert client.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
-        for node in cluster.nodes.values():
-            node.kill()
-        with closing(Engine.open(tmp_path / "n1", now_ms=0)) as engine:
-            assert entry_of_secret(engine.log) is None
-        monkeypatch.delenv("PYTHONPATH")
-        restart(cluster)
-        kill_once_logged(cluster, tmp_path)

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 
 import vaylix_postgres._store  # Its dependencies must outlast the patch below.
-from compat.test_rolling_upgrade import export, git
+from compat.record import export, git
 from vaylix_client import connect
 from vaylix_client.errors import ClientError
 from vaylix_server import Settings, compose

@@ -126,7 +126,7 @@ class Serving:
                 write_path=node.path,
             ),
             links=SimpleNamespace(
-                accepts_forwards=lambda name: None if world.nodes[name].driver is None else True,
+                can_forward=lambda name: world.nodes[name].driver is not None,
                 forward=lambda name, message: (
                     node.driver is driver and self._send(node.name, name, message)
                 ),

@@ -14,11 +14,10 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.released_data import archives, unpack
-from compat.test_rolling_upgrade import WITHOUT_REVISIONS, release  # noqa: F401  # A fixture.
 from vaylix_postgres import PostgresStore
 from vaylix_server import Settings
 from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, EngineView
-from vaylix_server.testing import ServerProcess, WireClient, serve_in_memory
+from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_server.write.engine import lifecycle
 from vaylix_storage import Entry, make_entry, position_of
 
@@ -125,67 +124,6 @@ async def test_an_entry_from_before_revisions_keeps_revision_1_until_it_is_store
         assert await revision_of(client) == 1
         write = vtp.Atomic((vtp.RevisionGuard(KEY, 1),), (vtp.Set(KEY, b"1"),))
         assert (await client.ask(write)).revision == await revision_of(client) > 1
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("commit", [WITHOUT_REVISIONS], ids=lambda commit: commit[:7])
-async def test_a_released_server_goes_on_beside_a_new_one_and_its_rows_get_revisions(
-    postgres: Postgres,
-    release: Path,  # noqa: F811
-    tmp_path: Path,
-) -> None:
-    url = postgres.new_database()
-    flags = ("--data-engine=postgres", f"--data-engine-url={url}")
-    with (
-        ServerProcess(
-            tmp_path / "old",
-            *flags,
-            "--replication-ack-timeout-ms=20000",
-            environment={"PYTHONPATH": python_path(release)},
-        ) as process,
-        process.admin() as old,
-    ):
-        # Often enough for its driver to prepare the statements before the table changes.
-        for _ in range(12):
-            assert old.ask(vtp.Set(KEY, b"1")) == vtp.Ok()
-            assert old.ask(vtp.Get(KEY)) == vtp.Value(b"1")
-        async with client_of(url, tmp_path / "new") as new:
-            latest = await revision_of(new)
-            assert latest == 1, "the release has written the table"
-
-            async def has_grown() -> bool:
-                nonlocal latest
-                before, latest = latest, await revision_of(new)
-                assert latest >= before
-                return latest > before
-
-            for commands, grows in (
-                ([vtp.Set(KEY, b"1")], True),
-                ([vtp.Expire(KEY, 3600)], False),
-                ([vtp.Persist(KEY)], False),
-                ([vtp.Rename(KEY, KEY)], True),
-                ([vtp.Del((KEY,)), vtp.Set(KEY, b"1")], True),
-            ):
-                for command in commands:
-                    assert not isinstance(old.ask(command), vtp.ErrorReply)
-                assert await has_grown() is grows, commands
-
-            # The same value and version in a row that has expired, and may not be removed yet.
-            await new.ask(vtp.Atomic((), (vtp.ExpireMs(KEY, 1),)))
-            while not old.ask(vtp.SetNx(KEY, b"1")).value:
-                pass
-            assert await has_grown()
-
-            async def count_at_new() -> None:
-                for _ in range(30):
-                    await new.ask(vtp.Add(KEY, 1))
-                    assert await has_grown()
-
-            await asyncio.gather(
-                count_at_new(),
-                asyncio.to_thread(lambda: [old.ask(vtp.Incr(KEY)) for _ in range(30)]),
-            )
-            assert old.ask(vtp.Get(KEY)) == await new.ask(vtp.Get(KEY)) == vtp.Value(b"61")
 
 
 async def test_a_renewal_that_commits_after_the_former_expiry_keeps_its_revision(

@@ -124,10 +124,9 @@ async def _commit_before_acquires(store: Store, atomic: vtp.Atomic, mark: vtp.It
     try:
         await store.commit(atomic)
     except ConflictError:
-        if store.orders_acquires:
-            # The next attempt works without the mark, which the memory limit refuses.
-            with suppress(HttpError):
-                await store.commit(priority_claim(mark.key))
+        # The next attempt works without the mark, which the memory limit refuses.
+        with suppress(HttpError):
+            await store.commit(priority_claim(mark.key))
         raise
 
 

@@ -110,7 +110,7 @@ async def _admit(store: Store, operation: Operation, *, reveals_key: bool) -> No
 
 def _carry_out(store: Store, operations: Sequence[Operation]) -> Awaitable[tuple[Evaluation, int]]:
     session_ids = {each.session for each in operations if each.verb is Verb.LOCK}
-    if session_ids and store.orders_acquires:
+    if session_ids:
         return _acquire(store, operations, session_ids)
     return store.attempt(_transact, operations, session_ids)
 

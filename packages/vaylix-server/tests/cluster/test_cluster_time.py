@@ -195,7 +195,7 @@ def test_a_wrong_clock_leaves_no_trace_on_a_node_that_has_heard_no_leader_yet() 
     assert (clock.now(), clock.is_far_off) == (5_000, True)
 
 
-def test_readings_go_to_upgraded_members_and_only_the_clocks_of_members_count() -> None:
+def test_readings_go_to_members_and_only_the_clocks_of_members_count() -> None:
     clock, _ = make_clock()
     members = [SimpleNamespace(node_id=name) for name in ("old", "new")]
     store = SimpleNamespace(state=SimpleNamespace(cluster_id="id", members=members))
@@ -216,5 +216,5 @@ def test_readings_go_to_upgraded_members_and_only_the_clocks_of_members_count() 
         )
         exchange.on_authenticated(hello, dialed=True)
     exchange.tick()
-    assert sent == [("new", ClockReading(1_000_000, (2, 900_000, 50)))]
+    assert dict(sent) == dict.fromkeys(("old", "new"), ClockReading(1_000_000, (2, 900_000, 50)))
     assert (clock.now(), clock.median_ms()) == (900_050, 1_010_000)

@@ -9,12 +9,10 @@ import signal
 from importlib.metadata import version
 
 import pytest
-from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from support.processes import eventually
-from vaylix_node.internal.member import Member
 from vaylix_replication.messages import Append, TimeoutNow
 from vaylix_server.testing import ClusterProcesses
 
@@ -131,21 +129,6 @@ async def test_a_follower_shows_that_the_maintenance_of_the_leader_stops_writes(
         assert await other.ask(vtp.PromoteFollower()) == vtp.Ok()
         await view(leader, seen_by=other.name, warning="none")
         assert await other.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
-
-
-@pytest.mark.medium
-async def test_a_node_that_accepts_no_views_gets_none_and_shows_its_own(
-    tmp_path, monkeypatch
-) -> None:
-    hello = Member.hello
-    monkeypatch.setattr(Member, "hello", lambda self: replace(hello(self), accepts_views=False))
-    async with LocalCluster(tmp_path) as cluster:
-        leader, other, dead = await cluster.roles()
-        await view(leader, failure_tolerance="1")
-        await dead.stop()
-        warning = "the next failure may stop writes: this node reaches 2 of 3 voters"
-        fields = await view(other, {leader: "reachable", dead: "unreachable"}, warning=warning)
-        assert (fields["seen_by"], fields["failure_tolerance"]) == (other.name, "unknown")
 
 
 @pytest.mark.medium

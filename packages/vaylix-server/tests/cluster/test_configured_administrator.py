@@ -91,7 +91,7 @@ async def test_new_credentials_on_all_nodes_are_logged_once(tmp_path, monkeypatc
         nodes = cluster.nodes
         await stop_all(nodes)
         with monkeypatch.context() as patch:
-            # The leader logs a request that arrives after the turn, since it may be from 0.16.
+            # The leader logs a request that arrives after the turn.
             patch.setattr(administrator, "_TURN_RETRIES", math.inf)
             for node in nodes:
                 await start(node, user=user, password=SECOND)

@@ -15,7 +15,6 @@ import vaylix_protocol as vtp
 from support.lag import Lag
 from support.local_cluster import LocalCluster, stop_all, until
 from vaylix_node.internal.member import Member
-from vaylix_node.internal.members.handshake import PeerHandshake
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_server.cluster.forwarding import codec, forwarder
 from vaylix_server.cluster.messages import Forward, ForwardReply
@@ -498,29 +497,6 @@ async def test_a_connection_survives_failovers_and_gets_errors_without_a_majorit
         assert code(replies[0]) == "SRV-037"
         assert code(replies[1]) in {"SRV-035", "SRV-037"}
         assert isinstance(await other.ask(vtp.Info()), Entries)
-
-
-@pytest.mark.medium
-async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwarding(
-    tmp_path, monkeypatch
-) -> None:
-    hello = PeerHandshake.hello
-    monkeypatch.setattr(
-        PeerHandshake,
-        "hello",
-        lambda self: msgspec.structs.replace(hello(self), accepts_forwards=False),
-    )
-    async with serving(tmp_path) as cluster:
-        leader, follower, _ = await cluster.roles()
-        refusal = await follower.ask(Set(b"k", b"1"))
-        assert f"the leader is {leader.name} at" in refusal.message
-        replies = await follower.client.ask_all(
-            [vtp.Multi(), Incr(b"k"), vtp.Exec(), vtp.Discard()]
-        )
-        assert replies[2:] == [refusal, Ok()]
-        assert await leader.ask(Set(b"k", b"2")) == Ok()
-        assert await follower.ask(Get(b"k")) == Value(b"2")
-        assert not metrics(follower).forward_batches
 
 
 @pytest.mark.medium

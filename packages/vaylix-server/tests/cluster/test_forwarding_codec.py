@@ -88,17 +88,6 @@ def test_every_change_of_users_and_roles_arrives(kind) -> None:
         assert decode_run(encode_run(run)) == expected
 
 
-def test_a_leader_of_an_older_release_decodes_a_run_with_a_reservation() -> None:
-    fields = [(each.name, each.type) for each in msgspec.structs.fields(ForwardedRun)]
-    fields[2] = ("commands", list[Command])
-    released = msgspec.defstruct("Released", fields[:5], array_like=True)
-    run = Run(None, "ann")
-    run.add_write(bytes(16), Set(b"k", b"v"), 1)
-    run.reservation_id = 7
-    assert decode_run(encode_run(run)).reservation_id == 7
-    assert msgspec.msgpack.decode(encode_run(run), type=released).commands == run.commands
-
-
 def test_the_encoding_is_that_of_other_releases() -> None:
     run = Run(None, "ann")
     run.add_write(bytes(16), Set(b"k", b"v"), 1)

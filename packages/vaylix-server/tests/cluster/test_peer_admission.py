@@ -20,8 +20,8 @@ from vaylix_node.internal.members.notices import Kind, make_notice
 from vaylix_node.internal.network import peers
 from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_protocol import Get, Ok, Set, Value
-from vaylix_server.access import AccessState, ReconcileAdmin
-from vaylix_server.access.passwords import hash_password
+from vaylix_server import __version__
+from vaylix_server.access import AccessState
 from vaylix_server.app.server import compose
 from vaylix_server.cluster.members.credentials import PasswordCredentials
 from vaylix_server.cluster.members.lockout import REMEMBERED_NODES_MAX, PeerLockout
@@ -34,7 +34,7 @@ from vaylix_server.testing import WireClient
 OLD, NEW = "first password 1", "second password 2"
 WITH_LOGINS = {"disable_auth": False, "password": OLD}
 NEW_NODE = Hello(
-    program="0.10",
+    program=__version__,
     semantics_version=SEMANTICS_VERSION,
     node_id="r",
     directory_id="d",
@@ -138,19 +138,6 @@ async def test_a_replication_password_is_unaffected_by_that_of_the_administrator
         assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
         upstream = f"127.0.0.1:{leader.settings.port}"
         await wait_for_data(await cluster.add("replica", replication_upstream=upstream))
-
-
-def test_a_node_of_an_older_release_is_admitted_until_the_password_changes() -> None:
-    access, older = AccessState(), msgspec.structs.replace(NEW_NODE, semantics_version=3)
-    credentials = PasswordCredentials(Settings(password=OLD), access, None)
-    access.apply([ReconcileAdmin("vaylix", hash_password(OLD))])
-    assert credentials.key_of_member(older, credentials.salt) == credentials.configured_key()
-    salt = credentials.salt
-    access.apply([ReconcileAdmin("vaylix", hash_password(NEW))])
-    # The second handshake has begun before the change.
-    for peer, sent_salt in ((older, credentials.salt), (NEW_NODE, salt), (NEW_NODE, b"")):
-        with pytest.raises(StreamError, match=r"password has (just )?changed"):
-            credentials.key_of_member(peer, sent_salt)
 
 
 @pytest.mark.medium

@@ -88,10 +88,10 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
         await asyncio.wait_for(stream.closed.wait(), 60)
         with pytest.raises(StreamError, match="share no valid cluster secret"):
             await dial_as(hello, old, leader.settings.port)
-        for secret_ids in ((), leader.server.services.cluster._member.hello().secret_ids):
-            claim = msgspec.structs.replace(hello, secret_ids=secret_ids)
-            with pytest.raises(StreamError, match="does not know the secret"):
-                await dial_as(claim, old, leader.settings.port)
+        secret_ids = leader.server.services.cluster._member.hello().secret_ids
+        claim = msgspec.structs.replace(hello, secret_ids=secret_ids)
+        with pytest.raises(StreamError, match="does not know the secret"):
+            await dial_as(claim, old, leader.settings.port)
         await assert_replicates(cluster, [leader, other])
     assert logged_secrets(removed) == {old}
     records = map(json.loads, (leader.settings.data_dir / "audit.log").read_text().splitlines())

@@ -1,8 +1,7 @@
 """Finds clients that are woken needlessly again and again.
 
-Behind a balancer, a node of release 0.13 and a later one each take the index of the other for
-outdated. A client that accepts only a higher index keeps one from another cluster. Such clients
-would send requests as fast as they are answered.
+A client that accepts only a higher index keeps one from another cluster. Such a client would send
+requests as fast as they are answered.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ A voter is never followed to an address that only itself names: it could be a co
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_node.internal.network.probe import ProbeError
 from vaylix_node.internal.network.wire import AddLearner, Moved
@@ -35,10 +35,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import Member, Status
-
-
-# The state machine version from which all members can read `Moved`.
-_MOVED_SINCE: Final = 4
 
 
 class Addresses:
@@ -138,9 +134,8 @@ class Addresses:
     def _check_links(self, status: Status) -> None:
         for member in status.configuration.members:
             address = self._peers.connected_address(member.node_id)
-            is_concerned = self._driver.status.is_active_leader or (
-                member.node_id == status.leader_id and status.semantics_version >= _MOVED_SINCE
-            )
+            is_leader = self._driver.status.is_active_leader
+            is_concerned = is_leader or member.node_id == status.leader_id
             is_fallback = address in self.fallbacks(member.node_id)
             if address and is_concerned and is_fallback and _may_replace(member.address, address):
                 self._task = start_task(self._follow(member, address))

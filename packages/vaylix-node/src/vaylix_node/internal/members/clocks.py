@@ -1,12 +1,11 @@
 """Tells the other members what the clocks of this node say, and records what theirs say.
 
-`raft.clock` says what that is for. A node of an older release reports its wall clock only
-in the handshake.
+`raft.clock` says what that is for.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_node.internal.network.wire import ClockReading
 
@@ -15,15 +14,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.peers import Peers
     from vaylix_node.internal.network.wire import Hello
     from vaylix_node.internal.raft.clock import ClusterClock
-
-
-# An older node ends the stream on a `ClockReading`.
-_READS_CLOCKS: Final = 4
-
-
-def exchanges_clocks(hello: Hello) -> bool:
-    """Return whether a node reads `ClockReading`, and sends one to each member every second."""
-    return hello.semantics_version >= _READS_CLOCKS
 
 
 class ClockExchange:
@@ -41,10 +31,8 @@ class ClockExchange:
         is_same_cluster = state is not None and hello.cluster_id == state.cluster_id
         heard = hello.heard if is_same_cluster else None
         self.receive(hello.node_id, ClockReading(hello.wall_ms, heard))
-        if dialed and exchanges_clocks(hello):
+        if dialed:
             self._recipients.add(hello.node_id)
-        elif dialed:
-            self._recipients.discard(hello.node_id)
 
     def receive(self, sender: str, reading: ClockReading) -> None:
         """Record the clocks of a member."""

@@ -12,6 +12,7 @@ never count: under a known name it may be a replacement that lacks acknowledged 
 from __future__ import annotations
 
 import hmac
+import re
 import secrets
 from enum import Enum, auto
 from typing import TYPE_CHECKING
@@ -68,12 +69,9 @@ class PeerHandshake:
             nonce=secrets.token_bytes(NONCE_BYTES),
             address="" if member is None else member.advertise_addr,
             log_end=self._driver.status.log_end,
-            logs_secret=True,
             secret_ids=tuple(map(secret_id, own.secrets)) if isinstance(own, ClusterState) else (),
             password_salt=self._credentials.salt if isinstance(own, ClusterState) else b"",
             heard=self._driver.clock.heard,
-            accepts_forwards=True,
-            accepts_views=True,
         )
 
     def key_for(
@@ -84,6 +82,7 @@ class PeerHandshake:
         `invited` is the name of the node that an operator is adding, if any. `sent` is the hello
         of this node, by which the peer chooses the same key.
         """
+        _require_recent(hello, self._options)
         own, is_ahead = self._store.own, hello.log_end > self._driver.status.log_end
         if invited is not None and dialed == invited:
             assert isinstance(own, ClusterState)
@@ -96,6 +95,16 @@ class PeerHandshake:
         return self._credentials.key_of_new_node(hello)
 
 
+def _require_recent(hello: Hello, options: Options) -> None:
+    release = tuple(map(int, re.findall(r"[0-9]+", hello.program)[:2]))
+    if any(options.oldest_release) and release < options.oldest_release:
+        major, minor = options.oldest_release
+        raise StreamError(
+            f"{hello.node_id} runs {hello.program}, and {options.program} shares a cluster only "
+            f"with {major}.{minor} or newer; stop all nodes, upgrade them, and start them again"
+        )
+
+
 def secret_id(secret: bytes) -> bytes:
     """Return a name for a secret that reveals nothing about it."""
     return hmac.digest(secret, b"vaylix secret id", "sha256")[:SECRET_ID_BYTES]
@@ -103,9 +112,6 @@ def secret_id(secret: bytes) -> bytes:
 
 def shared_secret(state: ClusterState, hello: Hello, sent: Hello, *, dials: bool) -> bytes:
     """Return the secret that two members use; raises `StreamError` if they share no valid one."""
-    if not hello.secret_ids:
-        # An older version, with which the secret never changes.
-        return state.secret
     valid = {secret_id(secret): secret for secret in state.secrets}
     dialer, acceptor = (sent, hello) if dials else (hello, sent)
     chosen = next((one for one in dialer.secret_ids if one in acceptor.secret_ids), b"")

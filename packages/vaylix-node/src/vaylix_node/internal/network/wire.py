@@ -91,18 +91,16 @@ class Hello(Control, frozen=True, tag=1, kw_only=True):
     nonce: _Nonce
     address: _Address = ""
     log_end: tuple[int, int] = (0, 0)
-    # Whether it keeps the cluster secret when the log brings it.
-    logs_secret: bool = False
+    # Release 0.19 requires this field and the last two to be true.
+    logs_secret: bool = True
     # Of the secrets that a member accepts; the two use the dialer's first that both have.
     secret_ids: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=16)] = ()
     # Set by a member that admits new nodes by the administrator's password in its log.
     password_salt: bytes = b""
     # See `ClockReading`.
     heard: tuple[int, int, int] | None = None
-    # Whether it knows forwarded requests, which would end the stream of an older node.
-    accepts_forwards: bool = False
-    # The same for the view of the cluster that a leading server sends.
-    accepts_views: bool = False
+    accepts_forwards: bool = True
+    accepts_views: bool = True
 
 
 class Proof(Control, frozen=True, tag=2):
@@ -123,7 +121,6 @@ class Refusal(Control, frozen=True, tag=3):
     """Why the sender closes the stream, for the log of the other node."""
 
     reason: Annotated[str, msgspec.Meta(max_length=4096)]
-    # Older releases skip it.
     notice: Notice | None = None
 
 

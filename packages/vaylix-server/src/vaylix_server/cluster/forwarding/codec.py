@@ -33,7 +33,7 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     """Commands of one connection, or one change of users or roles, and who has asked for them.
 
     `access_revision` is the state of users and roles under which the follower has admitted them.
-    `commands` is an array of them. A leader of an older release ignores the last two fields.
+    `commands` is an array of them.
     """
 
     principal: Principal

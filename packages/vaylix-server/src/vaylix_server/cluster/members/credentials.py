@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
 
-_READS_SALT_SINCE: Final = 4
 _SALT_BYTES: Final = 16
 
 
@@ -83,14 +82,14 @@ class PasswordCredentials(Credentials):
                 "the administrator was dropped, so its password admits no node; set "
                 "--replication-password-file on every node"
             )
-        if sent_salt and peer.semantics_version >= _READS_SALT_SINCE:
+        if sent_salt:
             if sent_salt != _salt_of(phc):
                 raise StreamError("the administrator's password has just changed")
             return _key_of(self._logged_user, phc)
         if not self.is_configured_valid():
             raise StreamError(
-                f"the administrator's password has changed; to admit {peer.node_id} "
-                f"({peer.program}), upgrade it, or restart the members with the new password"
+                f"the administrator's password has changed; to admit {peer.node_id}, "
+                "restart the members with the new password"
             )
         return self.configured_key()
 

@@ -33,7 +33,6 @@ from vaylix_storage import BatchKind
 if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState, StateStore
     from vaylix_node.internal.network.peers import Peers
-    from vaylix_node.internal.network.wire import Hello
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.events import Events
@@ -61,8 +60,6 @@ class SecretKeeper:
         self._peers = peers
         self._access = access
         self._events = events
-        # The last hello of each node that is dialed, by name.
-        self._hellos: dict[str, Hello] = {}
         # The id of the secret that each member has reported, by directory.
         self._reported: dict[str, bytes] = {}
         self._has_applied_secret = False
@@ -97,10 +94,6 @@ class SecretKeeper:
             if member.node_id != state.node_id and self._reported.get(member.directory_id) != wanted
         ]
 
-    def on_authenticated(self, hello: Hello) -> None:
-        """Record what a member supports."""
-        self._hellos[hello.node_id] = hello
-
     def on_report(self, sender: str, report: HasSecret) -> None:
         """Record which secret a member has applied."""
         state = self._store.state
@@ -116,14 +109,10 @@ class SecretKeeper:
         state = self._adopt(self._store.state, applied)
         directories = {member.directory_id for member in state.members}
         self._reported = {key: one for key, one in self._reported.items() if key in directories}
-        # Not only members: the log may not name a guest yet, whose link stays when it does.
-        dialed = self._peers.addresses
-        self._hellos = {name: one for name, one in self._hellos.items() if name in dialed}
         if applied is not None and applied.previous:
             # To all, so that the next leader knows it, too.
-            for name, hello in self._hellos.items():
-                if hello.semantics_version >= _ROTATES_SINCE:
-                    self._peers.request(name, HasSecret(secret_id(applied.current)))
+            for name in self._peers.addresses:
+                self._peers.request(name, HasSecret(secret_id(applied.current)))
         entry = self._next_entry(state, applied) if may_log else None
         if entry is not None:
             # The next tick retries.
@@ -197,10 +186,6 @@ class SecretKeeper:
         self, state: ClusterState, members: tuple[str, ...], *, is_logged: bool
     ) -> ClusterSecret | None:
         """Return the entry of the secret that the cluster began with, in the newest form."""
-        others = [member.node_id for member in state.members if member.node_id != state.node_id]
-        # A member of an older version would drop it, and might later send a snapshot without it.
-        if not all(name in self._hellos and self._hellos[name].logs_secret for name in others):
-            return None
         entry = ClusterSecret(cluster_id=state.cluster_id, current=state.secret)
         if self._driver.status.logged_version < _ROTATES_SINCE:
             return None if is_logged else entry
