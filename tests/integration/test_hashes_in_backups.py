@@ -66,24 +66,6 @@ async def test_a_string_stays_one_beside_unknown_fields(tmp_path):
         assert await entries_of(client) == [STRING]
 
 
-async def test_a_held_version_refuses_hashes_before_it_logs_anything(tmp_path):
-    dumps = tmp_path / "dumps"
-    async with client_of(tmp_path / "source", backup_dir=dumps) as client:
-        await client.ask_all([*WRITES, vtp.BackupTo("dump.json")])
-    async with client_of(
-        tmp_path / "held", backup_dir=dumps, state_machine_version_max=8
-    ) as client:
-        expired = HASH | {"expires_at_ms": 1}
-        assert await client.ask(vtp.Restore(dump_of(expired, STRING))) == vtp.CountReply(1)
-        before = json.loads((await client.ask(vtp.Backup())).data)
-        text = dump_of(HASH)
-        for command in (vtp.RestoreCheck(text), vtp.Restore(text), vtp.RestoreFrom("dump.json")):
-            reply = await client.ask(command)
-            assert (reply.code, "version 9" in reply.message) == ("SRV-016", True)
-        after = json.loads((await client.ask(vtp.Backup())).data)
-        assert (after["source_sequence"], after["entries"]) == (before["source_sequence"], [STRING])
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_a_copy_and_a_point_in_time_have_the_hash(run, tmp_path, has_snapshot):

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from vaylix_client import aio, blocking
-from vaylix_client.errors import ConflictError, InvalidCallError, ServerError
+from vaylix_client.errors import ConflictError
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server import Settings, compose
 from vaylix_server.testing import free_ports
@@ -66,15 +66,3 @@ async def test_a_transaction_stores_a_hash_and_can_keep_its_expiry(tmp_path, sto
         assert after.expires_at_ms == before.expires_at_ms > 0
         assert await store(url) == [None, 2]
         assert not (await client.read("session")).expires_at_ms
-
-
-async def test_a_server_without_hashes_refuses_the_whole_transaction(tmp_path, store):
-    async with served(tmp_path, state_machine_version_max=8) as (url, client):
-        item = await client.read("session")
-        for guards in ([item], []):
-            with pytest.raises(ServerError, match="version 9"):
-                await store(url, *guards)
-        with pytest.raises(InvalidCallError, match="set_typed") as refusal:
-            await client.set_typed("session", DARK, KIND)
-        assert "need state machine version 9" in refusal.value.hint
-        assert await client.get("changes") is None

@@ -2,8 +2,18 @@
 
 import pytest
 
+from vaylix_resp._connection import codec, transaction
+from vaylix_resp._direct import hash_costs, translation
+
 
 @pytest.fixture
-def before_version_8(monkeypatch):
-    """Let servers stay at state machine version 7, where transactions and APPEND are evaluated."""
-    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 7)
+def evaluated(monkeypatch):
+    """Let the port evaluate transactions, and the commands that it sends as port commands."""
+    direct = translation.direct
+
+    def without_port_commands(arguments, **_):
+        return direct(arguments, has_port_commands=False)
+
+    monkeypatch.setattr(hash_costs, "direct", without_port_commands)
+    monkeypatch.setattr(transaction, "direct_transaction", lambda _commands: None)
+    monkeypatch.setattr(codec, "new_decoder", lambda *_: None)

@@ -162,15 +162,6 @@ async def test_a_follower_flushes_database_0_with_and_without_others(tmp_path):
             client.writer.close()
 
 
-async def test_flushdb_works_before_all_nodes_are_upgraded(tmp_path, monkeypatch):
-    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 6)
-    async with serve_resp(tmp_path) as server:
-        admin = await server.login()
-        for client in (admin, await user_with(server, "clear on *")):
-            await admin.ask("SET k v")
-            assert (await client.ask("FLUSHDB"), await admin.ask("DBSIZE")) == ("OK", 0)
-
-
 async def test_the_rate_limit_counts_a_command_of_many_pages_once(tmp_path, monkeypatch):
     monkeypatch.setattr(_keyspace, "PAGE_KEYS_MAX", 10)
     async with serve_resp(tmp_path, requests_per_second=1, request_burst=6) as server:

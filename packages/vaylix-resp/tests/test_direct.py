@@ -36,7 +36,7 @@ async def one_by_one(client, *commands):
 def transact(request):
     """Sends a transaction, and returns all replies. Only the first way can be native."""
     if request.param == "evaluated":
-        request.getfixturevalue("before_version_8")
+        request.getfixturevalue("evaluated")
     return one_by_one if request.param == "one by one" else at_once
 
 
@@ -69,15 +69,6 @@ async def test_a_transaction_is_one_log_command_in_any_database(tmp_path, logged
     expire = log.ExpireIf(key, 60_000, False, log.ExpireCondition.NX)
     (bounded,) = logged
     assert bounded.command == log.ExecEach((log.Add(key, 1), expire, log.Stat((key,))))
-
-
-@pytest.mark.usefixtures("before_version_8")
-async def test_nothing_of_version_8_is_logged_before_it_is_active(tmp_path, logged):
-    async with serve_resp(tmp_path) as server:
-        client = await server.login()
-        assert await client.ask_all("APPEND k a", "SETRANGE k 1 b", "EXPIRE k 9 NX") == [1, 2, 1]
-        assert (await at_once(client, "INCR n", "STRLEN k", "TYPE k"))[-1] == [1, 2, "string"]
-    assert {type(each.command) for each in logged} == {log.Atomic}
 
 
 async def test_a_watch_holds_for_a_transaction_that_arrives_at_once(tmp_path):

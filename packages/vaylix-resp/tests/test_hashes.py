@@ -204,21 +204,6 @@ async def test_grants_apply_to_the_key_of_a_hash_and_not_to_its_fields(tmp_path)
             assert words == [None, None, "NOPERM", "NOPERM"], command
 
 
-@pytest.mark.medium
-async def test_before_version_9_only_the_requests_that_store_a_hash_are_refused(tmp_path):
-    async with serve_resp(tmp_path, state_machine_version_max=8) as server:
-        client = await server.login()
-        first, plain, scripted, last, *_, queued = await client.ask_all(
-            *("INCRBYFLOAT n 1", "HSET h f v", in_script("HSET h f v"), "INCRBYFLOAT n 1"),
-            *("MULTI", "INCR n", "HSET h f v", "EXEC"),
-        )
-        for refusal in (plain, scripted, queued):
-            assert refusal.text.endswith("[SRV-016]")
-            assert "a hash needs state machine version 9" in refusal.text
-            assert "finish upgrading" in refusal.text
-        assert [first, last, *await client.ask_all("GET n", "HGETALL h")] == [b"1", b"2", b"2", []]
-
-
 async def test_only_a_write_to_a_watched_hash_fails_the_transaction(tmp_path):
     async with serve_resp(tmp_path) as server:
         client, other = await server.login(), await server.login()

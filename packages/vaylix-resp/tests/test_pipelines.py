@@ -17,7 +17,7 @@ def batch_count(server):
 
 
 @pytest.mark.medium
-@pytest.mark.usefixtures("before_version_8")
+@pytest.mark.usefixtures("evaluated")
 async def test_a_pipeline_of_evaluated_commands_and_scripts_needs_one_sync(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
@@ -35,7 +35,7 @@ async def test_a_pipeline_of_evaluated_commands_and_scripts_needs_one_sync(tmp_p
         ("SCRIPTS_MAX", 4, SCRIPT),
     ],
 )
-@pytest.mark.usefixtures("before_version_8")
+@pytest.mark.usefixtures("evaluated")
 async def test_a_pipeline_beyond_a_bound_takes_another_batch(
     tmp_path, monkeypatch, limit, bound, command
 ):
@@ -110,7 +110,7 @@ async def test_commands_before_malformed_input_are_answered(tmp_path):
         assert (await client.reader.read()).startswith(b":1\r\n:2\r\n-ERR Protocol error")
 
 
-@pytest.mark.usefixtures("before_version_8")
+@pytest.mark.usefixtures("evaluated")
 async def test_each_command_of_a_pipeline_has_its_own_refusal_and_audit_record(tmp_path):
     path = tmp_path / "audit.log"
     async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:

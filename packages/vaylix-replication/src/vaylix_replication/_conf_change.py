@@ -57,7 +57,8 @@ def propose_semantics(state: NodeState, version: int) -> int:
     if version <= state.semantics.latest:
         return state.semantics.latest_index
     _require_settled(state, leading)
-    for member in state.configuration.members if state.semantics.latest else ():
+    needs_reports = state.semantics.latest > 0 and version > state.settings.semantics_version_min
+    for member in state.configuration.members if needs_reports else ():
         name = member.node_id
         if _supported_version(state, leading, name) < version:
             kind = "voter" if name in state.voters else "member"

@@ -72,6 +72,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     # report, so this holds the group back. If the node's log has already switched to a higher
     # version that the node supports, the node applies and reports that version.
     semantics_version_hold: int = SEMANTICS_VERSION_MAX
+    # The driver connects to no node that lacks this version, so a switch to it needs no reports.
+    semantics_version_min: int = 1
 
     def validate(self) -> None:
         """Raise `SettingsError` for invalid settings."""

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import closing
 
 import pytest
-from msgspec import msgpack
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
-from vaylix_storage import BatchKind, Engine
 
 PASSWORD = "correct horse 1"
 
@@ -155,19 +152,6 @@ async def test_writes_behind_a_change_are_authorized_by_it(tmp_path, name, chang
         assert await admin.ask(vtp.Exists(b"other")) == vtp.Bool(True)
         assert ("hers" in await shown(admin, vtp.ShowRoles())) is (expected == Ok())
         assert await shown(admin, vtp.ShowUsers()) == before
-
-
-async def test_the_empty_name_is_logged_as_the_active_version_allows(tmp_path, monkeypatch):
-    """Until all nodes of a cluster know version 3, some could not decode its principal."""
-    for version in (2, 3):
-        monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", version)
-        async with serve_in_memory(tmp_path) as server:
-            if version == 2:
-                await prepare(await server.login(), ("write", "*"), name="")
-            assert await (await log_in(server, "")).ask(vtp.Incr(b"n")) == vtp.Integer(version - 1)
-    with closing(Engine.open(tmp_path / "data", now_ms=0)) as engine:
-        writes = [batch for batch in engine.log.read(1) if batch.kind == BatchKind.KEYSPACE]
-    assert [msgpack.decode(batch.payload)[1] for batch in writes] == [[["", 1]], [[None, 1]]]
 
 
 async def test_users_outlive_a_restart_and_a_snapshot(tmp_path):

@@ -84,18 +84,6 @@ async def test_a_source_revision_in_a_dump_lifts_tokens_above_another_systems(tm
         assert (await client.ask(vtp.Read((b"lock",)))).items[0].revision > token
 
 
-async def test_hashes_restore_once_the_version_is_no_longer_held(tmp_path) -> None:
-    async with serve(tmp_path, "source") as client:
-        assert await client.ask(vtp.SetTyped(b"h", b"\x81\xc4\x01a\xc4\x011", 1)) == Ok()
-        await dump_and_change(client)
-    async with serve(tmp_path, state_machine_version_max=8) as client:
-        refusal = await refusal_of(client, vtp.RestoreFrom("a"))
-        assert "without --state-machine-version-max, then try again" in refusal
-    async with serve(tmp_path) as client:
-        assert await restored_value(client) == b"dumped"
-        assert await client.ask(vtp.DbSize()) == CountReply(2)
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("way", ["remove old dumps", "lower --backup-retain", "another volume"])
 async def test_each_way_makes_room_for_a_dump(tmp_path, monkeypatch, way) -> None:

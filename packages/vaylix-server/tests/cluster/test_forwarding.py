@@ -7,19 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import os
-from dataclasses import replace
 
 import pytest
 
-from support import simulated_cluster
 from support.simulated_cluster import simulate
 from support.simulated_forwarding import Connection, Serving, codes, now, served
 from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_replication.messages import Append, ReadIndex
-from vaylix_server.cluster.forwarding import receiver, sender
+from vaylix_server.cluster.forwarding import receiver, sender, wiring
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward, ForwardReply
-from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
 from vaylix_storage.commands import Bounded, ExecEach, Get, GetDel, Incr, MGet, Set
@@ -212,9 +209,13 @@ def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet(mon
         assert codes(*await asyncio.gather(*answers)) == [1, "SRV-035", "SRV-037"]
         assert await leader.ask(Get(b"behind")) == [Answer.NOT_FOUND]
 
-    # Without sources in the log, as in a rolling upgrade, a lost reply leaves a gap.
-    options = replace(simulated_cluster.OPTIONS, semantics_version=SOURCES_VERSION - 1)
-    monkeypatch.setattr(simulated_cluster, "OPTIONS", options)
+    # If a commit does not suffice for the ack mode, a lost reply leaves a gap.
+    sender = wiring.ForwardSender
+    monkeypatch.setattr(
+        wiring,
+        "ForwardSender",
+        lambda *given, **named: sender(*given, **named | {"commit_suffices": False}),
+    )
     served(scenario)
 
 

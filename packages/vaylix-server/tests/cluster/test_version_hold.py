@@ -7,10 +7,23 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, until
-from vaylix_server.state.machine import SEMANTICS_VERSION as NEWEST
+from vaylix_server.state.machine import SEMANTICS_VERSION as HELD
 from vaylix_server.testing import free_ports
 
 pytestmark = pytest.mark.medium
+NEWEST = HELD + 1
+
+
+@pytest.fixture(autouse=True)
+def next_release(monkeypatch):
+    for module in (
+        "app.startup_log",
+        "cluster.node",
+        "state.machine",
+        "state.recovery",
+        "status.info",
+    ):
+        monkeypatch.setattr(f"vaylix_server.{module}.SEMANTICS_VERSION", NEWEST)
 
 
 async def restart(node, hold) -> None:
@@ -25,12 +38,10 @@ async def active_version(node) -> int:
 
 async def test_a_server_activates_up_to_the_setting_and_lowers_nothing(tmp_path):
     node = LocalNode(replace(QUICK, port=free_ports(1)[0], data_dir=tmp_path / "data"), ())
-    await restart(node, 4)
-    assert "without --state-machine-version-max" in (await node.ask(vtp.Add(b"n", 1))).message
     for hold, active, line in (
-        (6, 6, "is held back by --state-machine-version-max 6"),
-        (5, 6, "cannot lower the active version 6"),
+        (HELD, HELD, f"is held back by --state-machine-version-max {HELD}"),
         (NEWEST + 1, NEWEST, "holds nothing back"),
+        (HELD, NEWEST, f"cannot lower the active version {NEWEST}"),
     ):
         await restart(node, hold)
         assert await active_version(node) == active
@@ -40,7 +51,7 @@ async def test_a_server_activates_up_to_the_setting_and_lowers_nothing(tmp_path)
 
 
 async def test_one_follower_holds_a_cluster_until_it_restarts_without_the_setting(tmp_path):
-    async with LocalCluster(tmp_path, count=1, state_machine_version_max=6) as cluster:
+    async with LocalCluster(tmp_path, count=1, state_machine_version_max=HELD) as cluster:
         (leader,) = await cluster.roles()
         replica = await cluster.add("replica", replication_upstream=leader.settings.own_address)
         await cluster.roles()
@@ -50,7 +61,7 @@ async def test_one_follower_holds_a_cluster_until_it_restarts_without_the_settin
         # A leader tries to activate at each tick of 50 ms.
         await asyncio.sleep(0.3)
         assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
-        assert await active_version(leader) == 6
+        assert await active_version(leader) == HELD
         await restart(replica, None)
         await leader.wait_for_line(f"state machine version {NEWEST} is active now")
 
@@ -61,10 +72,10 @@ async def test_a_node_with_a_setting_below_the_active_version_joins_restarts_and
 
     async with LocalCluster(tmp_path, count=1) as cluster:
         (leader,) = await cluster.roles()
-        late = await cluster.add("late", state_machine_version_max=6)
+        late = await cluster.add("late", state_machine_version_max=HELD)
         assert await leader.ask(vtp.ClusterJoin("late", late.settings.own_address)) == vtp.Ok()
         await until(votes)
-        await restart(late, 6)
+        await restart(late, HELD)
         assert f"cannot lower the active version {NEWEST}" in late.output.getvalue()
         if (await cluster.roles())[0] is not late:
             assert await late.ask(vtp.PromoteFollower()) == vtp.Ok()

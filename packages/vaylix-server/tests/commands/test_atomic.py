@@ -277,25 +277,6 @@ async def test_audit_and_metrics_show_conflicts_and_repeats_but_no_data(tmp_path
     ]
 
 
-async def test_the_commands_are_listed_and_admitted_only_at_version_5(
-    tmp_path, monkeypatch
-) -> None:
-    names = {b"read", b"read_prefix", b"wait", b"atomic", b"add"}
-
-    async def listed(client) -> set[bytes]:
-        return names & set(dict((await client.ask(vtp.Health())).pairs)[b"extensions"].split(b","))
-
-    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 4)
-    async with serve_in_memory(tmp_path, OPEN) as server:
-        client = await server.handshake()
-        assert not await listed(client)
-        for request in (Read((b"k",)), Add(b"n", 1), Atomic((), (WRITE,))):
-            assert "finish upgrading all nodes" in (await client.ask(request)).message
-    monkeypatch.undo()
-    async with serve_in_memory(tmp_path, OPEN) as server:
-        assert await listed(await server.handshake()) == names
-
-
 async def test_requests_of_one_connection_share_a_batch_as_far_as_their_weight_allows(
     tmp_path,
 ) -> None:

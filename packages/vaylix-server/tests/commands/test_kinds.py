@@ -41,15 +41,6 @@ async def test_only_a_well_formed_hash_is_stored(tmp_path):
         assert await client.ask(vtp.Exists(b"k")) == vtp.Bool(False)
 
 
-async def test_a_held_version_refuses_hashes(tmp_path):
-    async with serve_in_memory(tmp_path, Settings(state_machine_version_max=8)) as server:
-        client = await server.login()
-        assert b"set_typed" not in dict((await client.ask(vtp.Health())).pairs)[b"extensions"]
-        for command in (STORE, vtp.Atomic((), (STORE,))):
-            assert "needs state machine version 9" in (await client.ask(command)).message
-        assert await client.ask(vtp.Exists(b"h")) == vtp.Bool(False)
-
-
 async def test_get_refuses_a_hash_of_any_size_and_returns_a_string_with_its_bytes(tmp_path):
     async with with_hash(tmp_path) as client:
         for value in (HASH, encode_hash({b"f": bytes(200_000)})):

@@ -18,7 +18,6 @@ from support.local_cluster import LocalCluster, until
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
 from vaylix_server.cli.tools.pitr import pitr as pitr_tool
 from vaylix_server.cli.tools.storage import storage as storage_tool
-from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
@@ -237,19 +236,6 @@ async def test_a_dump_with_an_impossible_revision_is_refused(tmp_path) -> None:
         assert "`source_revision` is out of range" in refusal.message
 
 
-async def test_a_dump_that_is_ahead_is_refused_until_all_nodes_are_upgraded(
-    tmp_path, monkeypatch
-) -> None:
-    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 5)
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        revision = await write(client)
-        refusal = await client.ask(vtp.Restore(dump_ahead(DAY_MS).data.decode()))
-        assert "finish upgrading all nodes" in refusal.message
-        assert (await client.ask(vtp.Read((b"k",)))).items[0].revision == revision
-        await restore(client, dump_ahead(500))
-
-
 async def test_a_recovery_to_a_point_before_a_wrong_time_gives_higher_revisions(
     tmp_path, ahead_ms
 ) -> None:
@@ -300,22 +286,6 @@ async def test_a_recovery_to_a_point_in_cluster_maintenance_gives_higher_revisio
         client = await server.login()
         assert "moving" in (await client.ask(vtp.Set(b"k", b"v"))).message
         assert await client.ask(vtp.ClusterMaintenanceOff()) == vtp.Ok()
-        assert await write(client) > lost
-
-
-@pytest.mark.parametrize("is_saved", [False, True])
-async def test_a_recovery_that_advances_revisions_keeps_a_held_version(tmp_path, is_saved) -> None:
-    async with serve_in_memory(tmp_path / "old", Settings(state_machine_version_max=7)) as server:
-        client = await server.login()
-        if is_saved:
-            assert await client.ask(vtp.Save()) == vtp.Ok()
-        point = await last_entry(client)
-        await restore(client, dump_ahead(DAY_MS))
-        lost = await write(client)
-    await recover(tmp_path / "old", tmp_path / "new", point)
-    async with serve_in_memory(tmp_path / "new", Settings(state_machine_version_max=2)) as server:
-        client = await server.login()
-        assert (b"state_machine_version", b"7") in (await client.ask(vtp.ShowCluster())).pairs
         assert await write(client) > lost
 
 

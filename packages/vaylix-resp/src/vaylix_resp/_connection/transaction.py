@@ -89,7 +89,7 @@ class Transaction:
         commands = [step.arguments for step in job.steps if isinstance(step, Call)]
         if len(commands) < len(job.steps):
             return None
-        found = direct_transaction(commands, self._status.state_machine_version())
+        found = direct_transaction(commands)
         if found is None or is_too_slow(found[0], self._status):
             return None
         if self._client.refusal(found[0]) is not None:

@@ -30,7 +30,7 @@ _EDITS_PER_COPY: Final = 8
 
 def direct_now(arguments: Sequence[bytes], status: ServerStatus) -> Direct | None:
     """Do as `direct` for this server, except for HGETALL of a hash that may be large."""
-    found = direct(arguments, status.state_machine_version())
+    found = direct(arguments)
     command = None if found is None else found[0]
     if type(command) is port.MapGet and not command.names:
         return found if is_quick_to_list(status, command.key) else None

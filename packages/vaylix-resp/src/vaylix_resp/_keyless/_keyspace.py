@@ -68,9 +68,6 @@ def _of_type(
     connection: Connection, names: list[bytes], wanted: str
 ) -> Generator[vtp.Command, vtp.Reply, list[bytes]]:
     """Return those of a client's keys that have a type."""
-    # A cluster that lacks STAT has only strings.
-    if not connection.status.has_port_commands():
-        return names if wanted == "string" else []
     stored = {stored_key(connection.database, name): name for name in names}
     items: list[vtp.Item] = []
     for batch in _batches(connection, list(stored)):
@@ -189,19 +186,14 @@ def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
     """
     _check_mode(arguments)
     may = partial(connection.status.permits, connection.client)
-    needs_clear = not (may("read") and may("write"))
     if not (may("clear") and _is_only_database(connection)):
         _require_paging(connection)
     prefix = PREFIXES[connection.database]
     if not connection.database and _key_count(connection) is not None:
         reply = yield CLEAR_SOLE_DATABASE
         if isinstance(reply, vtp.ErrorReply):
-            if reply.code != vtp.ErrorCode.UNSUPPORTED_COMMAND.code:
-                raise error_of(reply)
-            # Some node is not upgraded yet, and this user has no other way.
-            if needs_clear and _is_only_database(connection):
-                return (yield from flush_all(connection, arguments))
-        elif isinstance(reply, vtp.Bool) and reply.value:
+            raise error_of(reply)
+        if isinstance(reply, vtp.Bool) and reply.value:
             return OK
         _require_paging(connection)
     # Maintenance refuses FLUSHDB also if there is nothing to delete.

@@ -15,7 +15,6 @@ from vaylix_protocol import ErrorReply
 from vaylix_protocol.recovery import NO_REQUEST
 from vaylix_protocol.refusals import unrecoverable
 from vaylix_server.state.keyspace_payload import ID_BYTES
-from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write.origins import Origin
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage.commands import Ping
@@ -71,7 +70,6 @@ class Origins:
         # A connection from before the bootstrap knows no cluster.
         if question.origin[_RANDOM_BYTES:] not in {_mark_of(self._cluster_id()), _mark_of("")}:
             return unrecoverable("the connection was to another cluster")
-        assert self._machine.semantics_version >= SOURCES_VERSION
         if (failure := await self._close(question.origin, principal)) is not None:
             return failure
         if question.first_id == NO_REQUEST:

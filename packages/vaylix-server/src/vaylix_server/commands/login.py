@@ -62,7 +62,7 @@ class Login:
     def principal(self) -> Principal:
         """The user as entries of the log name them."""
         name = self._logged_user
-        return "" if name is None else name or self._services.principal_of(name)
+        return "" if name is None else name or None
 
     @property
     def is_authenticated(self) -> bool:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_protocol import ConnectionSettings
-    from vaylix_server.access import AccessState, KeyCover, Principal
+    from vaylix_server.access import AccessState, KeyCover
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.backups.dumps.service import Backups
@@ -50,7 +50,6 @@ class Services:
     highest_port_limits: Limits
     keyspace: Keyspace
     access: AccessState
-    principal_of: Callable[[str], Principal]
     # For changes of users and roles, and for all data that is in memory.
     write_path: WritePath
     # For the commands of sessions: the write path, or that of the data engine.

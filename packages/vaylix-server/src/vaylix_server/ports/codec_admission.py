@@ -17,7 +17,7 @@ from vaylix_server.commands.translate import bounded, reply_bytes_max_of
 from vaylix_server.connections.admission import NativeAdmission
 from vaylix_server.write.run_cursor import RunCursor
 from vaylix_storage import commands as log
-from vaylix_storage.operations import OPERATIONS, is_write
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _REPLY_BYTES_MAX: Final = reply_bytes_max_of(vtp.FRAME_BYTES_MAX)
-_KINDS_SINCE: Final = OPERATIONS[log.SetTyped].since
 _NO_SOURCE: Final = cast("RunSource", None)
 
 
@@ -75,8 +74,7 @@ class CodecAdmission:
 
         Native code admits no `SetTyped`, since it cannot check the value. A port is trusted.
         """
-        version = self._caller.services.write_path.state_machine_version
-        if version < _KINDS_SINCE or log.SetTyped not in map(type, atomic.commands):
+        if log.SetTyped not in map(type, atomic.commands):
             return atomic
         parts = [
             log.Set(part.key, part.value)

@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, cast
 from vaylix_server.access import Permission
 from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
-from vaylix_storage.commands import SetTyped
-from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -42,10 +40,8 @@ class LiveStatus(ServerStatus):
 
     def has_kinds(self) -> bool:
         """See `ServerStatus`."""
-        engine, version = self._services.engine, self._services.write_path.state_machine_version
-        return version >= OPERATIONS[SetTyped].since and (
-            engine is None or engine.path.stores_kinds
-        )
+        engine = self._services.engine
+        return engine is None or engine.path.stores_kinds
 
     def node_name(self) -> str:
         """See `ServerStatus`."""

@@ -45,7 +45,7 @@ class Operations:
     state_machine_version_max: int | None = field(
         default=None,
         metadata=uniform(
-            Number(2, 2**32 - 1),
+            Number(10, 2**32 - 1),
             "Highest state machine version (the rules for applying the log) to activate. Set it "
             "to the active version before an upgrade, so that the earlier release can still use "
             "the data. An active version is never lowered.",

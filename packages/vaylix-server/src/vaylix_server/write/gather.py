@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_server.access import encode_access_commands
 from vaylix_server.state.keyspace_payload import join_payload
-from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
 from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_server.write.sources import log_reads, source_of
@@ -28,15 +27,11 @@ GATHERED_COMMANDS_MAX = 65_536
 
 
 class Position:
-    """Where the next batch goes in the log, and the time at which it will be applied.
+    """Where the next batch goes in the log, and the time at which it will be applied."""
 
-    In a cluster, `version` is the state machine version under which it will be applied.
-    """
+    __slots__ = ("index", "term", "timestamp_ms")
 
-    __slots__ = ("index", "term", "timestamp_ms", "version")
-
-    def __init__(self, index: int, term: int, timestamp_ms: int, version: int = 0) -> None:
-        self.version = version
+    def __init__(self, index: int, term: int, timestamp_ms: int) -> None:
         self.index = index
         self.term = term
         self.timestamp_ms = timestamp_ms
@@ -113,8 +108,7 @@ class Gatherer:
             self.has_origins = False
         if run.stream or run.origin is not None:
             self.has_origins = self.has_origins or run.origin is not None
-            has_reads = 0 < run.logged_count < run.count
-            if has_reads and self._machine.semantics_version >= SOURCES_VERSION:
+            if 0 < run.logged_count < run.count:
                 log_reads(run)
         self.runs.append(run)
         self._payload_bytes += run.payload_bytes
@@ -192,7 +186,7 @@ class Gatherer:
 
     def _encode(self, runs: list[Run], position: Position) -> tuple[int, bytes, bool]:
         """Return how many commands the runs log, their payload, and whether it names an origin."""
-        count, has_origins, logs_sources = 0, False, position.version >= SOURCES_VERSION
+        count, has_origins = 0, False
         closed: list[bytes] = []
         sources: list[object] = []
         parts: list[bytes] = []
@@ -202,13 +196,13 @@ class Gatherer:
             logged_count = run.logged_count
             if not logged_count:
                 continue
-            if logs_sources and run.origin is not None:
+            if run.origin is not None:
                 run.refusal = self._check_origin(run.origin, position, closed)
                 if run.refusal is not None:
                     continue
                 has_origins = True
                 sources.append(source_of(run, count))
-            elif logs_sources and run.stream:
+            elif run.stream:
                 is_whole = logged_count == run.count and not run.refused
                 # The first fields of a `Source`: quicker to make, and shorter.
                 short = (count, logged_count, run.stream, run.stream_number)

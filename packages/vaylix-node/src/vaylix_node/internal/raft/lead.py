@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from vaylix_replication.errors import RefusedError
@@ -14,9 +15,9 @@ if TYPE_CHECKING:
 class Lead:
     """One term as the leader. Used on the loop's thread only."""
 
-    def __init__(self, node: RaftNode, clock: ClusterClock, semantics_version: int) -> None:
+    def __init__(self, node: RaftNode, clock: ClusterClock, target: int, oldest: int) -> None:
         self._node = node
-        self._semantics_version = semantics_version
+        self._versions = (target, oldest)
         self.term = node.term
         # Whether it accepts writes.
         self.has_begun = False
@@ -35,14 +36,14 @@ class Lead:
 
         Return True once: when this leader begins to accept writes.
         """
-        node = self._node
-        if self.has_begun and node.semantics_version >= self._semantics_version:
+        node, (target, oldest) = self._node, self._versions
+        if self.has_begun and node.semantics_version >= target:
             return False
-        try:
-            node.propose_semantics(self._semantics_version)
-        except RefusedError:
+        for version in self._versions:
             # Not every member is known to support it, or nothing of this term is committed yet.
-            if not node.semantics_version:
-                return False
+            with suppress(RefusedError):
+                node.propose_semantics(version)
+        if node.semantics_version < oldest:
+            return False
         had_begun, self.has_begun = self.has_begun, True
         return not had_begun

@@ -10,7 +10,7 @@ class Decoder:
     message_bytes_max: int
     version: int
     # Commands of a later state machine version are not taken.
-    machine_version: int
+    takes_hashes: bool
     # Decides by the key whether HGETALL is taken.
     is_quick_to_list: Callable[[bytes], bool]
     # Whether a complete MULTI to EXEC may become one command; that needs port commands, too.

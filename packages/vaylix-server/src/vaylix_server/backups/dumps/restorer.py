@@ -12,17 +12,15 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
 from vaylix_protocol import KEY_BYTES_MAX, CountReply, ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.access import Permission
 from vaylix_server.backups.dumps.ends import authorize_again
 from vaylix_server.limits.allocator import Trimmer
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
-from vaylix_storage.commands import RestoreCommit, RestoreTypedChunk
+from vaylix_storage.commands import RestoreCommit
 from vaylix_storage.errors import BackupFileError
 from vaylix_storage.internal import revision_advance
-from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -106,17 +104,10 @@ class Restorer:
         """Refuse nothing: each keyspace can be replaced."""
 
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
-        """Return why the active version or the memory of this node forbids a restore, or None.
+        """Return why the memory of this node forbids a restore, or None.
 
         Raises BackupFileError if its disk does not suffice, or that of another voter.
         """
-        since, active = OPERATIONS[RestoreTypedChunk].since, self._machine.semantics_version
-        if dump.typed_count and active < since:
-            return ErrorCode.UNSUPPORTED_COMMAND.reply(
-                f"the hashes of this dump need state machine version {since}, and the cluster is "
-                f"at version {active}; no key was changed; finish upgrading all nodes, without "
-                "--state-machine-version-max, then try again"
-            )
         # The new keyspace is built beside the live one.
         refusal = await self.refuse_memory(dump.content_bytes, dump.live_count)
         if refusal is not None:
@@ -172,21 +163,7 @@ class Restorer:
         """Put the revisions of this log above those of the dump's source, unless they are."""
         keyspace, now_ms = self._machine.keyspace, self._write_path.read_time_ms()
         advance = revision_advance(header, keyspace, now_ms=now_ms, wall_ms=self._wall_ms())
-        if advance is None:
-            return 0
-        since, active = OPERATIONS[type(advance)].since, self._machine.semantics_version
-        if since <= active:
-            return await self._submit([advance], principal)
-        if advance.ms <= REPORTED_OFFSET_MS:
-            # Clocks that are right differ by that much.
-            return 0
-        code = ErrorCode.UNSUPPORTED_COMMAND
-        why = (
-            f"the revisions of this dump are {advance.ms // 1000} s ahead; keeping them from going "
-            f"back needs state machine version {since}, and the cluster is at version {active}; "
-            f"finish upgrading all nodes, then try again"
-        )
-        return code.reply(why)
+        return 0 if advance is None else await self._submit([advance], principal)
 
     async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
         """Log and apply commands; return the result of the last one, or why none was applied."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import secrets
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -38,9 +38,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.events import Events
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import Storage
-
-
-_ROTATES_SINCE: Final = 4
 
 
 class SecretKeeper:
@@ -164,7 +161,13 @@ class SecretKeeper:
         assert status is not None
         members = tuple(member.identity for member in status.configuration.members)
         if applied is None or not applied.serial:
-            return self._first_entry(state, members, is_logged=_is_meant_for(state, applied))
+            return ClusterSecret(
+                cluster_id=state.cluster_id,
+                current=state.secret,
+                serial=1,
+                members=members,
+                is_exposed=self._may_be_exposed,
+            )
         if status.configuration_index > status.commit:
             return None
         following = msgspec.structs.replace(applied, serial=applied.serial + 1, members=members)
@@ -181,16 +184,6 @@ class SecretKeeper:
             previous=applied.current,
             is_exposed=False,
         )
-
-    def _first_entry(
-        self, state: ClusterState, members: tuple[str, ...], *, is_logged: bool
-    ) -> ClusterSecret | None:
-        """Return the entry of the secret that the cluster began with, in the newest form."""
-        entry = ClusterSecret(cluster_id=state.cluster_id, current=state.secret)
-        if self._driver.status.logged_version < _ROTATES_SINCE:
-            return None if is_logged else entry
-        is_exposed = self._may_be_exposed
-        return msgspec.structs.replace(entry, serial=1, members=members, is_exposed=is_exposed)
 
 
 def with_secret(state: ClusterState, machine: StateMachine, storage: Storage) -> ClusterState:
