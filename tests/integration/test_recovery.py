@@ -313,20 +313,6 @@ async def test_a_write_counts_once_while_the_clock_of_its_client_stands_still(
             assert await call(client.incr, key) == count
 
 
-def test_a_client_of_a_release_gets_its_result_whatever_age_it_states(cluster, balancer, key):
-    with cluster.admin(cluster.wait_for_leader()) as judge:
-        # The metric is absent until it has counted.
-        metrics = dict(judge.ask(vtp.Metrics()).pairs)
-        before = int(metrics.get(b"vaylix.server.recovery.unknown.count", 0))
-        with blocking.connect(balancer.url) as client:
-            client.incr(key)
-            origin = client._link.origin.name
-        assert len(judge.ask(vtp.Recover(origin, bytes(16), 0)).pairs) == 1
-        assert judge.ask(vtp.Recover(bytes(16), bytes(16), 0)).code == "SRV-036"
-        metrics = dict(judge.ask(vtp.Metrics()).pairs)
-        assert int(metrics[b"vaylix.server.recovery.unknown.count"]) == before + 1
-
-
 async def test_a_write_that_has_left_a_small_cache_is_unknown_and_not_repeated(tmp_path):
     ports = {"n1": free_ports(1)[0]}
     with (

@@ -72,13 +72,12 @@ async def test_each_node_that_is_not_searched_in_full_gets_a_note():
     failing, damaged = Log("c", 5, 30), Log("d", 5, 30)
     failing.faults[2] = server_error(error_reply(ErrorCode.SERVER_IO_FAILED, err="disk"))
     damaged.skipped, damaged.is_audited_key = "\n".join("ABCDEFGHIJKL"), False
-    silent, old = AuditNode("a", {}, None, "no answer"), AuditNode("b", {"extensions": ""}, None)
+    silent = AuditNode("a", {}, None, "no answer")
     search = AuditSearch(SearchAudit("k", since_ms=10_000), 100)
-    await search.run([silent, old, failing.node, damaged.node])
+    await search.run([silent, failing.node, damaged.node])
     assert search.report().summary == f"2 records. Searched d since {at(10)}."
     assert search.report().notes == [
         "a: not searched: no answer",
-        "b: not searched: too old to search its audit log",
         "c: the search failed: filesystem I/O failed: disk (SRV-004)",
         f"c: searched only back to {at(30)}",
         "d: not searched: A; B; C; D; E; F; G; H; I; J; further parts",
@@ -112,19 +111,6 @@ async def test_a_search_waits_for_the_rate_limit():
     log.faults[2] = server_error(error_reply(ErrorCode.RATE_LIMITED))
     await search.run([log.node])
     assert listed(search) == [("a", 2), ("a", 1)]
-
-
-async def test_the_newest_records_of_an_old_node_are_filtered_by_the_client():
-    async def show_audit(_):
-        record = dict.fromkeys(("username", "peer", "error_code"))
-        record |= {"event_type": "command", "status": "ok", "details": {}, "timestamp_ms": 5000}
-        opcodes = enumerate(("BACKUP", "CLEAR"), 1)
-        return {str(n): json.dumps(record | {"sequence": n, "opcode": op}) for n, op in opcodes}
-
-    search = AuditSearch(SearchAudit("k", is_key=True), 100)
-    await search.run([AuditNode("a", {"extensions": "show_audit"}, show_audit)])
-    assert [row.event for row in search.report().rows] == ["CLEAR"]
-    assert search.report().notes[0].startswith(f"a: not searched: records before {at(5)}")
 
 
 async def test_a_search_of_some_servers_of_a_data_engine_says_that_there_may_be_others():

@@ -21,12 +21,12 @@ def lose(*commands, index=None):
         Cause.end_of_stream().outcome_unknown(reads_only=each.reads_only) for each in commands
     ]
     requests = [
-        LostRequest(bytes([at] * 16), command, 10.0, errors[at], index)
+        LostRequest(bytes([at] * 16), command, errors[at], index)
         for at, command in enumerate(commands)
         if not isinstance(command, CreateRole)
     ]
     failover = Failover(commands, errors, Route(Settings()), now=0, deadline=30)
-    return LostRequests(Origin(bytes(16), 0), requests), failover
+    return LostRequests(Origin(bytes(16)), requests), failover
 
 
 def applied(*positions):
@@ -63,10 +63,10 @@ def test_a_transaction_is_not_repeated_if_a_command_has_run_outside_of_it():
     assert isinstance(lost.resolve(failover.outcomes[1], queued), OutcomeUnknownError)
 
 
-def test_several_nodes_of_a_release_are_asked_with_an_overstated_age():
+def test_several_nodes_are_asked():
     lost, _ = lose(WRITE, index=7)
-    for seconds in range(4):
+    for _ in range(4):
         assert not lost.is_decided
-        assert lost.question(Origin(b"", 10.0 + seconds)).age_ms == 2000 * (seconds + 1)
+        assert lost.question(Origin(b"")).index == 7
         lost.take(FORGOTTEN)
     assert lost.is_decided

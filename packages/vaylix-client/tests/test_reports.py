@@ -6,32 +6,28 @@ from vaylix_client import connect
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.reports import NodeReply, backups_report, clients_report, slow_report
 
-OLD = {"extensions": "show_clients,show_backups"}
 NEW = {"extensions": "show_clients,show_backups,show_slow"}
 RUNNING = NEW | {"backup_lag_seconds": "40", "backup_from": "T1", "backup_to": "T2"}
 FAILURE = "backup_failed: the store is full; free space"
 FAILING = NEW | {"backup_lag_seconds": "2", "reason": f"{FAILURE}; disk_low: 1 %"}
 
 
-def test_the_connections_of_a_pool_count_together_and_an_older_node_comes_last():
+def test_the_connections_of_a_pool_count_together():
     def client(name, rate):
         return f"user=a address=b address=h:1 requests=9 rate={rate} name={name}"
 
     listed = {"1": client("pool", 4), "2": client("job", 6), "3": client("pool", 3), "more": "2"}
-    report = clients_report(
-        [NodeReply("a", OLD, {"7": "user= address=h:2"}), NodeReply("b", NEW, listed)]
-    )
-    assert report.summary == "6 connections at 2 nodes, 2 not listed; pool sends 7/s"
-    assert [row.id for row in report.rows] == [2, 1, 3, 7]
+    report = clients_report([NodeReply("b", NEW, listed)])
+    assert report.summary == "5 connections at b, 2 not listed; pool sends 7/s"
+    assert [row.id for row in report.rows] == [2, 1, 3]
     assert report.rows[0].user == "a address=b"
-    assert report.notes == ["a: too old to report names and rates"]
 
 
 def test_nodes_without_a_list_do_not_pass_for_nodes_without_slow_commands():
-    report = slow_report([NodeReply("a", OLD, {}, "refused"), NodeReply("b", {}, {}, "timed out")])
+    report = slow_report([NodeReply("a", NEW, {}, "refused"), NodeReply("b", {}, {}, "timed out")])
     assert report.summary == "No node lists its slow commands"
     assert report.notes == [
-        "a: not listed: too old for SHOW SLOW; see the audit log",
+        "a: not listed: refused",
         "b: not listed: timed out",
     ]
 
@@ -44,11 +40,6 @@ def test_nodes_without_a_list_do_not_pass_for_nodes_without_slow_commands():
         ([FAILING, RUNNING], "40 s behind\nRestores from T1 to T2", [f"0: {FAILURE}"]),
         ([RUNNING, NEW, NEW], "40 s behind", ["1, 2: no continuous backup"]),
         ([NEW | {"data_engine": "postgres"}] * 2, "A data engine keeps the keys", []),
-        (
-            [OLD | {"backup_lag_seconds": "3"}],
-            "3 s behind",
-            ["0: too old to report the times; run `vaylix backup list`"],
-        ),
     ],
 )
 def test_a_backup_is_described_with_its_faults(healths, summary, notes):

@@ -1,4 +1,4 @@
-"""The audit screen on nodes that are too old to search, and during a search that does not end."""
+"""The audit screen during a search that does not end."""
 
 import json
 
@@ -39,25 +39,6 @@ def let_search(toys, reply):
 
 def searches(toy):
     return [each for each in toy.received if isinstance(each, vtp.SearchAudit)]
-
-
-async def test_old_nodes_show_their_newest_records_and_the_caption_says_so():
-    async with ToyCluster() as toys, console_on(toys) as driver:
-        for toy in toys.nodes.values():
-            toy.replies[vtp.ShowAudit] = entries({})
-        records = record(7, "CLUSTER_MAINTENANCE_OFF") | record(8, "AUTH", "auth")
-        records |= record(9, "DROP_USER", target_user="billing")
-        toys.nodes["node-2"].replies[vtp.ShowAudit] = entries(records)
-        await driver.see("All 3 nodes are healthy")
-        await driver.press("5")
-        await driver.see("node-2: not searched: records before 2026-06-")
-        assert "node-2  ann   CLUSTER_MAI…_OFF" in driver.screen
-        assert "AUTH" not in driver.screen
-        await driver.press("L")
-        await driver.see("AUTH")
-        await driver.press("slash", *"bill", "enter")
-        await driver.see("1 record.")
-        assert "target_user=billing" in driver.screen
 
 
 async def test_a_long_search_shows_progress_and_can_be_stopped_and_continued():

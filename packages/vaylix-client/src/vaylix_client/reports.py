@@ -1,7 +1,4 @@
-"""Clients, slow commands and backups of several nodes, merged for the shell and the console. Pure.
-
-A field that an older server lacks is None.
-"""
+"""Clients, slow commands and backups of several nodes, merged for shell and console. Pure."""
 
 from __future__ import annotations
 
@@ -159,8 +156,7 @@ def clients_report(replies: Sequence[NodeReply]) -> Report[ClientRow]:
     if any(rates.values()):
         busiest = max(rates, key=rates.__getitem__)
         summary += f"; {busiest[:40]} sends {rates[busiest]:.0f}/s"
-    older = {row.node: "too old to report names and rates" for row in rows if row.requests is None}
-    return Report(summary, rows, _gaps(replies, "show_clients") + _grouped(older))
+    return Report(summary, rows, _gaps(replies))
 
 
 def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
@@ -178,7 +174,7 @@ def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
         for node, number, fields in _numbered(replies)
     ]
     rows.sort(key=lambda row: row.time_ms, reverse=True)
-    return Report(_counted(len(rows), "slow command", replies), rows, _gaps(replies, "show_slow"))
+    return Report(_counted(len(rows), "slow command", replies), rows, _gaps(replies))
 
 
 def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
@@ -193,7 +189,7 @@ def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
         if (lag := _integer(health.get("backup_lag_seconds"))) is not None
     ]
     remarks = {node: _backup_remark(health) for node, health in healths.items() if rows}
-    notes = _gaps(replies, "show_backups") + _grouped(remarks)
+    notes = _gaps(replies) + _grouped(remarks)
     if any("data_engine" in health for health in healths.values()):
         has_dumps = any(_offers(health, "dump_download") for health in healths.values())
         means = "BACKUP or its tools" if has_dumps else "its tools"
@@ -201,7 +197,7 @@ def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
     if not rows:
         return Report("No continuous backup; --backup-url starts one", rows, notes)
     # Without a restorable time, the lag of a node is only its uptime.
-    usable = [row for row in rows if row.newest_time or _is_older(healths[row.node])]
+    usable = [row for row in rows if row.newest_time]
     if not usable:
         return Report("Continuous backup: nothing is known to be restorable", rows, notes)
     summary = f"Continuous backup: {min(row.lag_seconds for row in usable)} s behind"
@@ -236,31 +232,16 @@ def _backup_remark(health: Mapping[str, str]) -> str:
     if "backup_lag_seconds" not in health:
         return "no continuous backup"
     problems = reasons.split(health.get("reason", ""))
-    if remark := reasons.join(text for name, text in problems.items() if name in _BACKUP_PROBLEMS):
-        return remark
-    return "too old to report the times; run `vaylix backup list`" if _is_older(health) else ""
-
-
-def _is_older(health: Mapping[str, str]) -> bool:
-    """Whether a server lacks `backup_from` and `backup_to`, which came with SHOW SLOW."""
-    return not _offers(health, "show_slow")
+    return reasons.join(text for name, text in problems.items() if name in _BACKUP_PROBLEMS)
 
 
 def _offers(health: Mapping[str, str], extension: str) -> bool:
     return extension in health.get("extensions", "").split(",")
 
 
-def _gaps(replies: Sequence[NodeReply], extension: str) -> list[str]:
+def _gaps(replies: Sequence[NodeReply]) -> list[str]:
     """Say which nodes are missing from a report, and why."""
-    too_old = f"too old for {extension.replace('_', ' ').upper()}"
-    too_old += "; see the audit log" if extension == "show_slow" else ""
-    notes = _grouped(
-        {
-            node: f"not listed: {too_old if health and not _offers(health, extension) else failure}"
-            for node, health, _, failure in replies
-            if failure
-        }
-    )
+    notes = _grouped({node: f"not listed: {failure}" for node, _, _, failure in replies if failure})
     if len(replies) == 1 and "data_engine" in replies[0].health:
         notes.append("Other servers of the data engine are listed only if the URL names them")
     return notes

@@ -10,7 +10,6 @@ import os
 import random
 from collections import Counter
 from contextlib import suppress
-from math import inf
 
 import pytest
 
@@ -185,27 +184,6 @@ def test_beyond_the_bound_of_evicted_origins_only_a_later_position_or_write_help
         assert await later.recover_at(follower) == await writer.recover_at(follower, 1) == {}
 
     monkeypatch.setattr(outcomes, "EVICTED_ORIGINS_MAX", 2)
-    served(scenario, SMALL_CACHE)
-
-
-def test_an_age_counts_only_against_the_part_of_the_log_that_the_node_has_not_seen() -> None:
-    async def scenario(_world, _serving, leader, follower, _third):
-        async def ask(connection, sent_after):
-            question = Question(connection.origin.name, request_id(0), sent_after=sent_after)
-            return await follower.origins.recover(question, "")
-
-        cached, evicted, idle = (Connection(leader, recovers=True) for _ in range(3))
-        await evicted.ask(Incr(b"k"))
-        await evict(leader)
-        await cached.ask(Incr(b"k"))
-        # The clock of the client claims that the writes are not sent yet.
-        assert await ask(cached, now() + 60) == {request_id(0): 2}
-        assert isinstance(await ask(evicted, now() + 60), ErrorReply)
-        assert await ask(idle, -inf) == {}
-        follower.machine.outcomes.note_loss(follower.machine.last_applied)
-        assert isinstance(await ask(idle, now() - 1), ErrorReply)
-        assert await ask(idle, now() + 1) == {}
-
     served(scenario, SMALL_CACHE)
 
 

@@ -7,7 +7,6 @@ closes the origin and lists the applied requests. Any other request on keys will
 from __future__ import annotations
 
 from contextlib import contextmanager
-from math import ceil
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -25,7 +24,6 @@ from vaylix_protocol import (
     Read,
     ReadChanges,
     ReadPrefix,
-    Recover,
     RecoverAfter,
     RemoteProtocolError,
 )
@@ -43,9 +41,6 @@ IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FA
 _ASK_AGAIN: Final = IN_DOUBT | {ErrorCode.NOT_LEADER.code, ErrorCode.RATE_LIMITED.code}
 # A node that has restarted cannot tell, but a load balancer may lead to another next.
 _REFUSALS_MAX: Final = 4
-# A server of version 0.13 trusts the age of a request, so the age allows for a clock that lags.
-_AGE_FACTOR: Final = 2
-_AGE_MARGIN_SECONDS: Final = 2.0
 
 
 def is_recoverable(command: Command) -> bool:
@@ -60,7 +55,6 @@ class LostRequest(msgspec.Struct, frozen=True):
 
     request_id: bytes
     command: Command
-    sent_at: float
     error: ClientError
     # An entry of the log that it lies behind.
     index: int | None = None
@@ -98,16 +92,13 @@ class LostRequests:
             if self._has_writes and self._applied is None:
                 origin.on_write_given_up()
 
-    def question(self, asker: Origin | None) -> Recover | RecoverAfter | None:
+    def question(self, asker: Origin | None) -> RecoverAfter | None:
         """Return the command for a connection with that origin; None if none can tell more."""
         if asker is None or self.is_decided:
             self.is_decided = True
             return None
         first = next(iter(self._requests.values()))
-        if first.index is not None and asker.index is not None:
-            return RecoverAfter(self._origin.name, first.request_id, first.index)
-        age = _AGE_FACTOR * max(0, asker.hello_at - first.sent_at) + _AGE_MARGIN_SECONDS
-        return Recover(self._origin.name, first.request_id, ceil(1000 * age))
+        return RecoverAfter(self._origin.name, first.request_id, first.index or 0)
 
     def take(self, answer: Outcome) -> None:
         """Handle the outcome of the question."""

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from vaylix_client._call import call_of, text_entries
 from vaylix_client.errors import ClientError, RateLimitedError
-from vaylix_client.reports import Report, _grouped, _offers
-from vaylix_protocol import ErrorCode, SearchAudit, ShowAudit
+from vaylix_client.reports import Report, _grouped
+from vaylix_protocol import ErrorCode, SearchAudit
 from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
@@ -28,9 +28,6 @@ if TYPE_CHECKING:
 # The lowest rate limit admits the two requests of a client's probe after two seconds.
 _PAUSES_SECONDS: Final = (0.1, 1.0, 2.0, 2.0)
 _SKIPPED_MAX: Final = 10
-# The most that one SHOW AUDIT returns.
-_OLD_NODE_COUNT: Final = 1000
-_ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
 
 
 class AuditNode(NamedTuple):
@@ -79,16 +76,10 @@ class _Progress:
     has_log_failed: bool = False
     failure: str = ""
     skipped: list[str] = field(default_factory=list)
-    # Of a node that cannot search: the time of the first record that was read, and the last number.
-    read_from_ms: int | None = None
-    read_to: int | None = None
 
 
 class AuditSearch:
-    """One search for the conditions of `query`, which keeps the newest `count` rows.
-
-    Of a node that is too old to search, it reads the newest records and filters them itself.
-    """
+    """One search for the conditions of `query`, which keeps the newest `count` rows."""
 
     def __init__(self, query: SearchAudit, count: int) -> None:
         self._query, self._count = query, count
@@ -144,8 +135,6 @@ class AuditSearch:
         progress = self._nodes[node.name]
         progress.failure = node.failure
         try:
-            if not (node.failure or _offers(node.health, "search_audit")):
-                progress.failure = await self._read_old_node(node)
             while not progress.failure:
                 page = await _execute(node, self._next_command(progress))
                 has_more = self._accept(node.name, page)
@@ -158,20 +147,6 @@ class AuditSearch:
             if error.code == ErrorCode.INVALID_ARGUMENTS.code:
                 # The log of the cursor was replaced.
                 progress.cursor = None
-
-    async def _read_old_node(self, node: AuditNode) -> str:
-        """Merge the newest records of a node that cannot search. Return what is not searched."""
-        progress = self._nodes[node.name]
-        if _offers(node.health, "show_audit"):
-            page = await _execute(node, ShowAudit(progress.read_to, _OLD_NODE_COUNT))
-            rows = [_row(node.name, page[key]) for key in sorted(page, key=int)]
-            self._merge(row for row in rows if _matches(row, self._query))
-            if rows:
-                progress.read_from_ms = progress.read_from_ms or rows[0].time_ms
-                progress.read_to, progress.is_audited_key = rows[-1].number, False
-        if progress.read_from_ms is None:
-            return "too old to search its audit log"
-        return f"records before {shown_time(progress.read_from_ms)}; too old to search its log"
 
     def _merge(self, rows: Iterable[AuditRow]) -> None:
         found = {(row.time_ms, row.node, row.number): row for row in (*self._rows, *rows)}
@@ -223,7 +198,7 @@ def _word(text: str) -> str:
     return text if is_word else escape_controls(json.dumps(text, ensure_ascii=False))
 
 
-async def _execute(node: AuditNode, command: SearchAudit | ShowAudit) -> dict[str, str]:
+async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:
     """Send a command, and wait while the rate limit refuses it."""
     assert node.execute is not None
     call = call_of(command, text_entries)
@@ -249,19 +224,6 @@ def _row(node: str, text: str) -> AuditRow:
     number, user, address = record["sequence"], record["username"], record["peer"]
     return AuditRow(
         record["timestamp_ms"], node, number, user, address, event, result, details, text
-    )
-
-
-def _matches(row: AuditRow, query: SearchAudit) -> bool:
-    """Whether a record of an old node, which records no keys, meets the conditions."""
-    users = (row.user, row.details.get("username"), row.details.get("target_user"))
-    texts = (row.user or "", row.address or "", row.event, row.result, *row.details.values())
-    has_text = not query.is_key and any(query.text in text for text in texts)
-    return (
-        row.time_ms >= query.since_ms
-        and (query.with_logins or (row.event, row.result) != ("AUTH", "ok"))
-        and (query.user is None or query.user in users)
-        and (row.event in _ON_ALL_KEYS or has_text)
     )
 
 

@@ -96,8 +96,7 @@ class Usage:
         if not self._cursor:
             health = yield from retried(AdminCommands.health())
             if "scan_sizes" not in health.get("extensions", "").split(","):
-                who = "A data engine" if "data_engine" in health else "A server before 0.15"
-                self.lacks = f"{who} reports no sizes and no expiries."
+                self.lacks = "A data engine reports no sizes and no expiries."
         if self.lacks:
             self._cursor, names = yield from scan(prefix, self._cursor)
             keys = [(name, 0, True) for name in names]

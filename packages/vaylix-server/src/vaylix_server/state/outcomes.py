@@ -93,14 +93,12 @@ class ClosedOrigins:
 class Question:
     """Asks for the requests of a closed origin from `first_id` on. `search` fills in the answer.
 
-    They lie behind the entry `index`. A client that knows no index gives a time before which they
-    were not sent. That time counts only against the unknown part of the log.
+    They lie behind the entry `index`.
     """
 
     origin: bytes
     first_id: bytes
     index: int = 0
-    sent_after: float = -inf
     is_covered: bool = False
     # Newest first. A run may begin with earlier requests.
     runs: list[AppliedRun] = field(default_factory=list)
@@ -140,7 +138,6 @@ class _Evicted(NamedTuple):
 
     last_id: bytes
     last_index: int
-    applied_at: float
 
 
 class OutcomeCache:
@@ -162,9 +159,8 @@ class OutcomeCache:
         self._evicted: OrderedDict[bytes, _Evicted] = OrderedDict()
         # Every batch behind this entry is cached.
         self._lost_index = index
-        # Runs up to this entry may be missing from `_evicted`, too. None of them is younger.
+        # Runs up to this entry may be missing from `_evicted`, too.
         self._unknown_index = index
-        self._unknown_at = now()
 
     def add(self, batch: Batch, sources: bytes, results: bytes | Sequence[Outcome]) -> None:
         """Remember a batch with the results of all its commands, or of all that have a source."""
@@ -199,7 +195,6 @@ class OutcomeCache:
         self._evicted.clear()
         self.size_bytes = self._large_bytes = 0
         self._lost_index = self._unknown_index = index
-        self._unknown_at = self.now()
 
     def covers(self, index: int) -> bool:
         """Return whether every run behind this entry is cached."""
@@ -239,7 +234,7 @@ class OutcomeCache:
         evicted = self._evicted.get(question.origin)
         if evicted is not None:
             return evicted.last_id < question.first_id
-        return question.index >= self._unknown_index or question.sent_after > self._unknown_at
+        return question.index >= self._unknown_index
 
     def _drop_large_results(self) -> None:
         cached = self._large.popleft()
@@ -257,10 +252,10 @@ class OutcomeCache:
         for source in decode_sources(cached.sources):
             if source.origin:
                 last_id = source.request_ids[-ID_BYTES:]
-                evicted[source.origin] = _Evicted(last_id, cached.last_index, cached.applied_at)
+                evicted[source.origin] = _Evicted(last_id, cached.last_index)
                 evicted.move_to_end(source.origin)
         while len(evicted) > EVICTED_ORIGINS_MAX:
-            _, self._unknown_index, self._unknown_at = evicted.popitem(last=False)[1]
+            self._unknown_index = evicted.popitem(last=False)[1].last_index
 
 
 def _offer(run: AppliedRun, pending: dict[bytes, list[Question]]) -> None:
