@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import psycopg
 import pytest
 
-from support.released_engine import released_store  # noqa: F401  # A fixture.
 from vaylix_postgres import PostgresStore
 from vaylix_server.interfaces import EngineKeys
 from vaylix_storage import make_entry
@@ -85,10 +84,9 @@ def no_fenced_write_follows_a_read_of_the_next_holder(paused, other):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("slow", "fast"), [("new", "new"), ("new", "old"), ("old", "new")])
-def test_overlapping_writers_are_serializable(postgres, released_store, slow, fast):  # noqa: F811
+def test_overlapping_writers_are_serializable(postgres):
     url = postgres.new_database()
-    calls = {"new": caller(PostgresStore, url), "old": caller(released_store, url)}
+    call = caller(PostgresStore, url)
 
     def paused(keys, change, meanwhile):
         started = []
@@ -101,12 +99,12 @@ def test_overlapping_writers_are_serializable(postgres, released_store, slow, fa
                         break
             return change(view)
 
-        calls[slow](keys, pause)
+        call(keys, pause)
         started[0].result()
 
     with ThreadPoolExecutor(1) as threads, psycopg.connect(url, autocommit=True) as sql:
-        absent_keys_have_no_write_skew(paused, calls[fast])
-        present_keys_have_no_write_skew(paused, calls[fast])
-        a_token_grows_after_its_key_came_and_went(paused, calls[fast])
-        no_fenced_write_follows_a_read_of_the_next_holder(paused, calls[fast])
+        absent_keys_have_no_write_skew(paused, call)
+        present_keys_have_no_write_skew(paused, call)
+        a_token_grows_after_its_key_came_and_went(paused, call)
+        no_fenced_write_follows_a_read_of_the_next_holder(paused, call)
         assert sql.execute("SELECT FROM vaylix_entries WHERE version = 0").rowcount == 0

@@ -4,17 +4,15 @@ import asyncio
 import re
 import secrets
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
-from threading import Event
 
 import psycopg
 import pytest
 
-from support.released_engine import opened, released_store  # noqa: F401  # A fixture.
+from support.released_engine import opened
 from vaylix_postgres import PostgresStore, _watchdog
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError, SharedRow
-from vaylix_storage import Entry, make_entry
+from vaylix_storage import make_entry
 
 pytestmark = pytest.mark.medium
 
@@ -57,30 +55,6 @@ async def fill(url, keys=KEYS, *, is_sealed=False):
     return url
 
 
-@asynccontextmanager
-async def paused_write(store, keys, change):
-    """Let a store read now, and write at the end."""
-    has_read, may_write = Event(), Event()
-
-    def pause(view):
-        has_read.set()
-        may_write.wait()
-        return change(view)
-
-    async def write():
-        async with opened(store):
-            await store.transact(keys, pause)
-
-    with ThreadPoolExecutor(1) as threads:
-        call = threads.submit(asyncio.run, write())
-        await until(lambda: has_read.is_set() or call.done())
-        try:
-            yield
-        finally:
-            may_write.set()
-        await asyncio.wrap_future(call)
-
-
 READS = {
     "keys": lambda store, key: store.read([key]),
     "prefixes": lambda store, key: store.read_prefix(key, b"", 9, 999),
@@ -113,73 +87,9 @@ async def test_reads_beside_a_restore_add_no_predicate_locks(postgres, is_sealed
         assert list((await reader.read([KEYS[0], b"new"])).entries) == [b"new"]
 
 
-async def test_a_role_without_the_sequence_reads_beside_a_restore(postgres):
-    url, role = await fill(postgres.new_database()), f"reader_{secrets.token_hex(4)}"
-    grant = f"GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}"
-    postgres.execute(f"CREATE ROLE {role} LOGIN", grant, url=url)
-
-    async def read():
-        for key in KEYS:
-            assert list((await reader.read([key])).entries) == [key]
-
-    async with (
-        store_on(url) as store,
-        store_on(url.replace("user=vaylix", f"user={role}")) as reader,
-    ):
-        await store.replace_all(pages(read), 0)
-
-
-async def test_no_write_of_an_earlier_release_outlives_a_restore(postgres, released_store):  # noqa: F811
-    url, keys = await fill(postgres.new_database()), [KEYS[0], b"copy"]
-
-    def copy(view):
-        return {b"copy": Entry(VALUE, 1, 0)} if view.entries else {}
-
-    async with store_on(url) as store:
-        async with paused_write(released_store(url), keys, copy):
-            await store.replace_all(pages(), 0)
-        assert (await store.read(keys)).entries == {}
-
-
-@pytest.mark.parametrize("moment", ["during the restore", "after the restore", "during a second"])
-async def test_a_failed_restore_lets_no_fenced_write_follow_a_read_of_the_next_holder(
-    postgres,
-    released_store,  # noqa: F811
-    moment,
-):
-    # Enough for several pages of the index, whose locks would otherwise cover all keys.
-    url = await fill(postgres.new_database(), [b"%d" % number for number in range(3000)])
-    lock = b"0"
-
-    def fenced(view):
-        return {b"data": Entry(VALUE, 1, 0)} if view.entries[lock].value == VALUE else {}
-
-    async def read_data():
-        assert (await store.read([b"data"])).entries == {}
-
-    async def notice():
-        for _ in range(2):
-            await store.read([lock])
-
-    async def fail():
-        raise InterruptedError
-
-    async def restore(*steps):
-        with pytest.raises(InterruptedError):
-            await store.replace_all(pages(notice, *steps, fail), 0)
-
-    async with store_on(url) as store:
-        if moment != "during the restore":
-            await restore()
-        async with paused_write(released_store(url), [lock, b"data"], fenced):
-            await store.transact([lock], lambda _: {lock: Entry(b"next", 2, 0)})
-            await (restore(read_data) if "during" in moment else read_data())
-        await read_data()
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("is_sealed", [False, True])
-async def test_reads_beside_a_waiting_commit_go_on_or_name_the_setting(pair, is_sealed):
+async def test_reads_beside_a_waiting_commit_go_on(pair, is_sealed):
     keys = [b"%d" % number for number in range(25_000)]
     url = await fill(pair.url, keys, is_sealed=is_sealed)
 
@@ -193,11 +103,7 @@ async def test_reads_beside_a_waiting_commit_go_on_or_name_the_setting(pair, is_
         pair.cut_off()
         write = asyncio.create_task(store.transact([b"k"], lambda _: page_of([b"k"])))
         await until(pair.waiting_commits)
-        if is_sealed:
-            await read_all()
-        else:
-            with pytest.raises(EngineUnavailableError, match="max_pred_locks_per_transaction"):
-                await read_all()
+        await read_all()
         pair.reconnect()
         await write
 

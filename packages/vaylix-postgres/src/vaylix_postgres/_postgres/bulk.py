@@ -3,9 +3,6 @@
 Each locks the writers out before it takes its snapshot, and lets the readers go on. A restore
 deletes rows: after TRUNCATE, a reader with an older snapshot would find an empty table. A
 conversion copies them to a new table, since the dead rows of the old one would keep clear values.
-
-A serializable transaction keeps the predicate locks of all reads beside it. Only the restore of a
-clear table needs that level: it aborts a server up to 0.14 that has read before, and writes after.
 """
 
 from __future__ import annotations
@@ -80,7 +77,7 @@ async def replace_entries(
     reserved, _ = await _exclude_writers(
         connection,
         dialect,
-        b"SERIALIZABLE" if dialect.needs_predicate_locks else b"REPEATABLE READ",
+        b"REPEATABLE READ",
         Statement(b"SELECT nextval('vaylix_revisions')"),
         dialect.statement(b"DELETE FROM {table}"),
     )
@@ -178,7 +175,6 @@ async def _run_exclusively(connection: Connection, *statements: Statement) -> No
         try:
             await connection.run(start, limit, *statements)
         except StatementError as error:
-            # A waiting write of a server up to 0.14 has read the table, which is a deadlock.
             if not (error.is_lock_timeout or error.is_conflict):
                 raise
             if time.monotonic() >= deadline:
