@@ -33,8 +33,7 @@ _REMEDIES: Final = {
     "is set up for it",
     ErrorCode.PERMISSION_DENIED: "SHOW GRANTS lists what this user may do, and an administrator "
     "can GRANT PERMISSION to one of its roles",
-    ErrorCode.UNKNOWN_PERMISSION: "SHOW GRANTS FOR ROLE admin lists all permissions but monitor, "
-    "which needs a server after 0.15",
+    ErrorCode.UNKNOWN_PERMISSION: "SHOW GRANTS FOR ROLE admin lists all permissions but monitor",
     ErrorCode.USER_EXISTS: "choose another name, or change the user with ALTER USER",
     ErrorCode.USER_NOT_FOUND: "SHOW USERS lists the names",
     ErrorCode.ROLE_EXISTS: "choose another name, or use that role",

@@ -1,8 +1,8 @@
 """Reads and writes many keys of a Vaylix server, in requests that its limits allow.
 
 Every request here can be repeated safely, so a lost connection or a new leader costs a pause.
-A server before 0.11 has neither READ nor ATOMIC. It gets a request for each key, and tells the
-expiry to the second only.
+A data engine without revisions has neither READ nor ATOMIC. It gets a request for each key, and
+tells the expiry to the second only.
 """
 
 from __future__ import annotations

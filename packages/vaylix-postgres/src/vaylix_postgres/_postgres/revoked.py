@@ -1,6 +1,6 @@
 """Substitutes for the defaults that an administrator has revoked from the role.
 
-Servers up to 0.15 needed none of these privileges, so such a role must keep working. PostgreSQL
+Hardened databases revoke them, and such a role must keep working. PostgreSQL
 checks a privilege even in a branch that is not taken, so the call must leave the statement. One
 query asks for all of them, since each refusal would cost a round trip. A role that may not run
 that query tries the functions, and later connections skip what it was denied.

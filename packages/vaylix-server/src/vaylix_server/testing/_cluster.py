@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 _TIMEOUT_SECONDS = 60.0
 # How long a node may take for an answer, also on a busy machine.
 _ANSWER_SECONDS = 5.0
-# Under steady writes, a ready follower of version 0.11 reports the second.
 _FOLLOWING = ("streaming", "catching_up")
 
 
