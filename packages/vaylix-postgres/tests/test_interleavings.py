@@ -1,4 +1,4 @@
-"""One writer pauses between its read and its write while another works; either may be released."""
+"""One writer pauses between its read and its write while another works."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -63,20 +63,31 @@ READS = {
 }
 
 
-@pytest.mark.parametrize(
-    ("is_sealed", "kind"), [(True, "keys"), *((False, kind) for kind in READS)]
-)
-async def test_reads_beside_a_restore_add_no_predicate_locks(postgres, is_sealed, kind):
+async def test_no_call_leaves_predicate_locks_beside_a_serializable_transaction(postgres):
+    """They would stay until that transaction ends, and all calls fail once their table is full."""
+    url = await fill(postgres.new_database())
+    async with store_on(url) as store:
+        with psycopg.connect(url) as other:
+            other.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+            other.execute("CREATE TABLE report AS SELECT 1 AS number")
+            for read in READS.values():
+                await read(store, KEYS[0])
+            changes = {KEYS[0]: None, KEYS[1]: make_entry(VALUE, 2, 1, 1)}
+            await store.transact([*changes, b"absent"], lambda _: changes)
+            assert await store.tend() == 1
+            await store.replace_all(pages(page_of(KEYS)), 0)
+            found = other.execute(
+                """SELECT relname FROM pg_locks JOIN pg_class ON oid = relation
+                WHERE mode = 'SIReadLock' AND relname LIKE 'vaylix%'"""
+            )
+            assert found.fetchall() == []
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_reads_beside_a_restore_get_the_keys_from_before(postgres, is_sealed):
     url = await fill(postgres.new_database(), is_sealed=is_sealed)
 
     async def read():
-        counts = set()
-        # This read notices the restore.
-        await READS[kind](reader, b"first")
-        for key in KEYS:
-            await READS[kind](reader, key)
-            counts.update(postgres.query("SELECT count(*) FROM pg_locks WHERE mode ~ 'SIRead'"))
-        assert len(counts) == 1
         assert list((await reader.read([KEYS[0], b"new"])).entries) == KEYS[:1]
 
     async with (

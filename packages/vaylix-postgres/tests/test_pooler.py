@@ -123,9 +123,7 @@ async def test_no_transaction_needs_or_leaves_session_state(postgres: Postgres, 
 async def test_the_checks_fail_with_snapshot_isolation_and_no_locks(postgres: Postgres) -> None:
     (engine,) = vaylix_data_engines()
     async with proxy_for(postgres) as proxy:
-        proxy.rewrite = lambda sql: sql.replace(b"SERIALIZABLE", b"REPEATABLE READ").replace(
-            PostgresDialect().statement(_LOCK).sql, b""
-        )
+        proxy.rewrite = lambda sql: sql.replace(PostgresDialect().statement(_LOCK).sql, b"")
         with pytest.raises(AssertionError, match="write skew"):
             await CHECKS["check_prevents_write_skew"](EngineUnderTest(engine=engine, url=proxy.url))
 
@@ -136,7 +134,7 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_two(
     async with proxy_for(postgres) as proxy:
         store = PostgresStore(proxy.url)
         await store.tend()
-        counts, begins = [], []
+        counts, read_only = [], []
         with_revisions = EngineKeys(
             [b"a"], without_value=(), value_bytes_max=9, with_revisions=True, revision_count=1
         )
@@ -149,11 +147,10 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_two(
             proxy.round_trips, proxy.statements = 0, []
             await call
             counts.append(proxy.round_trips)
-            begins.append(proxy.statements[0].strip(b"\0"))
+            read_only.append(b"transaction_read_only = on" in b"".join(proxy.statements))
         await store.close()
     assert counts == [1, 1, 2, 2]
-    begin = b"BEGIN ISOLATION LEVEL SERIALIZABLE"
-    assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin, begin]
+    assert read_only == [True, True, False, False]
 
 
 @pytest.mark.medium

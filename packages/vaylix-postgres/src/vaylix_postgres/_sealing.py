@@ -1,8 +1,7 @@
 """The tables of an encrypted database, in SQL that both databases accept.
 
-Sealed entries have a table of another name, so that servers of earlier releases fail. A renamed
-column would not do: on CockroachDB they write by position. A constraint refuses all values but
-those of the data key, whose copies are in `vaylix_keys`.
+Sealed entries have a table of another name, so that a server which expects clear values fails. A
+constraint refuses all values but those of the data key, whose copies are in `vaylix_keys`.
 """
 
 from __future__ import annotations
@@ -26,6 +25,8 @@ SEALED_TABLE: Final = b"vaylix_sealed"
 KEY_ID_BYTES: Final = 4
 CREATE_KEYS: Final = b"CREATE TABLE IF NOT EXISTS vaylix_keys (wrapped bytea PRIMARY KEY)"
 ADD_KEY: Final = b"INSERT INTO vaylix_keys VALUES ($1)"
+# For a change of the copies, which locks no row. Two changes must not remove each other's copy.
+SERIALIZABLE: Final = Statement(b"SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
 LIST_KEYS: Final = Statement(b"SELECT wrapped FROM vaylix_keys")
 _REMOVE_OTHER_KEYS: Final = b"DELETE FROM vaylix_keys WHERE wrapped <> $1"
 

@@ -1,7 +1,6 @@
 """The row of shared users, in SQL that both databases accept.
 
-It has its own table: a reserved key would show in the SCAN of older servers, and vanish with a
-TRUNCATE of the entries.
+It has its own table: a reserved key would vanish with a TRUNCATE of the entries.
 """
 
 from __future__ import annotations

@@ -77,7 +77,6 @@ async def replace_entries(
     reserved, _ = await _exclude_writers(
         connection,
         dialect,
-        b"REPEATABLE READ",
         Statement(b"SELECT nextval('vaylix_revisions')"),
         dialect.statement(b"DELETE FROM {table}"),
     )
@@ -98,7 +97,6 @@ async def convert(connection: Connection, source: Dialect, conversion: Conversio
     *_, shared = await _exclude_writers(
         connection,
         source,
-        b"REPEATABLE READ",
         Statement(b"LOCK TABLE vaylix_shared IN EXCLUSIVE MODE"),
         source.statement(b"SELECT " + revisions.USE_SCHEMA_OF_TABLE),
         Statement(b"SELECT content FROM vaylix_shared"),
@@ -146,11 +144,11 @@ async def erase_clear_copies(connection: Connection) -> str | None:
 
 
 async def _exclude_writers(
-    connection: Connection, dialect: Dialect, isolation: bytes, *statements: Statement
+    connection: Connection, dialect: Dialect, *statements: Statement
 ) -> list[PGresult]:
     """Begin the transaction; return the results of its first statements."""
     begin = (
-        Statement(b"BEGIN ISOLATION LEVEL " + isolation),
+        Statement(b"BEGIN ISOLATION LEVEL REPEATABLE READ"),
         *connection.lift_timeouts,
         # The locks of a server that is lost end after this time.
         Statement(b"SET LOCAL idle_in_transaction_session_timeout = '10s'"),

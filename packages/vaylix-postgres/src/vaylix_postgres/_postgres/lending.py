@@ -2,7 +2,7 @@
 
 The server checks the rights again between the pages, and the role may get no second connection.
 A SELECT would show the users as of the restore's snapshot. An upsert fails if the row has changed
-since, so a row that it returns is the present one. It takes no predicate lock, and is rolled back.
+since, so a row that it returns is the present one. It is rolled back.
 """
 
 from __future__ import annotations

@@ -3,10 +3,9 @@
 A server takes revisions before it applies a batch, so that replies and ONCE records name those that
 are stored. Rows of any other writer get theirs from the trigger.
 
-A sequence does not follow the order of commits, but for one key it does here. Every writer locks or
-reads the key first, also an absent one, in a serializable transaction, and takes revisions after
-that. Of two such transactions that overlap, one waits or is aborted. This needs a sequence that no
-session caches.
+A sequence does not follow the order of commits, but for one key it does here. Every server locks
+the key first, also an absent one, and takes revisions after that. Of two such transactions that
+overlap, one waits or is aborted. This needs a sequence that no session caches.
 """
 
 from __future__ import annotations
