@@ -234,7 +234,6 @@ def kinds_of(command):
         | encoded.LINEARIZABLE_READS
         * (isinstance(command, c.Read | c.Atomic) and not is_write(command))
         | encoded.NEEDS_REVISIONS * (5 in versions)
-        | encoded.NEEDS_VERSION_8 * (8 in versions)
         | encoded.MAPS * (10 in versions)
     )
 
@@ -294,7 +293,7 @@ def test_admission_takes_exactly_what_its_rules_allow(seed):
             "writable": chance.choice(covers),
         }
         limits = WIDE | dict(chance.sample(sorted(narrow.items()), chance.randrange(3)))
-        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8, 16, 32)), chance.random() < 0.3
+        refused, reads_apart = chance.choice((0, 0, 0, 1, 2, 4, 8, 16)), chance.random() < 0.3
         weight_max = chance.choice((0, 17, 40, NO_LIMIT, NO_LIMIT))
         commands = [some_command(chance, keyspace, NOW) for _ in range(4)]
         expected = []

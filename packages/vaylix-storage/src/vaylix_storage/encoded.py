@@ -24,9 +24,6 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
 `u32` is an unsigned integer of 32 bits, `i64` a signed one of 64, and so on. If a command fails, or
 an item holds a hash, `Span.execute` returns all its results as Python objects instead.
 
-A cluster may use a command only after it has activated the state machine version that introduced
-the command.
-
 `executor_capsule()` lets another native module apply a command to an entry that it holds itself.
 It returns a PyCapsule named `vaylix_storage.execute.1`, with a C function that needs the GIL:
 
@@ -56,7 +53,6 @@ __all__ = [
     "LINEARIZABLE_READS",
     "MAPS",
     "NEEDS_REVISIONS",
-    "NEEDS_VERSION_8",
     "TRANSACTIONS",
     "WRITES",
     "Admission",
@@ -79,14 +75,11 @@ TRANSACTIONS: Final = 2
 # In `refused` of `Admission.take`: `Read`, and an `Atomic` that only reads. These must see every
 # write that was acknowledged before they began.
 LINEARIZABLE_READS: Final = 4
-# In `refused` of `Admission.take`: commands that need state machine version 5, also inside a
-# transaction. That version introduced revisions, the numbers that keys get with each new value.
+# In `refused` of `Admission.take`: `Read`, `Atomic`, `Add` and `ExpireAt`, also inside a
+# transaction. A data engine that stores no revisions lacks them.
 NEEDS_REVISIONS: Final = 8
-# In `refused` of `Admission.take`: commands that need state machine version 8, such as `Append`.
-NEEDS_VERSION_8: Final = 16
 # In `refused` of `Admission.take`: commands on the fields of a hash, also inside a transaction.
-# They need state machine version 10.
-MAPS: Final = 32
+MAPS: Final = 16
 
 if TYPE_CHECKING or IS_NATIVE:
     # `_native.pyi` beside that module documents these.

@@ -1,9 +1,13 @@
-"""How the native decoder translates each command, derived from the records of protocol and log."""
+"""How the native decoder translates its commands, derived from the records of protocol and log.
+
+The native path gets no further commands. The Python decoder takes all others, and each ATOMIC or
+transaction that contains one of them.
+"""
 
 from __future__ import annotations
 
 import enum
-from typing import Final, NamedTuple, get_args
+from typing import Final, NamedTuple
 
 import vaylix_protocol as vtp
 from vaylix_storage import commands as log
@@ -50,20 +54,18 @@ class Layout(NamedTuple):
     steps: bytes
 
 
-def _steps(kind: type[vtp.Command]) -> bytes | None:
-    """Return the steps for the fields of a command; None if one of them has no step."""
+def _steps(kind: type[vtp.Command]) -> bytes:
     steps, fields = "", []
     for name, field in zip(kind.__struct_fields__, kind.spec.layout, strict=True):
         fields.append(f"{name}: {field.name}")
         if step := _STEPS.get(", ".join(fields)):
             steps, fields = steps + step, []
-    return None if fields else steps.encode()
+    assert not fields, "each field has a step"
+    return steps.encode()
 
 
-def _layout(kind: type[vtp.Command], *, is_part: bool) -> Layout | None:
-    logged_as, steps = getattr(log, kind.__name__, None), _steps(kind)
-    if logged_as is None or steps is None:
-        return None
+def _layout(kind: type[vtp.Command], *, is_part: bool) -> Layout:
+    logged_as, steps = getattr(log, kind.__name__), _steps(kind)
     assert len(steps) == len(logged_as.__struct_fields__)
     operation = OPERATIONS[logged_as]
     traits = (
@@ -75,10 +77,11 @@ def _layout(kind: type[vtp.Command], *, is_part: bool) -> Layout | None:
     return Layout(kind.opcode, logged_as.__struct_config__.tag, traits, steps)
 
 
-_PARTS: Final = [kind for kind in get_args(vtp.AtomicPart) if kind is not vtp.ExpireMs]
-# A new command with a field that has no step is left to the Python decoder.
+_PARTS: Final[tuple[type[vtp.Command], ...]] = (
+    *(vtp.Get, vtp.GetDel, vtp.GetEx, vtp.MGet, vtp.Exists, vtp.Ttl),
+    *(vtp.Set, vtp.SetNx, vtp.MSet, vtp.Del, vtp.Rename, vtp.RenameNx),
+    *(vtp.Incr, vtp.Decr, vtp.Add, vtp.Expire, vtp.Persist),
+)
 LAYOUTS: Final = tuple(
-    layout
-    for kind in (*_PARTS, vtp.Read, vtp.Atomic)
-    if (layout := _layout(kind, is_part=kind in _PARTS)) is not None
+    _layout(kind, is_part=kind in _PARTS) for kind in (*_PARTS, vtp.Read, vtp.Atomic)
 )

@@ -9,11 +9,11 @@ class Decoder:
     # A larger command is not taken.
     message_bytes_max: int
     version: int
-    # Commands of a later state machine version are not taken.
+    # Whether commands on hashes are taken.
     takes_hashes: bool
     # Decides by the key whether HGETALL is taken.
     is_quick_to_list: Callable[[bytes], bool]
-    # Whether a complete MULTI to EXEC may become one command; that needs port commands, too.
+    # Whether a complete MULTI to EXEC may become one command.
     takes_transactions: bool
     # `reroute` gets database and bytes of a transaction that the server has not admitted.
     def __init__(
