@@ -19,6 +19,7 @@ from compat.write_data import (
     AUDIT_SUMMARIES,
     SET_BACK_TO_MS,
     SET_BACK_TTL_MS,
+    SMALL_HASH,
     Journal,
     ask_http,
     run_client,
@@ -262,7 +263,11 @@ async def wait_for_leader(clients: list[WireClient]) -> WireClient:
 
 @asynccontextmanager
 async def run_cluster(
-    root: Path, monkeypatch: pytest.MonkeyPatch, follower_mode: str = "redirect", **listen: str
+    root: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    follower_mode: str = "redirect",
+    absent: str | None = None,
+    **listen: str,
 ) -> AsyncIterator[tuple[WireClient, list[WireClient]]]:
     """Yield a client of the leader, and one of each node. `listen` has further ports by node."""
     # The log holds the addresses of the nodes, and these ports may be in use now.
@@ -270,8 +275,8 @@ async def run_cluster(
     forwards = dict(zip(recorded.values(), free_ports(len(recorded)), strict=True))
     forward_ports(monkeypatch, forwards)
     async with AsyncExitStack() as stack:
-        clients = []
-        for name, port in recorded.items():
+        clients, started = [], {name: port for name, port in recorded.items() if name != absent}
+        for name, port in started.items():
             settings = Settings(
                 data_dir=root / name,
                 port=forwards[port],
@@ -282,7 +287,7 @@ async def run_cluster(
                 follower_mode=follower_mode,
             )
             await stack.enter_async_context(compose(settings))
-        for port in recorded.values():
+        for port in started.values():
             clients.append(await log_in(port, ADMIN_PASSWORD))
             stack.callback(clients[-1].close)
         yield await wait_for_leader(clients), clients
@@ -297,7 +302,7 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
     contents = Contents(archive)
     async with run_cluster(tmp_path, monkeypatch) as (leader, clients):
         await contents.check_no_other_keys(leader)
-        # An older cluster first activates revisions, and changes its secret.
+        # An older cluster first activates a version, and changes its secret.
         while isinstance(await leader.ask(vtp.Read((b"last",))), vtp.ErrorReply):
             await asyncio.sleep(0.02)
         await contents.check_revisions(leader)
@@ -309,6 +314,40 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
                 await asyncio.sleep(0.02)
             await contents.check_keys(client)
             await contents.check_access(client)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("archive", [archives("cluster")["79324c4-cluster"]], ids=["version 3"])
+async def test_a_majority_activates_the_version_of_the_last_release_before_its_first_write(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    async with run_cluster(tmp_path, monkeypatch, absent="n3") as (leader, _):
+        assert await leader.ask(vtp.Set(b"first", b"write")) == vtp.Ok()
+        (item,) = (await leader.ask(vtp.Read((b"first",)))).items
+        assert item.revision > 1
+        assert await leader.ask(vtp.SetTyped(b"hash", SMALL_HASH, KIND)) == vtp.Ok()
+    monkeypatch.undo()
+    async with run_cluster(tmp_path, monkeypatch, "serve") as (_, (*_, late)):
+        while isinstance(reply := await late.ask(vtp.Read((b"first",))), vtp.ErrorReply):
+            await asyncio.sleep(0.02)
+        assert reply.items == (item,)
+        await Contents(archive).check_keys(late)
+
+
+@pytest.mark.medium
+def test_a_hold_below_that_version_is_refused_before_any_file_changes(tmp_path: Path) -> None:
+    def files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+
+    unpack(archives("stopped")["66e3540-stopped"], tmp_path)
+    recorded = files()
+    flags = (f"--data-dir={tmp_path / 'data'}", "--port=0", "--state-machine-version-max=9")
+    command = [sys.executable, "-m", "vaylix_server", *flags]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 2
+    assert "remove the setting on all nodes" in done.stderr
+    assert files() == recorded
 
 
 @pytest.mark.medium

@@ -24,10 +24,7 @@ assert Path(vaylix_storage.__file__).is_relative_to(sys.argv[1])
 dump = Path("dump").read_bytes()
 verify_document(dump, 0, Path("dump.manifest.json").read_bytes())
 print([(entry.key, entry.value) for entry in parse_document(dump).entries])
-try:
-    print([entry.kind for entry in parse_document(Path("typed").read_bytes()).entries])
-except vaylix_storage.errors.BackupFormatError:
-    print("refused")
+print([entry.kind for entry in parse_document(Path("typed").read_bytes()).entries])
 """
 
 
@@ -52,4 +49,4 @@ def test_a_release_reads_a_dump_with_a_checksum(commit: str, tmp_path: Path) -> 
     )
     strings, kinds = read.splitlines()
     assert strings == b"[(b'k', b'v')]"
-    assert kinds in {b"refused", b"[1]"}
+    assert kinds == b"[1]"

@@ -29,8 +29,8 @@ pytestmark = pytest.mark.usefixtures("compared_nodes")
 
 # The release before this one.
 RELEASES = ("9fa322c172df5ceee87db467ec45c031c4412730",)
-# One that is too old for a shared cluster.
-TOO_OLD = "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d"
+# The one before that. It has the same state machine version, and is refused all the same.
+TOO_OLD = "1053a8be10521aeb9a27844e5042c219e3c338e6"
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
@@ -251,6 +251,7 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, ports = old_and_new(release, tmp_path)
@@ -276,7 +277,6 @@ def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path:
                 client.incr("count")
                 client.save()
                 client.incr("count")
-        # The third node has a release that may report no digest.
         wait_for_agreement(new)
         for name in upgraded:
             move(name, new, old)
@@ -338,6 +338,7 @@ def test_scripts_are_exact_with_an_old_leader_and_after_its_end(release: Path, t
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 @pytest.mark.parametrize("commit", [TOO_OLD], ids=lambda commit: commit[:7])
 def test_an_older_release_is_refused_and_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, _ = old_and_new(release, tmp_path)
@@ -348,7 +349,8 @@ def test_an_older_release_is_refused_and_loses_nothing(release: Path, tmp_path: 
         assert old.nodes.pop(first).stop() == 0
         new.start(first).wait_until_listening()
         for node in (new.nodes[first], old.nodes[leader]):
-            logged(node, "stop all nodes, upgrade them")
+            logged(node, "runs 0.18.0, and")
+            logged(node, "stop all nodes, upgrade them, and start them again")
         with old.admin(leader) as client:
             assert client.ask(vtp.Set(b"k", b"beside one new node")) == vtp.Ok()
         # Against the advice, the old leader keeps running.

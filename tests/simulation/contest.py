@@ -60,8 +60,8 @@ class _Lease:
     lost: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class EarlierProgram(Program):
-    """Sends the requests of the client of 0.18, whose WAIT ends at each change of the key.
+class RacingProgram(Program):
+    """Sends the requests of a simple client, whose WAIT ends at each change of the key.
 
     It negotiates no turns, and it does not renew its lock, time out or fail over.
     """

@@ -52,7 +52,8 @@ YEAR_MS = 365 * 24 * 3600 * 1000
 # In doubt, and never written.
 BROKEN_DISK = ("ENG-002", "SRV-005")
 OPTIONS = Options(
-    program="sim",
+    program="1.0",
+    oldest_release=(1, 0),
     semantics_version=SEMANTICS_VERSION,
     heartbeat_ms=300,
     election_min_ms=1500,

@@ -12,7 +12,12 @@ from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_node.internal.options import Options
 
 OPTIONS = Options(
-    program="1", semantics_version=4, heartbeat_ms=100, election_min_ms=500, election_max_ms=900
+    program="1.0",
+    oldest_release=(1, 0),
+    semantics_version=4,
+    heartbeat_ms=100,
+    election_min_ms=500,
+    election_max_ms=900,
 )
 
 INITIAL_MEMBERS = {"c": "h:3", "a": "h:1", "b": "h:2"}

@@ -17,6 +17,21 @@ async def start_without_third(cluster, patch):
     return second
 
 
+async def test_a_node_and_one_that_is_two_releases_behind_both_log_the_remedy(
+    tmp_path, monkeypatch, caplog
+):
+    def has_logged(name):
+        remedy = "n2 runs vaylix-node 0.7.0, and n1 shares a cluster only with 0.8 or newer; stop"
+        return any(line.startswith(name) and remedy in line for line in caplog.messages)
+
+    caplog.set_level("INFO")
+    async with Cluster(tmp_path) as cluster:
+        await cluster.start("n1")
+        monkeypatch.setattr("vaylix_node._settings.version", lambda _name: "0.7.0")
+        await cluster.start("n2")
+        await until(lambda: has_logged("n1") and has_logged("n2"))
+
+
 async def test_a_member_that_has_missed_the_bootstrap_gets_the_state_without_the_coordinator(
     tmp_path, monkeypatch
 ):

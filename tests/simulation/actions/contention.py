@@ -9,7 +9,7 @@ from simulation.actions.faults import crash, freeze
 from simulation.actions.members import promote
 from simulation.actions.partitions import can_serve_without, isolate
 from simulation.actions.registry import action, skip_unless
-from simulation.contest import Claim, Contest, EarlierProgram, Program
+from simulation.contest import Claim, Contest, Program, RacingProgram
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
 from simulation.world.network import LOCAL_LATENCY_SECONDS, network
@@ -52,7 +52,7 @@ async def pass_lock_on(site, node):
                 await contest.pass_on(end)
         for claim in frozen:
             claim.program.process.thaw()
-        await _line_up(contests, start(EarlierProgram))
+        await _line_up(contests, start(RacingProgram))
         await _drain(contests)
 
 
@@ -92,9 +92,9 @@ async def take_lock_in_loops_at_all_nodes(site, _node):
 
 
 @action(weight=1, needs_writes=True)
-async def take_lock_in_loops_with_earlier_client(site, _node):
+async def take_lock_in_loops_with_racing_client(site, _node):
     async with _healthy_period(site, site.leader) as start:
-        workers = [start(EarlierProgram), *(start() for _ in range(_WORKERS - 1))]
+        workers = [start(RacingProgram), *(start() for _ in range(_WORKERS - 1))]
         await _take_turns(site, start(), workers)
 
 
@@ -119,7 +119,7 @@ async def _work(program, key, waits, jobs_max):
                 rule = "no live waiter is passed over without bound"
                 require(waits[other][-1] <= jobs_max, rule, *details)
             await asyncio.sleep(_JOB_SECONDS)
-        if isinstance(program, EarlierProgram):
+        if isinstance(program, RacingProgram):
             # Without a pause it would keep the lock, and no server can prevent that.
             await _let_requests_arrive()
 

@@ -1,7 +1,7 @@
 import asyncio
 
 from simulation.applications.base import Application
-from simulation.contest import Contest, EarlierProgram, Program
+from simulation.contest import Contest, Program, RacingProgram
 from simulation.rules import SETTLE_SECONDS
 from simulation.timeouts import timeouts
 from simulation.world.loop import loop
@@ -50,7 +50,7 @@ class Waiters(Application):
     def _join(self, host):
         kind, nodes = self.draw.random(), self.site.nodes_for_writes
         if kind < 0.2:
-            program = EarlierProgram(host, self.draw.choice(nodes))
+            program = RacingProgram(host, self.draw.choice(nodes))
         else:
             program = Program(host, self.draw.choice(nodes) if kind < 0.5 else None)
         claim = self._contest.claim(program, self.draw.choice((None, None, None, 1)))

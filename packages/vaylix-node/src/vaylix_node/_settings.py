@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 SECRET_BYTES_MIN: Final = 16
 _PEERS_MAX: Final = 255
+# The version of vaylix-node in the release before this one. A node refuses older peers.
+_PREVIOUS_RELEASE: Final = (0, 8)
 _HEARTBEAT_MS_MAX: Final = 100
 
 
@@ -84,6 +86,7 @@ class Settings:
         election_ms = round(self.election_timeout_seconds * 1000)
         return Options(
             program=f"vaylix-node {version('vaylix-node')}",
+            oldest_release=_PREVIOUS_RELEASE,
             semantics_version=4,
             heartbeat_ms=min(_HEARTBEAT_MS_MAX, election_ms // 5),
             election_min_ms=election_ms,

@@ -57,6 +57,7 @@ def propose_semantics(state: NodeState, version: int) -> int:
     if version <= state.semantics.latest:
         return state.semantics.latest_index
     _require_settled(state, leading)
+    # Every member supports the first version of its group, and `semantics_version_min`.
     needs_reports = state.semantics.latest > 0 and version > state.settings.semantics_version_min
     for member in state.configuration.members if needs_reports else ():
         name = member.node_id

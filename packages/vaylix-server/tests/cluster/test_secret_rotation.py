@@ -19,6 +19,7 @@ from vaylix_node.internal.network.wire import StreamError
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_replication import Configuration, Member
 from vaylix_server.app import housekeeping
+from vaylix_server.cluster.members.secret import SecretKeeper
 from vaylix_server.state.cluster_secret import ClusterSecret, after_configuration, after_entry
 from vaylix_server.state.machine import StateMachine
 from vaylix_storage import BatchKind, Engine
@@ -195,6 +196,29 @@ async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_pa
             await node.start()
         await assert_replicates(cluster, [leader, other])
         assert await one_secret([leader, other]) == new
+
+
+@pytest.mark.medium
+async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
+    tmp_path, monkeypatch
+) -> None:
+    def as_in_version_3(_keeper, state, applied):
+        """That version logs the secret once, and records no members."""
+        return None if applied else ClusterSecret(cluster_id=state.cluster_id, current=state.secret)
+
+    monkeypatch.setattr(SecretKeeper, "_next_entry", as_in_version_3)
+    async with LocalCluster(tmp_path) as cluster:
+        leader, other, removed = await cluster.roles()
+        old = await one_secret(cluster.nodes)
+        assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
+        await wait_for_status(leader, "rotation_pending")
+        await assert_replicates(cluster, [leader, other])
+        await stop_all([leader, other])
+        assert logged_secrets(leader) == {old}
+        monkeypatch.undo()
+        for node in (leader, other):
+            await node.start()
+        await one_secret([leader, other], but=old)
 
 
 def entry(serial: int, current: bytes, **fields) -> bytes:

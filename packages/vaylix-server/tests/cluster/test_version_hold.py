@@ -7,23 +7,12 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, until
+from support.next_release import NEXT_VERSION as NEWEST
+from support.next_release import next_release  # noqa: F401 - a fixture
 from vaylix_server.state.machine import SEMANTICS_VERSION as HELD
 from vaylix_server.testing import free_ports
 
-pytestmark = pytest.mark.medium
-NEWEST = HELD + 1
-
-
-@pytest.fixture(autouse=True)
-def next_release(monkeypatch):
-    for module in (
-        "app.startup_log",
-        "cluster.node",
-        "state.machine",
-        "state.recovery",
-        "status.info",
-    ):
-        monkeypatch.setattr(f"vaylix_server.{module}.SEMANTICS_VERSION", NEWEST)
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("next_release")]
 
 
 async def restart(node, hold) -> None:

@@ -15,9 +15,11 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
+from support.next_release import NEXT_VERSION, next_release  # noqa: F401 - a fixture
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
 from vaylix_server.cli.tools.pitr import pitr as pitr_tool
 from vaylix_server.cli.tools.storage import storage as storage_tool
+from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
@@ -286,6 +288,25 @@ async def test_a_recovery_to_a_point_in_cluster_maintenance_gives_higher_revisio
         client = await server.login()
         assert "moving" in (await client.ask(vtp.Set(b"k", b"v"))).message
         assert await client.ask(vtp.ClusterMaintenanceOff()) == vtp.Ok()
+        assert await write(client) > lost
+
+
+@pytest.mark.usefixtures("next_release")
+@pytest.mark.parametrize("is_saved", [False, True])
+async def test_a_recovery_that_advances_revisions_keeps_a_held_version(tmp_path, is_saved) -> None:
+    held = Settings(state_machine_version_max=NEXT_VERSION - 1)
+    async with serve_in_memory(tmp_path / "old", held) as server:
+        client = await server.login()
+        if is_saved:
+            assert await client.ask(vtp.Save()) == vtp.Ok()
+        point = await last_entry(client)
+        await restore(client, dump_ahead(DAY_MS))
+        lost = await write(client)
+    await recover(tmp_path / "old", tmp_path / "new", point)
+    async with serve_in_memory(tmp_path / "new", held) as server:
+        client = await server.login()
+        shown = dict((await client.ask(vtp.ShowCluster())).pairs)
+        assert int(shown[b"state_machine_version"]) == held.state_machine_version_max
         assert await write(client) > lost
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import U64, Choice, Number, Switch, Text, per_node, uniform
+from vaylix_server.settings.previous_release import OLDEST_VERSION
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,10 +46,10 @@ class Operations:
     state_machine_version_max: int | None = field(
         default=None,
         metadata=uniform(
-            Number(10, 2**32 - 1),
+            Number(1, 2**32 - 1),
             "Highest state machine version (the rules for applying the log) to activate. Set it "
             "to the active version before an upgrade, so that the earlier release can still use "
-            "the data. An active version is never lowered.",
+            f"the data. It must be at least {OLDEST_VERSION}. An active version is never lowered.",
         ),
     )
     disable_plugins: str = field(
@@ -61,7 +62,13 @@ class Operations:
     )
 
     def check(self) -> None:
-        """Reject a malformed `--http-bind`."""
+        """Reject a malformed `--http-bind`, and a hold that this release cannot keep."""
+        if (hold := self.state_machine_version_max) is not None and hold < OLDEST_VERSION:
+            raise SettingsError(
+                f"--state-machine-version-max {hold}: this release writes only under version "
+                f"{OLDEST_VERSION} or later, so a restart cannot roll back to version {hold}; copy "
+                "the data directory for a rollback, then remove the setting on all nodes"
+            )
         if self.http_bind is not None:
             port = re.fullmatch(r".*:([0-9]{1,5})", self.http_bind)
             if port is None or int(port[1]) > 65_535:

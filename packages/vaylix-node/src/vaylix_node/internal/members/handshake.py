@@ -2,7 +2,8 @@
 
 Members authenticate with the secret of their cluster. A new node does not have it yet, and uses
 a password; see `credentials`. A known name with another data directory is
-refused until it is removed from the cluster and added again.
+refused until it is removed from the cluster and added again. A node that is older than the release
+before this one is refused, too.
 
 A member that was offline may not know the current leader. So it accepts a *guest*: any node that
 knows the secret and has a newer log. A guest may lead it and ask for its vote, but its replies
@@ -82,7 +83,7 @@ class PeerHandshake:
         `invited` is the name of the node that an operator is adding, if any. `sent` is the hello
         of this node, by which the peer chooses the same key.
         """
-        _require_recent(hello, self._options)
+        _require_recent(hello, sent.node_id, self._options)
         own, is_ahead = self._store.own, hello.log_end > self._driver.status.log_end
         if invited is not None and dialed == invited:
             assert isinstance(own, ClusterState)
@@ -95,13 +96,14 @@ class PeerHandshake:
         return self._credentials.key_of_new_node(hello)
 
 
-def _require_recent(hello: Hello, options: Options) -> None:
+def _require_recent(hello: Hello, own_name: str, options: Options) -> None:
+    """Refuse an older release. Its state machine version may be the same, so its name decides."""
     release = tuple(map(int, re.findall(r"[0-9]+", hello.program)[:2]))
-    if any(options.oldest_release) and release < options.oldest_release:
+    if release < options.oldest_release:
         major, minor = options.oldest_release
         raise StreamError(
-            f"{hello.node_id} runs {hello.program}, and {options.program} shares a cluster only "
-            f"with {major}.{minor} or newer; stop all nodes, upgrade them, and start them again"
+            f"{hello.node_id} runs {hello.program}, and {own_name} shares a cluster only with "
+            f"{major}.{minor} or newer; stop all nodes, upgrade them, and start them again"
         )
 
 

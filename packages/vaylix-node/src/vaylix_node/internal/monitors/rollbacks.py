@@ -40,7 +40,7 @@ class RollbackWatch:
             self._events.report(
                 _PROBLEM,
                 f"this node had acknowledged entry {status.lost_index} and no longer has it; the "
-                f"leader sends it again, or, if that runs an older release, its successor does",
+                "leader sends it again",
                 stops_service=True,
             )
         else:

@@ -1,7 +1,7 @@
 """TCP keepalive for the connections between nodes.
 
 Those between followers are idle until a failover needs them. A firewall may forget one meanwhile,
-without a reset. The kernel answers the probes, so a busy or older peer keeps its connections.
+without a reset. The kernel answers the probes, so a busy peer keeps its connections.
 """
 
 from __future__ import annotations

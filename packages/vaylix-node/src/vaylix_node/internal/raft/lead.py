@@ -17,7 +17,8 @@ class Lead:
 
     def __init__(self, node: RaftNode, clock: ClusterClock, target: int, oldest: int) -> None:
         self._node = node
-        self._versions = (target, oldest)
+        # The state machine version to activate, and the lowest one under which to accept writes.
+        self._target, self._oldest = target, oldest
         self.term = node.term
         # Whether it accepts writes.
         self.has_begun = False
@@ -36,14 +37,14 @@ class Lead:
 
         Return True once: when this leader begins to accept writes.
         """
-        node, (target, oldest) = self._node, self._versions
-        if self.has_begun and node.semantics_version >= target:
+        node = self._node
+        if self.has_begun and node.semantics_version >= self._target:
             return False
-        for version in self._versions:
+        for version in (self._target, self._oldest):
             # Not every member is known to support it, or nothing of this term is committed yet.
             with suppress(RefusedError):
                 node.propose_semantics(version)
-        if node.semantics_version < oldest:
+        if node.semantics_version < self._oldest:
             return False
         had_begun, self.has_begun = self.has_begun, True
         return not had_begun
