@@ -331,7 +331,7 @@ def test_holder_lists_up_to_1000_locks_and_plain_keys_only_below_a_prefix(client
         assert listed("jobs/") == (names, "There are more than these: name a longer prefix.")
 
 
-def test_a_plain_lock_stores_only_its_owner_id_as_released_clients_expect(client):
+def test_a_plain_lock_stores_only_its_owner_id(client):
     with client.lock("job"):
         assert re.fullmatch(b"[0-9a-f]{32}:", client.get("job"))
 

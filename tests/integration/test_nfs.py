@@ -65,8 +65,8 @@ def restore_to(target, source):
 
 
 @contextmanager
-def writer_of_0_18(path):
-    """Hold the locks that a server of that release takes."""
+def plain_writer(path):
+    """Hold the locks of a server, by system calls alone."""
     with ExitStack() as stack:
         for name, flags in ((path, os.O_RDONLY), (path / "LOCK", os.O_RDWR)):
             descriptor = os.open(name, flags)
@@ -94,14 +94,14 @@ def test_the_imitation_refuses_a_lock_that_the_descriptor_does_not_allow(data, m
 
 
 @pytest.mark.usefixtures("on_nfs")
-@pytest.mark.parametrize("writer", [Store.open, writer_of_0_18])
+@pytest.mark.parametrize("writer", [Store.open, plain_writer])
 def test_a_writer_keeps_out_writers_readers_and_restores(tmp_path, data, writer):
     other = store_at(tmp_path / "other", b"other")
     with writer(data):
         for use in (Store.open, verify, lambda path: restore_to(path, other)):
             with pytest.raises(DirectoryLockedError):
                 use(data)
-        with pytest.raises(BlockingIOError), writer_of_0_18(data):
+        with pytest.raises(BlockingIOError), plain_writer(data):
             pass
     assert value_at(data) == b"value"
 
@@ -112,7 +112,7 @@ def test_a_reader_keeps_out_only_writers(data):
     assert not verify(data).problems
     with pytest.raises(DirectoryLockedError):
         Store.open(data)
-    with pytest.raises(BlockingIOError), writer_of_0_18(data):
+    with pytest.raises(BlockingIOError), plain_writer(data):
         pass
     lock.release()
     assert value_at(data) == b"value"
@@ -149,7 +149,7 @@ def test_a_reader_that_cannot_open_the_lock_file_locks_the_directory(data, monke
 
 def test_a_copy_of_hard_links_can_be_read_while_the_original_is_in_use(tmp_path, data):
     shutil.copytree(data, tmp_path / "copy", copy_function=os.link)
-    with writer_of_0_18(data):
+    with plain_writer(data):
         assert not verify(tmp_path / "copy").problems
 
 

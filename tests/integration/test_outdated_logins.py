@@ -17,8 +17,7 @@ from support.outdated_node import NEW, PASSWORDS, log_in, with_outdated_node
 from vaylix_client import Pool
 from vaylix_client._base import logins
 from vaylix_client._connection.search import DOUBTS_MAX
-from vaylix_client.errors import AuthenticationError, NotLeaderError
-from vaylix_client.testing import ToyServer
+from vaylix_client.errors import AuthenticationError
 from vaylix_protocol import refusals
 from vaylix_server.access.lockout import LockoutPolicy
 
@@ -153,13 +152,3 @@ async def test_a_watch_without_a_state_raises_a_refusal_in_doubt(tmp_path, monke
             with pytest.raises(AuthenticationError):
                 await following(pool.watch("k"))
         assert outdated.server.services.metrics.auth_failures == DOUBTS_MAX
-
-
-@pytest.mark.parametrize("kind", KINDS)
-async def test_an_old_server_that_counts_each_repeat_gets_one(kind):
-    wrong = refusals.login_in_doubt(vtp.error_reply(vtp.ErrorCode.AUTH_FAILED))
-    async with ToyServer() as server:
-        server.replies[vtp.Auth] = vtp.ErrorCode.NOT_LEADER.reply(wrong.message)
-        with pytest.raises(NotLeaderError):
-            await whoami(kind, server.url, "new", NEW)
-        assert server.connection_count == 2

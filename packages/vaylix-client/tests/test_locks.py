@@ -680,7 +680,7 @@ async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(
 @pytest.mark.parametrize(
     ("holder", "seconds", "wait"),
     [(PEER, 0.11, None), (PEER, 0, 0), (OTHER, 0, None)],
-    ids=["after a pause", "without a wait", "beside an older client"],
+    ids=["after a pause", "without a wait", "beside a racing client"],
 )
 async def test_other_acquires_after_a_contention_ask_for_nothing(
     kind, clock, holder, seconds, wait
@@ -1148,10 +1148,10 @@ async def test_a_key_with_another_value_is_no_lock_and_stays(kind):
         assert server.store.values[b"job"] == b"data"
 
 
-async def test_missing_rights_an_old_server_and_no_server_are_errors_at_once(kind):
+async def test_missing_rights_missing_commands_and_no_server_are_errors_at_once(kind):
     async with running(kind) as (server, driver):
         server.replies[Health] = Entries(())
-        with pytest.raises(errors.ClientError, match="need a newer server"):
+        with pytest.raises(errors.ClientError, match="does not offer revisions"):
             await driver.token()
         assert not server.sent(Set)
         server.replies = {Atomic: error_reply(ErrorCode.PERMISSION_DENIED)}

@@ -177,7 +177,7 @@ async def test_expire_takes_fractions_also_in_every_kind_of_transaction(kind):
 
 
 @kinds
-async def test_an_older_server_gets_none_of_the_commands_until_it_lists_them(kind):
+async def test_a_server_gets_none_of_the_commands_until_it_lists_them(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:
         server.replies[Health] = Entries(((b"extensions", b"show_clients"),))
         tx = client.transaction()
@@ -190,7 +190,7 @@ async def test_an_older_server_gets_none_of_the_commands_until_it_lists_them(kin
             lambda: commit(tx),
             lambda: following(client.watch("k")),
         ):
-            with pytest.raises(InvalidCallError, match=r"not sent.*need a newer server"):
+            with pytest.raises(InvalidCallError, match=r"not sent.*does not offer revisions"):
                 await attempt()
         assert set(map(type, server.received)) == {Auth, Info, Health}
         connection_count = server.connection_count
@@ -200,7 +200,7 @@ async def test_an_older_server_gets_none_of_the_commands_until_it_lists_them(kin
 
 
 @kinds
-async def test_a_server_that_does_not_answer_health_is_not_called_old(kind):
+async def test_a_server_that_does_not_answer_health_is_not_said_to_lack_them(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:
         server.replies[Health] = error_reply(ErrorCode.RATE_LIMITED)
         with pytest.raises(errors.RateLimitedError):

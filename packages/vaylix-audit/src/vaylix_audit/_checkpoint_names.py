@@ -1,8 +1,8 @@
 """Chooses the file of checkpoints for a log.
 
 The short name replaces the suffix of the log, so `audit.log.n1` and `audit.log.n2` have the same
-one. Earlier releases know only that name, and cannot open a rotated log without it. So the first
-log keeps the short name, and writes its own name into an owner file. Other logs get a long name.
+one. Existing logs have their checkpoints under that name. So the first log keeps the short name,
+and writes its own name into an owner file. Other logs get a long name.
 
 The checkpoints cannot tell their owner: those of another log look like those of a replaced one.
 A log that ends in `.log` creates no owner file, since no other such log has its short name.

@@ -318,7 +318,7 @@ class ErrorCode(enum.Enum):
     )
 
     # This member and those after it are readable aliases of the numbered ones. Their `name` stays
-    # the numbered one, such as `CMD_001`, on which released programs rely.
+    # the numbered one, such as `CMD_001`.
     EMPTY_COMMAND = CMD_001
     UNKNOWN_COMMAND = CMD_002
     WRONG_ARITY = CMD_003

@@ -27,7 +27,7 @@ hookimpl = pluggy.HookimplMarker(PROJECT_NAME)
 def vaylix_tui_panels() -> list[Panel]:  # type: ignore[empty-body]
     """Return further screens for the console. Users open them with the digit keys 7 to 9.
 
-    Since 0.10. Example:
+    For example:
 
         @hookimpl
         def vaylix_tui_panels():

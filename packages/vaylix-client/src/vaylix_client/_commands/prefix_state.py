@@ -70,7 +70,7 @@ class PrefixCopy:
             try:
                 changes = yield from send(call)
             except (InvalidCallError, QuotaExceededError):
-                # This node is of an earlier release, or its limits are too low for the digests.
+                # A data engine lacks the command, or the limits are too low for the digests.
                 break
             if changes.tag is None or (changes.has_more and not changes.groups):
                 # There are too many keys, or one group is larger than a frame.

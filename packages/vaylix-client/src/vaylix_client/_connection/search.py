@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 
-from vaylix_client._base.logins import is_uncounted
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import concerns_one_node
@@ -155,7 +154,7 @@ class Search:
         if refusals.is_login_in_doubt(error.message):
             self._doubt, self._doubt_count = self._doubt or error, self._doubt_count + 1
             self._route.logins.in_doubt.add(self._address or self._route.only.address)
-            if self._route.is_single and not self._logs_in_again_after(error):
+            if self._route.is_single and not self._logs_in_again():
                 self._give_up(error)
         elif self._route.is_single:
             if not (is_dial_timeout(error) or self._dials_again_after(error)):
@@ -192,10 +191,9 @@ class Search:
         if not self._is_refused_for_load:
             self.failure = _most_telling([*self._failures.values()])
 
-    def _logs_in_again_after(self, doubt: ClientError) -> bool:
-        # An old server counts each repeat towards a lockout.
-        is_free = self._doubt_count == 1 or is_uncounted(doubt)
-        return is_free and self._doubt_count < DOUBTS_MAX and self._route.only.socket_path is None
+    def _logs_in_again(self) -> bool:
+        """Whether to repeat a doubtful login. The server counts such repeats once."""
+        return self._doubt_count < DOUBTS_MAX and self._route.only.socket_path is None
 
     def _dials_again_after(self, error: ClientError) -> bool:
         if not is_turned_away(error) or self._route.only.socket_path is not None:

@@ -28,7 +28,7 @@ def store_flags(server: Server, entries: list[Entry], *, overwrites: bool) -> Co
     Refused flags do not stop an import, since only the HTTP port needs them.
     """
     if not server.has_atomic:
-        return Counter({f"{_NOT_KEPT} the server is too old": len(entries)})
+        return Counter({f"{_NOT_KEPT} the server stores no revisions": len(entries)})
     try:
         return _store_all(server, entries, overwrites=overwrites)
     except (PermissionDeniedError, QuotaExceededError) as error:

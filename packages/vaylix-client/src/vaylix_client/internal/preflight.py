@@ -95,7 +95,7 @@ def _password(password: str) -> str:
 
 def _alter_user(command: vtp.AlterUserPassword) -> Steps[str]:
     warning = operand_warning(command)
-    # An older server does not name its administrator, and INFO needs a permission.
+    # INFO needs a permission.
     info = (yield from _read(vtp.Info())) or {}
     is_administrator = command.username == info.get("security.administrator", DEFAULT_USER)
     # The default password replaces no other.

@@ -1,8 +1,8 @@
 """Up to which time a dump, a restore or an export reaches, and why it may lack writes.
 
 Shell and console take these sentences from here. The replies of a server have no field for them, so
-they come from the dump itself, or from commands that released servers answer too. The caller sends
-those on a separate connection, as for `preflight`, since the rate limit applies per connection.
+they come from the dump itself, or from further commands. The caller sends those on a separate
+connection, as for `preflight`, since the rate limit applies per connection.
 
 A check that fails becomes a warning, and never an error of its command.
 """

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Permission(enum.StrEnum):
-    """The ten stored permissions in canonical order. Earlier releases cannot decode another."""
+    """The ten stored permissions in canonical order. Another needs a state machine version."""
 
     READ = "read"
     WRITE = "write"
@@ -63,7 +63,7 @@ class Grant(NamedTuple):
 
 
 _MONITOR: Final = "monitor"
-# A stored format. Earlier releases replicate this grant, and it allows nothing there.
+# The grant as log and snapshots store it.
 _STORED_MONITOR: Final = Grant(Permission.METRICS, "<monitor>")
 
 

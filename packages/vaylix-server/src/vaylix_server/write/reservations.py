@@ -10,7 +10,7 @@ between, so repeating it is not enough. A repeated attempt therefore carries a `
 
 The runs of one owner stay in order, so later runs of an owner with a held run are held, too.
 Correctness never depends on a reservation, since the guards are checked all the same. So all
-reservations may end at any time, and a leader of an older release may ignore the id.
+reservations may end at any time.
 """
 
 from __future__ import annotations

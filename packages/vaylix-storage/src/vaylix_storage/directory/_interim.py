@@ -5,8 +5,8 @@ replaces an interim one without archiving it, and the short segments count by th
 snapshot ends no tiny segment, since retention would then keep too many files. A start ends a
 segment of any size, so only a bounded number of tiny ones count by their size.
 
-`interim.json` lists the current one and those that have ended a kept segment. Earlier releases
-would refuse a mark in the manifest. Without the list all snapshots and segments count as usual.
+`interim.json` lists the current one and those that have ended a kept segment. Without that list,
+all snapshots and segments count as usual.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ _CREATED_MS_MAX: Final = 10**14
 def with_revision(header: BackupHeader, keyspace: Keyspace, now_ms: int) -> BackupHeader:
     """Return the header of a dump of `keyspace`, whose time is `now_ms`, with `source_revision`.
 
-    It is left out unless it is needed, since earlier releases read such a dump more slowly.
+    The field is left out if `created_at_ms` bounds the revisions, as in a dump of Vaylix 0.9.
     """
     table, created_ms = keyspace.table, header.created_at_ms
     clock_ms = revision_time_ms(now_ms, table.revision_lead_ms)

@@ -33,7 +33,7 @@ def compare(infos: Sequence[Mapping[str, str]]) -> list[tuple[str, tuple[str, ..
     rows = []
     for name in sorted(names):
         values = tuple(info.get(name, "–") for info in infos)
-        # An older node lacks some fields, which says nothing about its settings.
+        # A node of another release can lack fields, which says nothing about its settings.
         known = {info[name] for info in infos if name in info}
         rows.append((name, values, _differ(known) and not name.startswith(_PER_NODE)))
     return sorted(rows, key=lambda row: (not row[2], row[0].startswith("metrics."), row[0]))
