@@ -45,8 +45,6 @@ from vaylix_storage.logical_backup import (
     DocumentWriter,
 )
 
-pytestmark = pytest.mark.long
-
 ROOT = Path(__file__).resolve().parents[2]
 TOPICS = {
     "guide": ("running", "production", "cluster", "backup", "security", "monitoring"),
@@ -755,17 +753,39 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Steps": migrate,
 }
 
+# These take about two seconds each, or less.
+SHORT = (
+    *("Install and run", "Settings", "Monitoring", "Permissions", "Audit log", "Log in by token"),
+    *("The password of the administrator", "Rotate a password", "Encryption on the wire"),
+    *("Write a dump", "Check a dump without a server", "Dump"),
+)
 
-@pytest.mark.parametrize("heading", SCENARIOS)
-def test_a_recipe_does_what_the_page_says(
-    heading: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+
+def follow(heading, tmp_path, monkeypatch):
+    """Run the scenario of a section; return the steps that it has left out."""
     if heading in BACKUP_SCENARIOS:
         for name, value in PRODUCTION.items():
             monkeypatch.setenv(name, value)
     recipe = Recipe(heading, tmp_path)
     SCENARIOS[heading](recipe)
-    assert not recipe.steps, "a block was not run"
+    return list(recipe.steps)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("heading", SHORT)
+def test_a_short_recipe_does_what_the_page_says(heading, tmp_path, monkeypatch):
+    assert follow(heading, tmp_path, monkeypatch) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("heading", [heading for heading in SCENARIOS if heading not in SHORT])
+def test_a_recipe_does_what_the_page_says(heading, tmp_path, monkeypatch):
+    assert follow(heading, tmp_path, monkeypatch) == []
+
+
+def test_each_recipe_with_a_python_block_is_short():
+    for heading, steps in steps_by_section().items():
+        assert heading in SHORT or all(step.kind != "python" for step in steps), heading
 
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:

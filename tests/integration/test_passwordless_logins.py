@@ -19,7 +19,7 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from support.logins import NEW_USERS, PASSWORD, PORTS, SPIFFE
 from support.logins import issuer as issuer  # noqa: PLC0414 - a fixture
-from support.plugin_examples import example_with
+from support.manual import plugin_example
 from vaylix_client import blocking, connect
 from vaylix_client.errors import AuthenticationError, ClientError, ConnectError
 from vaylix_server import Settings, compose
@@ -586,7 +586,7 @@ def test_the_example_passes_a_check_that_a_careless_verifier_fails(check, tmp_pa
         path.write_text(json.dumps(digests))
         return token
 
-    (scheme,) = example_with("DigestFile").vaylix_authenticators()
+    (scheme,) = plugin_example("DigestFile").vaylix_authenticators()
     tested = AuthenticatorUnderTest(scheme.open(f"digests://{path}"), issue)
     check(tested)
     tested.verifier.verify = lambda _: Identity("pod", float("inf"))

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from support.manual import example
 from support.resp_process import program
 from vaylix_protocol.grammar import COMMANDS, command_phrase
 from vaylix_server.interfaces import Progress
@@ -19,7 +20,6 @@ ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 COMMANDS_PAGE = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
 PROMPT = "vaylix> "
-PLUGIN, EXAMPLE = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
 
 
 def steps_of(page: str) -> list[tuple[str, list[str]]]:
@@ -78,29 +78,10 @@ def test_every_command_has_an_example() -> None:
 
 
 def test_the_plugin_waits_for_its_node() -> None:
-    exec(PLUGIN, names := {})
+    exec(example("README.md", "AckMode").text, names := {})
     (mode,) = names["vaylix_ack_modes"]()
     assert f"`--write-ack-mode {mode.name}`" in README
     assert mode.acknowledged(Progress(own_id="n1", match={"n1": 9, "n3": 4}, commit=9)) == 4
-
-
-@pytest.mark.medium
-def test_the_python_example_runs(tmp_path: Path) -> None:
-    with ServerProcess(tmp_path / "data") as server:
-        finished = subprocess.run(
-            [
-                sys.executable,
-                "-W",
-                "error",
-                "-c",
-                EXAMPLE.replace(":9173", f":{server.address[1]}"),
-            ],
-            capture_output=True,
-            text=True,
-            check=True,
-            timeout=60,
-        )
-    assert finished.stdout == "None\nb'blue'\n"
 
 
 @pytest.mark.medium

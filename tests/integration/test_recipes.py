@@ -19,8 +19,6 @@ import vaylix_client
 from vaylix_client import blocking, errors
 from vaylix_server.testing import ClusterProcesses, ServerProcess
 
-pytestmark = pytest.mark.long
-
 PAGE = Path(__file__).resolve().parents[2] / "docs/guide/recipes.md"
 BLOCKS = re.findall(r"```(\w+)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
 
@@ -52,6 +50,7 @@ def test_each_block_has_its_test():
     assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 6]
 
 
+@pytest.mark.medium
 def test_a_holder_whose_lock_has_expired_writes_nothing(url, recipes):
     async def scenario(client):
         fences = []
@@ -71,6 +70,7 @@ def test_a_holder_whose_lock_has_expired_writes_nothing(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_the_cron_job_runs_once(url, tmp_path):
     (tmp_path / "job.sh").write_text('#!/bin/sh\necho "$VAYLIX_LOCK_TOKEN"\nread line\n')
     (tmp_path / "date").write_text("#!/bin/sh\necho 2026-01-01\n")
@@ -97,6 +97,7 @@ def test_the_cron_job_runs_once(url, tmp_path):
     assert outcome(host()) == (b"", 0)
 
 
+@pytest.mark.medium
 def test_a_leader_that_stops_or_loses_its_lock_is_replaced(url, recipes):
     async def scenario(client):
         leaders, events = asyncio.Queue(), asyncio.Queue()
@@ -136,6 +137,7 @@ def test_a_leader_that_stops_or_loses_its_lock_is_replaced(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_a_leader_whose_work_ends_or_is_fenced_off_campaigns_again(url, recipes):
     async def scenario(client):
         tokens = []
@@ -156,6 +158,7 @@ def test_a_leader_whose_work_ends_or_is_fenced_off_campaigns_again(url, recipes)
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_an_instance_is_listed_until_it_stops_and_returns_after_a_loss(url, recipes):
     async def scenario(client):
         lists = asyncio.Queue()
@@ -183,6 +186,7 @@ def test_an_instance_is_listed_until_it_stops_and_returns_after_a_loss(url, reci
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_a_semaphore_admits_as_many_as_its_size_and_no_more(url, recipes):
     async def scenario(client):
         inside, counts, is_full = set(), [], asyncio.Event()
@@ -204,6 +208,7 @@ def test_a_semaphore_admits_as_many_as_its_size_and_no_more(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_the_loss_of_a_slot_does_not_hide_the_cancellation_of_its_holder(url, recipes):
     async def scenario(client):
         is_lost = asyncio.Event()
@@ -223,6 +228,7 @@ def test_the_loss_of_a_slot_does_not_hide_the_cancellation_of_its_holder(url, re
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_each_configuration_is_of_one_moment(url, recipes):
     async def scenario(client):
         states = asyncio.Queue()
@@ -237,6 +243,7 @@ def test_each_configuration_is_of_one_moment(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_the_rate_limit_ends_with_its_window(url, recipes):
     async def scenario(client):
         waits = [await recipes.seconds_to_wait(client, "ann", limit=2) for _ in range(4)]
@@ -248,6 +255,7 @@ def test_the_rate_limit_ends_with_its_window(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_a_repeated_payment_counts_once(url, recipes):
     async def scenario(client):
         balances = [await recipes.pay(client, request, "ann", 5) for request in "aba"]
@@ -258,6 +266,7 @@ def test_a_repeated_payment_counts_once(url, recipes):
     play(url, scenario)
 
 
+@pytest.mark.medium
 def test_a_lock_needs_the_rights_to_read_and_write_its_key_and_no_others(url):
     with blocking.connect(url) as admin:
         admin.create_user("worker", "Meadow-House-42")
@@ -279,6 +288,7 @@ def test_a_lock_needs_the_rights_to_read_and_write_its_key_and_no_others(url):
         assert not admin.exists("locks/a")
 
 
+@pytest.mark.long
 def test_holders_and_waiters_outlast_a_leader_that_stops_answering(tmp_path):
     """Both kinds of client hold a lock; the leader stops before their first renewals."""
 

@@ -6,11 +6,11 @@ import asyncio
 from functools import partial
 
 import vaylix_protocol as vtp
-from support.plugin_examples import example_with
+from support.manual import plugin_example
 from vaylix_server import hookimpl
 from vaylix_server.wire_protocols import Answer, Pause, WireProtocol, WireSetting
 
-EXAMPLE = vars(example_with("LineCodec"))
+EXAMPLE = vars(plugin_example("LineCodec"))
 LineCodec = EXAMPLE["LineCodec"]
 
 

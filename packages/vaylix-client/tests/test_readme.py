@@ -17,7 +17,7 @@ _BLOCKS = re.findall(r"```python\n(.*?)```", _README.read_text(encoding="utf-8")
 @pytest.mark.parametrize(
     ("position", "output"), [(0, "visits: 4\n"), (1, "a: 2\n"), (2, "{'config/db': b'db1,db2'}\n")]
 )
-def test_the_examples_run(position: int, output: str) -> None:
+def test_the_examples_also_run_on_the_test_server(position: int, output: str) -> None:
     with toy_server_thread() as server:
         program = _BLOCKS[position].replace(":9173", f":{server.port}")
         result = subprocess.run(
@@ -28,7 +28,3 @@ def test_the_examples_run(position: int, output: str) -> None:
             timeout=30,
         )
     assert (result.stdout, result.stderr) == (output, "")
-
-
-def test_all_examples_are_tested() -> None:
-    assert len(_BLOCKS) == 3

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import uvloop
@@ -17,17 +16,6 @@ from vaylix_node import (
     ReadTimeoutError,
     _sequencer,
 )
-
-PACKAGE = Path(__file__).resolve().parents[1]
-
-
-@pytest.mark.medium
-def test_the_counter_of_the_readme_runs_as_three_processes() -> None:
-    script = PACKAGE.parents[1] / "scripts" / "run_readme.py"
-    command = [sys.executable, script, PACKAGE / "README.md"]
-    finished = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert finished.returncode == 0, finished.stderr
-    assert len(set(map(int, finished.stdout.split()))) == 6
 
 
 def test_the_package_is_imported_without_asyncio() -> None:

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
-from support.plugin_examples import example_with
+from support.manual import plugin_example
 from support.syslog_receiver import receive_syslog
 from vaylix_audit import finished_logs, verify_copy
 from vaylix_server import PluginError, Settings, SettingsError, compose, hookimpl
@@ -207,7 +207,7 @@ def test_the_checks_pass_syslog_and_fail_a_sink_that_loses_records(check, syslog
 
 @pytest.mark.parametrize("check", AUDIT_SINK_CHECKS)
 def test_the_example_of_the_manual_passes_the_checks(check, tmp_path):
-    sink = load_plugins(extra=[example_with("FileSink")]).audit_sink(f"file://{tmp_path}")
+    sink = load_plugins(extra=[plugin_example("FileSink")]).audit_sink(f"file://{tmp_path}")
     check(sink, lambda: next(tmp_path.iterdir()).read_bytes().splitlines())
 
 

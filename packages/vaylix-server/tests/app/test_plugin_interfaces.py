@@ -10,7 +10,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.line_protocol import LineCodec
-from support.plugin_examples import PAGE, example_with
+from support.manual import plugin_example, text_of
 from support.reduced import Reduced
 from vaylix_server import Settings, StartupError, compose, hookimpl, interfaces, wire_protocols
 from vaylix_server.builtin import transport_memory
@@ -19,7 +19,7 @@ from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_storage import KeyProvider, backend
 
-PASSPHRASE = example_with("PassphraseProvider")
+PASSPHRASE = plugin_example("PassphraseProvider")
 
 
 def members_of(interface):
@@ -54,7 +54,9 @@ def test_the_manual_names_every_member_of_every_interface() -> None:
         *(vars(wire_protocols)[name] for name in of_protocols.split()),
         *(vars(backend)[name] for name in backend.__all__ if name[0].isupper()),
     ]
-    prose = re.sub(r"```.*?```", "", PAGE, flags=re.DOTALL).split("\n## Hooks")[1]
+    prose = re.sub(r"```.*?```", "", text_of("docs/reference/plugins.md"), flags=re.DOTALL).split(
+        "\n## Hooks"
+    )[1]
     sections = [
         set(re.findall(r"\w+", " ".join(re.findall(r"`(.*?)`", section))))
         for section in prose.split("\n## ")
@@ -64,7 +66,7 @@ def test_the_manual_names_every_member_of_every_interface() -> None:
 
 
 async def test_the_first_plugin_of_the_manual_serves(tmp_path) -> None:
-    reply, _ = await increment(tmp_path, example_with("AckMode"), write_ack_mode="committed")
+    reply, _ = await increment(tmp_path, plugin_example("AckMode"), write_ack_mode="committed")
     assert reply == vtp.Integer(1)
 
 
