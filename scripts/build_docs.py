@@ -93,7 +93,7 @@ class Pages:
 
 def public_modules() -> dict[str, list[str]]:
     """Return the public modules, each with the names that its package does not take from it."""
-    listed = tomllib.loads((ROOT / "tests/compat/public_api.toml").read_text(encoding="utf-8"))
+    listed = tomllib.loads((ROOT / "docs/api.toml").read_text(encoding="utf-8"))
     taken = {
         (node.module, alias.name)
         for path in ROOT.glob("packages/*/src/*/__init__.py")

@@ -60,7 +60,7 @@ def test_tables_and_numbered_lists_are_adapted_to_the_generator(tmp_path):
     assert (tmp_path / "a.md").read_text() == "| `a|b` |\n\n`a\\|b`\n\n1. Run:\n\n    more\n"
 
 
-def test_the_reference_has_public_names_once_and_no_legacy_or_internal_ones():
+def test_the_reference_has_public_names_once_and_no_internal_ones():
     modules = build_docs.public_modules()
     assert {"vaylix_client", "vaylix_client.blocking", "vaylix_storage.errors"} <= set(modules)
     assert "ServerError" in modules["vaylix_client"]

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from vaylix_client._base.settings import ConnectOptions
     from vaylix_client._call import MISSING, Call, Missing, Page
     from vaylix_client._connection.pending import Pending
-    from vaylix_client._item import Item, ItemPage, Sum
+    from vaylix_client._item import Guarded, Item, ItemPage, Sum
     from vaylix_client.aio import Client, Pipeline, Transaction, connect
     from vaylix_client.errors import (
         ClientError,
@@ -49,6 +49,7 @@ __all__ = [
     "ConfigurationError",
     "ConnectError",
     "ConnectOptions",
+    "Guarded",
     "InvalidCallError",
     "Item",
     "ItemPage",
@@ -74,7 +75,7 @@ __all__ = [
 # program that uses one of the two clients does not load the other.
 _MODULES = {
     "vaylix_client._call": ("MISSING", "Call", "Missing", "Page"),
-    "vaylix_client._item": ("Item", "ItemPage", "Sum"),
+    "vaylix_client._item": ("Guarded", "Item", "ItemPage", "Sum"),
     "vaylix_client._aio.lock": ("Lock",),
     "vaylix_client._connection.pending": ("Pending",),
     "vaylix_client._base.settings": ("ConnectOptions",),

@@ -11,18 +11,21 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vaylix_tui.hookspecs import hookimpl
     from vaylix_tui.screens.acts import Action
+    from vaylix_tui.screens.base import ConsoleScreen
     from vaylix_tui.screens.panel import Panel, PanelContext
     from vaylix_tui.screens.table import TableScreen
-    from vaylix_tui.widgets.rows import Column, Row
+    from vaylix_tui.widgets.rows import Column, Row, Rows
 
     __version__: str
 
 __all__ = [
     "Action",
     "Column",
+    "ConsoleScreen",
     "Panel",
     "PanelContext",
     "Row",
+    "Rows",
     "TableScreen",
     "__version__",
     "hookimpl",
@@ -32,9 +35,11 @@ __all__ = [
 _MODULES = {
     "Action": "vaylix_tui.screens.acts",
     "Column": "vaylix_tui.widgets.rows",
+    "ConsoleScreen": "vaylix_tui.screens.base",
     "Panel": "vaylix_tui.screens.panel",
     "PanelContext": "vaylix_tui.screens.panel",
     "Row": "vaylix_tui.widgets.rows",
+    "Rows": "vaylix_tui.widgets.rows",
     "TableScreen": "vaylix_tui.screens.table",
     "hookimpl": "vaylix_tui.hookspecs",
 }

@@ -96,7 +96,7 @@ class MemoryFileSystem:
     # For tests
 
     def crash_at(self, call: int) -> None:
-        """Raise SimulatedCrash instead of the changing call that brings `call_count` to `call`."""
+        """Raise `SimulatedCrash` instead of the change that brings `call_count` to `call`."""
         self._crash_call = call
 
     def fail_at(self, call: int) -> None:
