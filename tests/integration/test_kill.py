@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_server.testing import ServerProcess, Witness
+from support.witness import Witness
+from vaylix_server.testing import ServerProcess
 
 pytestmark = [pytest.mark.long, pytest.mark.smoke]
 

@@ -23,7 +23,8 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_server.testing import ServerProcess, SocketClient, Witness
+from support.witness import Witness
+from vaylix_server.testing import ServerProcess, SocketClient
 
 pytestmark = [pytest.mark.long, pytest.mark.smoke]
 

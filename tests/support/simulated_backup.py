@@ -31,7 +31,7 @@ from vaylix_server.state.sections import StateSnapshot
 from vaylix_storage import Batch, BatchKind, Keyring, Keyspace
 from vaylix_storage import commands as c
 from vaylix_storage.errors import StorageError
-from vaylix_storage.offline import no_progress
+from vaylix_storage.offline.progress import no_progress
 from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
 from vaylix_storage.snapshot._transfer import SnapshotSender
 from vaylix_storage.testing import MemoryVfs

@@ -8,16 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_audit import (
-    KEY_BYTES,
-    SIGNATURE_BYTES_MAX,
-    AuditEvent,
-    AuditLog,
-    HmacSigner,
-    LogCheck,
-    Signer,
-    check_log,
-)
+from vaylix_audit import KEY_BYTES, AuditEvent, AuditLog, HmacSigner, LogCheck, Signer, check_log
+from vaylix_audit._checkpoints import SIGNATURE_BYTES_MAX
 from vaylix_audit.errors import AuditError, CheckpointError, Loss, LostRecordsError
 from vaylix_audit.testing import MemoryFileSystem
 

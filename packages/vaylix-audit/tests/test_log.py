@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from vaylix_audit import (
-    CHECKPOINT_EVERY,
     GENESIS,
     AuditEvent,
     AuditLog,
@@ -27,6 +26,7 @@ from vaylix_audit import (
     verify_file,
 )
 from vaylix_audit._files import File, read_chunks, write_whole
+from vaylix_audit._log import CHECKPOINT_EVERY
 from vaylix_audit.errors import (
     AuditError,
     AuditLogClosedError,

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from vaylix_audit import (
     GENESIS_HASH,
-    LINE_BYTES_MAX,
     AuditEvent,
     AuditLog,
     AuditRecord,
@@ -26,7 +25,7 @@ from vaylix_audit import (
     hash_record,
     verify_chain,
 )
-from vaylix_audit._event import chain_event
+from vaylix_audit._event import LINE_BYTES_MAX, chain_event
 from vaylix_audit.errors import InvalidEventError, InvalidLineError
 from vaylix_audit.testing import MemoryFileSystem
 

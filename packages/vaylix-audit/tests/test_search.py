@@ -3,7 +3,6 @@
 import pytest
 
 from vaylix_audit import (
-    LINE_BYTES_MAX,
     AuditEvent,
     AuditLog,
     AuditQuery,
@@ -12,6 +11,7 @@ from vaylix_audit import (
     finished_logs,
     search_records,
 )
+from vaylix_audit._event import LINE_BYTES_MAX
 from vaylix_audit.errors import FileSystemError
 
 EVERYTHING = AuditQuery()

@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from vaylix_bench import Plan, Target, Workload, run
 from vaylix_bench.cli import main
 from vaylix_bench.latencies import Latencies
+from vaylix_bench.load import run
+from vaylix_bench.plan import Plan, Target, Workload
 from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
 from vaylix_client import blocking
 from vaylix_server.testing import ServerProcess

@@ -13,9 +13,10 @@ import pytest
 import trustme
 from click.testing import CliRunner
 
-from vaylix_bench import Plan, Target, Workload, run
 from vaylix_bench.batches import batches
 from vaylix_bench.cli import main
+from vaylix_bench.load import run
+from vaylix_bench.plan import Plan, Target, Workload
 from vaylix_bench.wires import RespWire
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import Entries, ErrorCode, ErrorReply, Health, Set, error_reply

@@ -19,7 +19,6 @@ from vaylix_protocol import (
     ProtocolError,
     RemoteProtocolError,
     error_reply,
-    errors_markdown,
 )
 
 Row = dict[str, Any]
@@ -163,11 +162,3 @@ def test_exceptions_carry_their_code_and_survive_copying(kind: type[ProtocolErro
         assert same.described == (
             "[TRN-018] Protocol State Violation: protocol state violation: expected client hello"
         )
-
-
-def test_the_table_for_the_documentation_has_a_row_for_each_code() -> None:
-    lines = errors_markdown().splitlines()
-
-    assert len(lines) == 2 + len(ErrorCode)
-    assert lines[2] == "| CMD-001 | Empty Command | `empty command` | final | `EMPTY_COMMAND` |"
-    assert all(line.count(" | ") == 4 for line in lines)

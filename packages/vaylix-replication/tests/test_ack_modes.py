@@ -1,18 +1,15 @@
-"""When writes are acknowledged, and that the contract test rejects wrong ack modes."""
+"""When writes are acknowledged."""
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Iterator
+
 import pytest
 
-from vaylix_replication import (
-    AckMode,
-    AckProgress,
-    AllVoters,
-    LocalDisk,
-    Majority,
-    find_ack_mode,
-)
-from vaylix_replication.testing import LockstepGroup, check_ack_mode
+from vaylix_replication import AckMode, AckProgress, find_ack_mode
+from vaylix_replication._ack_modes import AllVoters, LocalDisk, Majority
+from vaylix_replication.testing import LockstepGroup
 
 
 def progress(commit: int, **match: int) -> AckProgress:
@@ -52,48 +49,45 @@ def test_replica_is_another_name_for_majority() -> None:
     ("mode", "may_precede_commit"), [(LocalDisk(), True), (Majority(), False), (AllVoters(), False)]
 )
 def test_the_modes_keep_the_rules(mode: AckMode, may_precede_commit: bool) -> None:
-    check_ack_mode(mode, may_precede_commit=may_precede_commit)
+    assert mode.name, "an ack mode has a name"
+    for progress in _small_groups():
+        index = mode.acknowledged(progress)
+        assert index >= 0, f"{progress}: negative"
+        own = progress.match.get(progress.own_id, 0)
+        assert index <= max(own, progress.commit), (
+            f"{progress}: acknowledges {index}, which this node does not have"
+        )
+        if not may_precede_commit:
+            assert index <= progress.commit, f"{progress}: acknowledges {index} before its commit"
+        known = {node_id: match for node_id, match in progress.match.items() if match}
+        without = _with(progress, known, progress.commit)
+        assert mode.acknowledged(without) == index, f"{progress}: absent is not the same as 0"
+        for further in _steps(progress):
+            assert mode.acknowledged(further) >= index, f"{progress} to {further}: decreases"
 
 
-class AnyDisk:
-    """Wrong: answers what any member has, also when this node does not."""
-
-    name = "any"
-
-    def acknowledged(self, progress: AckProgress) -> int:
-        return max(progress.match.values(), default=0)
-
-
-class OnlyKnown:
-    """Wrong: forgets voters that were never heard."""
-
-    name = "known"
-
-    def acknowledged(self, progress: AckProgress) -> int:
-        return min([progress.commit, *progress.match.values()])
+def _small_groups() -> Iterator[AckProgress]:
+    for voters in ("a", "ab", "abc"):
+        for matches in itertools.product(range(4), repeat=len(voters)):
+            for commit in range(4):
+                yield AckProgress(
+                    own_id="a",
+                    voters=tuple(voters),
+                    match=dict(zip(voters, matches, strict=True)),
+                    commit=commit,
+                )
 
 
-class Backwards:
-    """Wrong: answers less when the group has more."""
+def _steps(progress: AckProgress) -> Iterator[AckProgress]:
+    yield _with(progress, dict(progress.match), progress.commit + 1)
+    for node_id in progress.voters:
+        match = dict(progress.match)
+        match[node_id] = match.get(node_id, 0) + 1
+        yield _with(progress, match, progress.commit)
 
-    name = "backwards"
 
-    def acknowledged(self, progress: AckProgress) -> int:
-        return max(0, progress.commit - progress.match.get("b", 0))
-
-
-@pytest.mark.parametrize(
-    ("mode", "rule"),
-    [
-        (AnyDisk(), "does not have"),
-        (OnlyKnown(), "absent"),
-        (Backwards(), "decreases"),
-        (LocalDisk(), "before"),
-    ],
-)
-def test_the_contract_test_rejects_wrong_modes(mode: AckMode, rule: str) -> None:
-    with pytest.raises(AssertionError, match=rule):
-        check_ack_mode(mode, may_precede_commit=isinstance(mode, AnyDisk))
+def _with(progress: AckProgress, match: dict[str, int], commit: int) -> AckProgress:
+    return AckProgress(own_id=progress.own_id, voters=progress.voters, match=match, commit=commit)
 
 
 def test_progress_comes_from_the_node() -> None:

@@ -29,12 +29,12 @@ from vaylix_storage.logical_backup import (
     EntryLimits,
     Sidecar,
     VerifyReport,
-    check_document,
     parse_document,
     restore_batches,
     verify_document,
 )
 from vaylix_storage.logical_backup import _parser as parser
+from vaylix_storage.logical_backup._parser import check_document
 
 DATA = Path(__file__).parent / "data" / "logical_backup"
 NOW = 1_800_000_000_000

@@ -38,6 +38,7 @@ from vaylix_storage import (
 from vaylix_storage.directory._keys_in_use import key_ids_in_use
 from vaylix_storage.directory._staging import walk_files
 from vaylix_storage.errors import MigrationRequiredError, StorageError
+from vaylix_storage.format3._reading import read_directory
 from vaylix_storage.keys._keyring_changes import drop_keys
 from vaylix_storage.keyspace._entry import Entry
 from vaylix_storage.keyspace._keyspace_snapshot import load_keyspace_chunk
@@ -87,7 +88,7 @@ def put_original(vfs: MemoryVfs) -> None:
 def expected() -> format3.Format3Contents:
     """Return what the directory of 0.9 says, and the new one must say for ever."""
     put_original(vfs := MemoryVfs())
-    return format3.read_directory(DATA, vfs=vfs)
+    return read_directory(DATA, vfs=vfs)
 
 
 @functools.cache

@@ -24,18 +24,12 @@ from vaylix_storage.errors import (
     LogDamageError,
     StorageError,
 )
-from vaylix_storage.format3 import (
-    Entry,
-    Format3Contents,
-    _reading,
-    decode_entry,
-    encode_entry,
-    entry_identity,
-    read_directory,
-)
+from vaylix_storage.format3 import Format3Contents, _reading
+from vaylix_storage.format3._entries import Entry, decode_entry
 from vaylix_storage.format3._envelope import Envelopes, derive_key
 from vaylix_storage.format3._keyring import load_secrets
 from vaylix_storage.format3._log import list_segments, read_segments
+from vaylix_storage.format3._reading import read_directory
 from vaylix_storage.keyspace._entry import Entry as StoredEntry
 
 DATA = Path(__file__).parent / "data"
@@ -202,7 +196,7 @@ def test_every_entry_that_is_retained_has_its_recorded_identity(name: str) -> No
             "sequence": entry.sequence,
             "term": entry.term,
             "created_at_ms": entry.created_at_ms,
-            "crc32": entry_identity(entry)[1],
+            "crc32": zlib.crc32(msgspec.msgpack.encode(entry)),
             "operations": len(entry.operations),
         }
         for entry, _, _ in read_segments(segments, vfs, envelopes, lambda _: None)
@@ -266,9 +260,9 @@ def entry_of(row: dict[str, object]) -> Entry:
 def test_an_entry_is_encoded_as_0_9_does(row: dict[str, object]) -> None:
     entry = entry_of(row)
     encoded = bytes.fromhex(text_of(row, "messagepack"))
-    assert encode_entry(entry) == encoded
+    assert msgspec.msgpack.encode(entry) == encoded
     assert decode_entry(encoded) == entry
-    assert entry_identity(entry) == (row["term"], row["crc32"])
+    assert (entry.term, zlib.crc32(encoded)) == (row["term"], row["crc32"])
 
 
 @pytest.mark.parametrize("row", vectors("entry"), ids=lambda row: text_of(row, "name"))
@@ -288,7 +282,7 @@ def test_a_sealed_record_is_read(row: dict[str, object], tmp_path: Path) -> None
     assert zlib.crc32(record[8:]) == row["record_crc32"]
     plain = Envelopes({key_id: secret}).open(record[8:], "wal entry", path=tmp_path, offset=0)
     assert plain.hex() == row["plaintext"]
-    assert entry_identity(decode_entry(plain))[1] == row["entry_crc32"]
+    assert zlib.crc32(msgspec.msgpack.encode(decode_entry(plain))) == row["entry_crc32"]
 
 
 @pytest.mark.parametrize("row", vectors("crc32"), ids=lambda row: text_of(row, "name"))

@@ -27,14 +27,10 @@ from vaylix_storage.errors import (
     SnapshotDamageError,
     StorageError,
 )
-from vaylix_storage.format3 import (
-    Entry,
-    Format3Contents,
-    decode_entry,
-    encode_entry,
-    read_directory,
-)
+from vaylix_storage.format3 import Format3Contents
+from vaylix_storage.format3._entries import Entry, decode_entry
 from vaylix_storage.format3._messagepack import MalformedError
+from vaylix_storage.format3._reading import read_directory
 from vaylix_storage.keyspace._entry import Entry as StoredEntry
 from vaylix_storage.testing import MemoryVfs
 
@@ -64,7 +60,7 @@ def read(vfs: MemoryVfs) -> Format3Contents:
 
 
 def record(entry: Entry) -> bytes:
-    body = encode_entry(entry)
+    body = msgspec.msgpack.encode(entry)
     return struct.pack("<II", len(body), zlib.crc32(body)) + body
 
 

@@ -11,13 +11,9 @@ import pytest
 
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import CorruptionError, LogDamageError
-from vaylix_storage.format3 import (
-    Entry,
-    Format3Contents,
-    encode_entry,
-    is_format3,
-    read_directory,
-)
+from vaylix_storage.format3 import Format3Contents
+from vaylix_storage.format3._entries import Entry
+from vaylix_storage.format3._reading import is_format3, read_directory
 from vaylix_storage.keyspace._entry import Entry as StoredEntry
 from vaylix_storage.testing import MemoryVfs
 
@@ -52,7 +48,7 @@ def expire(key: str, expires_at_ms: int) -> object:
 def log_of(*entries: Entry) -> bytes:
     content = b""
     for one in entries:
-        body = encode_entry(one)
+        body = msgspec.msgpack.encode(one)
         content += struct.pack("<II", len(body), zlib.crc32(body)) + body
     return content
 

@@ -34,11 +34,11 @@ from vaylix_storage.format3 import (
     Format3Contents,
     MigrationHooks,
     MigrationOutcome,
-    MigrationReport,
     Section,
     migrate,
-    read_directory,
 )
+from vaylix_storage.format3._reading import read_directory
+from vaylix_storage.format3.migration import MigrationReport
 from vaylix_storage.keyspace._keyspace_snapshot import load_keyspace_chunk
 from vaylix_storage.testing import (
     SURVIVALS,

@@ -15,15 +15,13 @@ from vaylix_storage.errors import DirectoryLockedError, FileSystemError
 from vaylix_storage.offline import (
     DumpDamage,
     DumpEntry,
-    DumpHardState,
-    DumpRecord,
-    DumpSegment,
     JsonValue,
     State,
     describe,
     dump_log,
     verify_directory,
 )
+from vaylix_storage.offline.dump import DumpHardState, DumpRecord, DumpSegment
 
 
 @pytest.fixture

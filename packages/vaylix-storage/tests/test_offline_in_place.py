@@ -15,7 +15,6 @@ from vaylix_storage import RealVfs
 from vaylix_storage.errors import FileSystemError, StorageError
 from vaylix_storage.offline import (
     Point,
-    RepairResult,
     RestoreOptions,
     State,
     copy_directory,
@@ -23,6 +22,7 @@ from vaylix_storage.offline import (
     restore,
     verify_directory,
 )
+from vaylix_storage.offline.repair import RepairResult
 from vaylix_storage.testing import SURVIVALS, MemoryVfs
 
 TARGET = Path("/lib/target")

@@ -7,8 +7,9 @@ from random import Random
 
 import pytest
 
-from vaylix_storage import PREFIX_KEYS_MAX, Keyspace, Tag, reply_bytes
+from vaylix_storage import Keyspace, Tag, reply_bytes
 from vaylix_storage import commands as c
+from vaylix_storage.keyspace._results import PREFIX_KEYS_MAX
 
 LETTERS = (b"a", b"*", b"\0", b"\xff")
 KEY = attrgetter("key")

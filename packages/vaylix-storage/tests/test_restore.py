@@ -11,13 +11,8 @@ from vaylix_storage.errors import BackupFormatError, EntryTooLargeError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.keyspace._entry import Entry
 from vaylix_storage.keyspace._restore import RESTORE_IDLE_MS_MAX
-from vaylix_storage.logical_backup import (
-    BackupDocument,
-    BackupEntry,
-    BackupHeader,
-    check_document,
-    restore_batches,
-)
+from vaylix_storage.logical_backup import BackupDocument, BackupEntry, BackupHeader, restore_batches
+from vaylix_storage.logical_backup._parser import check_document
 
 NOW = 1_000_000
 ID = b"restore1"

@@ -22,7 +22,6 @@ from vaylix_storage import (
     SnapshotMeta,
     Store,
     SyncPolicy,
-    rotate_keyring,
 )
 from vaylix_storage.commands import SetCondition
 from vaylix_storage.errors import (
@@ -37,6 +36,7 @@ from vaylix_storage.errors import (
     LogPoisonedError,
     StorageError,
 )
+from vaylix_storage.keys._keyring_changes import rotate_keyring
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
 PATH = Path("/data")

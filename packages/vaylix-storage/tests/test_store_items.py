@@ -10,18 +10,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from vaylix_storage import (
-    PREFIX_KEYS_MAX,
-    Batch,
-    BatchKind,
-    Engine,
-    EngineOptions,
-    Store,
-    StoreItem,
-    StoreSum,
-)
+from vaylix_storage import Batch, BatchKind, Engine, EngineOptions, Store, StoreItem, StoreSum
 from vaylix_storage.commands import Set, encode_commands
 from vaylix_storage.errors import BatchError, ConflictError, LogClosedError, NotAnIntegerError
+from vaylix_storage.keyspace._results import PREFIX_KEYS_MAX
 from vaylix_storage.testing import MemoryVfs
 
 PATH = Path("/data")

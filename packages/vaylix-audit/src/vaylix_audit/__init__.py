@@ -13,17 +13,10 @@ from vaylix_audit._chain import (
     verify_chain,
 )
 from vaylix_audit._checkpoint_names import checkpoints_path
-from vaylix_audit._checkpoints import (
-    KEY_BYTES,
-    SIGNATURE_BYTES_MAX,
-    Checkpoint,
-    HmacSigner,
-    Signer,
-)
+from vaylix_audit._checkpoints import KEY_BYTES, Checkpoint, HmacSigner, Signer
 from vaylix_audit._copies import CopiedChain, verify_copy
 from vaylix_audit._event import (
     GENESIS_HASH,
-    LINE_BYTES_MAX,
     NIL_REQUEST,
     AuditEvent,
     AuditRecord,
@@ -34,7 +27,7 @@ from vaylix_audit._event import (
 )
 from vaylix_audit._files import File, FileSystem, RealFileSystem
 from vaylix_audit._inspection import LogCheck, check_log, verify_file
-from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
+from vaylix_audit._log import AuditLog, OpenReport
 from vaylix_audit._query import AuditQuery
 from vaylix_audit._reading import read_lines, read_records
 from vaylix_audit._rotation import finished_logs
@@ -42,13 +35,10 @@ from vaylix_audit._search import SearchPage, search_records
 from vaylix_audit._template import EventTemplate, Occurrence, chain_occurrences
 
 __all__ = [
-    "CHECKPOINT_EVERY",
     "GENESIS",
     "GENESIS_HASH",
     "KEY_BYTES",
-    "LINE_BYTES_MAX",
     "NIL_REQUEST",
-    "SIGNATURE_BYTES_MAX",
     "AuditEvent",
     "AuditLog",
     "AuditQuery",

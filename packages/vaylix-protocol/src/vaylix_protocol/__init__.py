@@ -100,7 +100,6 @@ from vaylix_protocol.errors import (
     ProtocolError,
     RemoteProtocolError,
     error_reply,
-    errors_markdown,
 )
 from vaylix_protocol.grammar import (
     COMMANDS,
@@ -197,7 +196,6 @@ __all__ = [
     "completions",
     "decode_request",
     "error_reply",
-    "errors_markdown",
     "format_reply",
     "help_text",
     "make_item",

@@ -29,7 +29,6 @@ __all__ = [
     "ProtocolError",
     "RemoteProtocolError",
     "error_reply",
-    "errors_markdown",
 ]
 
 
@@ -490,16 +489,3 @@ def error_reply(error_code: ErrorCode, **fields: object) -> ErrorReply:
     if error_code.code.startswith("ENG-"):
         message = _ENGINE_PREFIX + message
     return ErrorReply(error_code.code, error_code.title, message)
-
-
-def errors_markdown() -> str:
-    """Render the catalogue as a Markdown table, for the documentation."""
-    aliases = {code: name for name, code in ErrorCode.__members__.items() if name != code.name}
-    rows = ["| Code | Name | Message | Aftermath | In Python |", "| --- | --- | --- | --- | --- |"]
-    for error_code in ErrorCode:
-        template = error_code.template.replace("|", "\\|")
-        rows.append(
-            f"| {error_code.code} | {error_code.title} | `{template}` "
-            f"| {error_code.aftermath.value} | `{aliases[error_code]}` |"
-        )
-    return "\n".join(rows) + "\n"

@@ -10,14 +10,7 @@ applies entries. A log entry activates a new version, so that all nodes switch a
 
 from __future__ import annotations
 
-from vaylix_replication._ack_modes import (
-    AckMode,
-    AckProgress,
-    AllVoters,
-    LocalDisk,
-    Majority,
-    find_ack_mode,
-)
+from vaylix_replication._ack_modes import AckMode, AckProgress, find_ack_mode
 from vaylix_replication._batch import Batch, BatchKind
 from vaylix_replication._configuration import (
     Configuration,
@@ -38,7 +31,6 @@ from vaylix_replication.ports import HardState, LogReader, SnapshotMeta, Snapsho
 __all__ = [
     "AckMode",
     "AckProgress",
-    "AllVoters",
     "Batch",
     "BatchKind",
     "Configuration",
@@ -46,9 +38,7 @@ __all__ = [
     "Join",
     "JoinAsLearner",
     "Leave",
-    "LocalDisk",
     "LogReader",
-    "Majority",
     "Member",
     "MemberKind",
     "MembershipChange",

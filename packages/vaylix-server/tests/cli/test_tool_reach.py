@@ -13,7 +13,7 @@ from support.sample_directory import NOW_MS, Sample
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.cli.command import root_command
 from vaylix_storage import RealVfs, Store
-from vaylix_storage.format3 import read_directory
+from vaylix_storage.format3._reading import read_directory
 
 FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
 

@@ -25,24 +25,15 @@ from importlib import import_module
 
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage._vfs import DiskSpace, File, Lock, Vfs, replace_file_durably
-from vaylix_storage.directory._archive import (
-    ArchivedSegment,
-    ArchivedSnapshot,
-    ArchivedTimeline,
-    archive_segment,
-    archive_snapshot,
-    list_archive,
-)
+from vaylix_storage.directory._archive import list_archive
 from vaylix_storage.directory._directory import DataDirectory, NodeIdentity
 from vaylix_storage.directory._engine import Engine, EngineOptions, RetentionPlan
-from vaylix_storage.directory._keys_in_use import key_ids_in_use
-from vaylix_storage.directory._permissions import ModeFinding, find_loose_modes, tighten_modes
+from vaylix_storage.directory._permissions import find_loose_modes, tighten_modes
 from vaylix_storage.directory._retention import RetentionPolicy
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, Batch, BatchKind, HardState
 from vaylix_storage.format._snapshot_format import SectionCounts, SnapshotMeta
 from vaylix_storage.keys._key_providers import EnvKeyProvider, FileKeyProvider, KeyProvider
 from vaylix_storage.keys._keyring import KeyInfo, Keyring
-from vaylix_storage.keys._keyring_changes import drop_keys, rewrap_keyring, rotate_keyring
 from vaylix_storage.keyspace._build import IS_COMPILED
 from vaylix_storage.keyspace._entry import Entry, make_entry
 from vaylix_storage.keyspace._excerpt import Excerpt, fetch_count, keys_of, scan_position
@@ -56,7 +47,6 @@ from vaylix_storage.keyspace._keyspace_snapshot import (
 from vaylix_storage.keyspace._once import request_digest
 from vaylix_storage.keyspace._position import position_of
 from vaylix_storage.keyspace._results import (
-    PREFIX_KEYS_MAX,
     Answer,
     AtomicResult,
     Changes,
@@ -87,11 +77,7 @@ __all__ = [
     "ENTRY_OVERHEAD_BYTES",
     "INDEX_BYTES_PER_KEY",
     "IS_COMPILED",
-    "PREFIX_KEYS_MAX",
     "Answer",
-    "ArchivedSegment",
-    "ArchivedSnapshot",
-    "ArchivedTimeline",
     "AtomicResult",
     "Batch",
     "BatchKind",
@@ -124,7 +110,6 @@ __all__ = [
     "LogOptions",
     "Manifest",
     "ManifestEntry",
-    "ModeFinding",
     "NodeIdentity",
     "RealVfs",
     "RecoveryOutcome",
@@ -150,12 +135,8 @@ __all__ = [
     "SyncPolicy",
     "Tag",
     "Vfs",
-    "archive_segment",
-    "archive_snapshot",
-    "drop_keys",
     "fetch_count",
     "find_loose_modes",
-    "key_ids_in_use",
     "keys_of",
     "list_archive",
     "load_keyspace_chunk",
@@ -164,8 +145,6 @@ __all__ = [
     "replace_file_durably",
     "reply_bytes",
     "request_digest",
-    "rewrap_keyring",
-    "rotate_keyring",
     "scan_position",
     "tighten_modes",
 ]

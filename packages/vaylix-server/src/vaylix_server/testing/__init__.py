@@ -10,7 +10,6 @@ from vaylix_server.testing._memory import MemoryServer, WireClient, serve_in_mem
 from vaylix_server.testing._memory_engine import MemoryEngine
 from vaylix_server.testing._ports import free_ports
 from vaylix_server.testing._process import ServerProcess, SocketClient
-from vaylix_server.testing._witness import Witness
 
 __all__ = [
     "AUDIT_SINK_CHECKS",
@@ -27,7 +26,6 @@ __all__ = [
     "ServerProcess",
     "SocketClient",
     "WireClient",
-    "Witness",
     "free_ports",
     "serve_in_memory",
 ]

@@ -1,12 +1,10 @@
-"""Entries of the format-3 log, and the exact bytes that their identity is made of.
+"""Entries of the format-3 log.
 
-An entry is a MessagePack map. Its identity in 0.9 is its term and the CRC-32 of that map as the
-writer encodes it, so `encode_entry` gives byte for byte the same.
+An entry is a MessagePack map. msgspec encodes an `Entry` to the same bytes as Vaylix 0.9.
 """
 
 from __future__ import annotations
 
-import zlib
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
@@ -85,16 +83,6 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 _ENTRY_FIELDS: Final = ("sequence", "term", "created_at_ms", "operations")
 _DECODER: Final = msgspec.msgpack.Decoder(Entry)
-
-
-def encode_entry(entry: Entry) -> bytes:
-    """Return the bytes that Vaylix 0.9 writes for an entry."""
-    return msgspec.msgpack.encode(entry)
-
-
-def entry_identity(entry: Entry) -> tuple[int, int]:
-    """Return what identifies an entry in Vaylix 0.9: its term, and the CRC-32 of its bytes."""
-    return entry.term, zlib.crc32(encode_entry(entry))
 
 
 def decode_entry(data: bytes) -> Entry:

@@ -8,8 +8,6 @@ Such a document is also called a *dump*. Its *sidecar* is a small file beside it
 """
 
 from vaylix_storage.logical_backup._document import (
-    SOURCE_ENGINE_VERSION,
-    VERSION_WRITTEN,
     BackupDocument,
     BackupEntry,
     BackupHeader,
@@ -18,23 +16,15 @@ from vaylix_storage.logical_backup._document import (
 )
 from vaylix_storage.logical_backup._files import BackupDirectory, BackupFile
 from vaylix_storage.logical_backup._listing import StoredBackup, list_backups
-from vaylix_storage.logical_backup._parser import (
-    VerifyReport,
-    check_document,
-    parse_document,
-    verify_document,
-)
+from vaylix_storage.logical_backup._parser import VerifyReport, parse_document, verify_document
 from vaylix_storage.logical_backup._restore_batches import restore_batches
-from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
+from vaylix_storage.logical_backup._sidecar import Sidecar
 from vaylix_storage.logical_backup._sorted_iterator import (
     SortedIterator,
     backup_chunks,
 )
 
 __all__ = [
-    "SIDECAR_SUFFIX",
-    "SOURCE_ENGINE_VERSION",
-    "VERSION_WRITTEN",
     "BackupDirectory",
     "BackupDocument",
     "BackupEntry",
@@ -47,7 +37,6 @@ __all__ = [
     "StoredBackup",
     "VerifyReport",
     "backup_chunks",
-    "check_document",
     "list_backups",
     "parse_document",
     "restore_batches",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import vaylix_protocol as vtp
 
 if TYPE_CHECKING:
-    from vaylix_server.testing._process import SocketClient
+    from vaylix_server.testing import SocketClient
 
 
 # What a server answers whose log has failed: in doubt, and never written.
@@ -32,7 +32,7 @@ class Witness(threading.Thread):
     def __init__(self, number: int, seed: int) -> None:
         super().__init__()
         self.number = number
-        self.random = random.Random(seed)  # noqa: S311 - a seed decides, not a secret
+        self.random = random.Random(seed)
         self.client: SocketClient | None = None
         # For each key: the values it may have, by what was acknowledged and what was under way.
         self.possible: dict[bytes, set[bytes | None]] = {}
