@@ -1,4 +1,4 @@
-"""The native form and the short forms of the worker give the outcomes of the Python table.
+"""The native form of the worker gives the outcomes of the Python table.
 
 The workers run in the process of the test, where the sanitizers see them.
 """
@@ -76,16 +76,13 @@ class Forms:
         self.native = new_worker(self.timers.append)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(encoded, "IS_NATIVE", False)
-            self.short = new_worker(self.timers.append)
             self.python = new_worker(self.timers.append)
-        self.python._usual = self.python._python
 
     def compare(self, calls, entries=(), **options):
         message = message_of(calls, entries, **options)
         outcome = outcome_of(self.python, message)
-        for form in (self.native, self.short):
-            # As text, since the status OK is True, which equals 1.
-            assert repr(outcome_of(form, message)) == repr(outcome), (calls, entries)
+        # As text, since the status OK is True, which equals 1.
+        assert repr(outcome_of(self.native, message)) == repr(outcome), (calls, entries)
         return outcome
 
     @property
@@ -260,15 +257,12 @@ def test_a_script_can_use_the_memory_that_small_objects_have_had(forms):
     message = message_of([small, large])
     for form in (forms.native, forms.python):
         assert outcome_of(form, message).replies == [200_000, 60 * 2**20]
-    # The short forms keep the arguments of the whole batch in Lua.
-    with pytest.raises(MemoryError):
-        forms.short.answer(message)
 
 
 @pytest.mark.parametrize("source", [INCR, "return os"])
 def test_the_timer_runs_only_for_scripts(forms, source):
     forms.compare([call(source)])
-    assert forms.timers == [TIMER_SECONDS, 0] * 3
+    assert forms.timers == [TIMER_SECONDS, 0] * 2
 
 
 @pytest.mark.medium
@@ -290,7 +284,7 @@ def test_arguments_beyond_the_memory_of_lua_are_a_memory_error(forms):
 
 
 @pytest.mark.parametrize("missing", ["module", "symbols", "loader", "executor"])
-def test_scripts_use_the_short_forms_if_a_native_part_is_missing(monkeypatch, missing):
+def test_scripts_use_the_python_table_if_a_native_part_is_missing(monkeypatch, missing):
     name = f"{native_calls.__name__}._native"
     if missing == "module":
         monkeypatch.delattr(native_calls, "_native", raising=False)
@@ -305,18 +299,16 @@ def test_scripts_use_the_short_forms_if_a_native_part_is_missing(monkeypatch, mi
     form = new_worker()
     outcome = outcome_of(form, message_of([call(INCR), command("APPEND k 0"), call(INCR)]))
     assert outcome == Outcome([1, 2, 11], (), [Write(b"k", b"11")])
-    # Only the native form has APPEND.
-    assert form.table_call_count == 1
+    assert form.table_call_count == 3
 
 
 def test_the_commands_of_locks_and_rate_limiters_never_need_python(forms):
-    """A long loop of them stays within the time limit only outside Python."""
     texts = ["SET k 1 NX PX 900", "SET k 2 EX 9", "SET k 3", "INCR k", "INCRBY k -7", "GET k"]
     texts += ["EXPIRE k 9", "PEXPIRE k 900", "PTTL k", "TIME", "DEL k"]
     forms.compare([*map(command, texts)])
     # TIME needs no grant, so it stays in Lua even where the server checks each command.
     assert forms.python.table_call_count == len(texts) - 1
-    assert forms.native.table_call_count == forms.short.table_call_count == 0
+    assert forms.native.table_call_count == 0
 
 
 def test_a_batch_that_reports_its_commands_sees_nothing_of_the_batch_before(forms):
@@ -324,11 +316,10 @@ def test_a_batch_that_reports_its_commands_sees_nothing_of_the_batch_before(form
     forms.compare(calls)
     batch = msgspec.msgpack.decode(message_of(calls), type=Batch)
     batch.reports_commands, batch.now_ms = True, 5000
-    for form in (forms.native, forms.short):
-        outcome = outcome_of(form, msgspec.msgpack.encode(batch))
-        assert (outcome.replies, outcome.commands) == ([1, [b"5", b"0"]], ((b"INCR", b"k"),))
+    outcome = outcome_of(forms.native, msgspec.msgpack.encode(batch))
+    assert (outcome.replies, outcome.commands) == ([1, [b"5", b"0"]], ((b"INCR", b"k"),))
     forms.compare(calls)
-    assert forms.native.table_call_count == forms.short.table_call_count == 1
+    assert forms.native.table_call_count == 1
 
 
 @pytest.fixture(name="serve_by")
@@ -356,7 +347,7 @@ def serve_by_fixture(monkeypatch):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("form", ["native", "short", "python"])
+@pytest.mark.parametrize("form", ["native", "python"])
 async def test_each_form_gives_the_replies_and_data_of_valkey(tmp_path, forms, serve_by, form):
     serve_by(getattr(forms, form))
     async with serve_valkey() as valkey, serve_resp(tmp_path) as server:

@@ -149,6 +149,14 @@ async def test_a_script_reaches_no_key_that_only_another_of_its_batch_has_declar
         assert (first, "pass it in KEYS" in error.text, last) == (b"secret", True, b"secret")
 
 
+@pytest.mark.medium
+async def test_a_loop_of_10_000_commands_ends_in_time_without_native_code(monkeypatch):
+    monkeypatch.setenv("VAYLIX_PURE", "1")
+    loop = "for _ = 1, 9999 do redis.call('incr', KEYS[1]) end "
+    async with new_trial() as trial:
+        assert await trial.run(loop + INCR) == [10_000]
+
+
 @pytest.mark.long
 async def test_an_endless_or_huge_script_changes_nothing_and_its_batch_goes_on():
     await check_changes_nothing(

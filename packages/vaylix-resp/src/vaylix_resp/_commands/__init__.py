@@ -8,7 +8,6 @@ from vaylix_resp._commands._entries import (
     TYPE_NAMES,
     Entries,
     Entry,
-    LastEntries,
     content_of,
 )
 from vaylix_resp._commands._excerpt import Excerpt
@@ -28,7 +27,6 @@ __all__ = [
     "Entry",
     "Excerpt",
     "HashShape",
-    "LastEntries",
     "Shape",
     "content_of",
     "find_command",

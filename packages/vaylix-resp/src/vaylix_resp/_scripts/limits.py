@@ -1,4 +1,4 @@
-"""The limits that all forms of the worker share. Those that the server knows are in `messages`."""
+"""The limits that both forms of the worker share. Those that the server knows are in `messages`."""
 
 from typing import Final
 

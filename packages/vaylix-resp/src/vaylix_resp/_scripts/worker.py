@@ -10,7 +10,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._scripts.calls import ENCODE, PythonRunner, TableCalls, error_reply
+from vaylix_resp._scripts.calls import ENCODE, PythonRunner, error_reply
 from vaylix_resp._scripts.confinement import confine
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
 from vaylix_resp._scripts.messages import (
@@ -27,7 +27,6 @@ from vaylix_resp._scripts.native_calls.runner import (
     NativeRunner,
     new_native_runner,
 )
-from vaylix_resp._scripts.short_forms.calls import new_short_form_runner
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +38,7 @@ _POSITION_FILE: Final = 1
 
 
 class Worker:
-    """Answers batches, the usual ones in native code or else with the short forms.
+    """Answers batches, the usual ones in native code if that is available.
 
     `position` is the shared number that names the running call. `set_timer` takes the seconds after
     which the process must end, or 0 for never.
@@ -51,10 +50,8 @@ class Worker:
         self._position = position
         self._set_timer = set_timer
         interpreter = Interpreter(self._command)
-        load = partial(TableCalls, interpreter)
-        self._python = PythonRunner(interpreter, position, set_timer, load)
-        native = new_native_runner(interpreter, position, set_timer)
-        self._usual = native or new_short_form_runner(interpreter, position, set_timer)
+        self._python = PythonRunner(interpreter, position, set_timer)
+        self._usual = new_native_runner(interpreter, position, set_timer) or self._python
         self._runner: PythonRunner | NativeRunner = self._python
 
     def answer(self, batch: bytes) -> bytes:
