@@ -10,7 +10,6 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 
 from _load import build_load_generator, put_load, start_server
@@ -18,7 +17,6 @@ from snapshot_stall import SHAPE, row
 
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditLog, EventTemplate, HmacSigner
 from vaylix_server import Settings
-from vaylix_server.audit.encoding import chain
 from vaylix_server.audit.key import KEY_NAME, signing_key
 from vaylix_server.testing import ClusterProcesses, free_ports
 
@@ -104,7 +102,7 @@ def measure_large_log(directory: Path, logins: int, seconds: int) -> None:
 
 def write_log(data: Path, logins: int) -> None:
     """Extend the audit log of a stopped server, and rotate it as the server would."""
-    now_ms, encode = time.time_ns() // 1_000_000, partial(chain, yield_seconds=0.0)
+    now_ms = time.time_ns() // 1_000_000
     login, change = (
         (EventTemplate(each), now_ms, NIL_REQUEST.bytes, 0) for each in (LOGIN, CHANGE)
     )
@@ -112,7 +110,7 @@ def write_log(data: Path, logins: int) -> None:
         for _ in range(CHANGES):
             log.append_occurrences([change])
             for left in range(logins // CHANGES, 0, -BATCH):
-                log.append_occurrences([login] * min(left, BATCH), encode=encode)
+                log.append_occurrences([login] * min(left, BATCH))
                 if log.head.size_bytes >= Settings().audit_rotate_bytes:
                     log.rotate()
 

@@ -148,9 +148,7 @@ TEMPLATES = st.builds(
     st.sampled_from([0, 8, 99, 2**63]),
     st.sampled_from([0.0, 1.0]),
 )
-def test_the_encoder_of_the_server_writes_the_lines_of_the_library(
-    occurrences, sequence, yield_seconds
-):
+def test_the_pauses_of_the_server_change_no_line(occurrences, sequence, yield_seconds):
     head = (sequence, "0123456789abcdef" * 4)
     assert chain(occurrences, *head, yield_seconds=yield_seconds) == chain_occurrences(
         occurrences, *head

@@ -1,22 +1,17 @@
 """Encodes and hashes audit events on a thread without starving the event loop of the GIL.
 
-The native module releases the GIL. Like the native fast path it is optional, and `VAYLIX_PURE=1`
-disables it. The Python version sleeps after every few events instead.
+`hashlib` holds the GIL for inputs as short as a line, so the thread sleeps after every few events.
 """
 
 from __future__ import annotations
 
-import os
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import Occurrence, chain_occurrences
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-__all__ = ["chain"]
 
 # This many events hold the GIL for about 20 us.
 _EVENTS_PER_PAUSE: Final = 8
@@ -36,8 +31,3 @@ def _with_pauses(occurrences: list[Occurrence], deadline: float) -> Iterator[Occ
         if start and time.monotonic() < deadline:
             time.sleep(_PAUSE_SECONDS)
         yield from occurrences[start : start + _EVENTS_PER_PAUSE]
-
-
-if not TYPE_CHECKING and os.environ.get("VAYLIX_PURE", "") in ("", "0"):
-    with suppress(ImportError):
-        from vaylix_server.audit._native import chain
