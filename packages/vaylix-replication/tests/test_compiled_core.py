@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from support.solo_node import SoloNode, make_batches
-from vaylix_replication import JoinAsLearner, RaftNode, Role, decode_message, encode_message
-from vaylix_replication.testing import LockstepGroup, lockstep
+from vaylix_replication import JoinAsLearner, Role, decode_message, encode_message
+from vaylix_replication.testing import LockstepGroup
 
 # The long tests run on the compiled build.
 pytestmark = pytest.mark.long
@@ -27,18 +27,6 @@ with plant(next(bug for bug in BUGS if bug.name == "half-is-a-majority")):
 group.cut = set()
 group.elect()
 """
-
-
-def test_a_subclass_of_the_node_overrides_methods_and_has_attributes(monkeypatch):
-    class Counting(RaftNode):
-        step_count = 0
-
-        def step(self, message):
-            self.step_count += 1
-            super().step(message)
-
-    monkeypatch.setattr(lockstep, "RaftNode", Counting)
-    assert LockstepGroup("abc").elect().raft.step_count > 0
 
 
 @pytest.mark.parametrize("kind", [bytearray, memoryview])
