@@ -11,7 +11,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import encoded
 from support.vtp2_comparison import result_of
-from vaylix_protocol.hashes import KIND, Hash, checked_pages
+from vaylix_protocol.hashes import KIND, checked_pages, encode_hash
 from vaylix_resp._commands import Excerpt, find_command
 from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._direct.outstanding import commands_in
@@ -31,7 +31,7 @@ from vaylix_storage.operations import is_write
 _NOW_MS = 1_700_000_000_000
 _VALUE_BYTES_MAX = 200
 _SOURCE = b"return 1"
-_HASH = Hash().updated({b"f": b"v"})[0].value
+_HASH = encode_hash({b"f": b"v"})
 _BOUNDS = {"scripts_max": 4, "commands_max": 3, "leading_max": 2, "keys_max": 20, "bytes_max": 4096}
 _STORED = (
     log.MSet(((b"k", b"1"), (b"t", b""), (b"@db1/k", b"2"))),

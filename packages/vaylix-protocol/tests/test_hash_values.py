@@ -1,11 +1,9 @@
 """The stored format of a hash."""
 
-import random
-
 import msgspec
 import pytest
 
-from vaylix_protocol.hashes import Hash, decode_hash, encode_hash
+from vaylix_protocol.hashes import Hash, checked_pages, decode_hash, encode_hash
 
 STORED = b"\x82\xc4\x01b\xc4\x02\xff\x00\xc4\x00\xc4\x00"
 
@@ -38,7 +36,6 @@ def test_a_field_lies_in_the_page_of_its_checksum():
     a, b, start_of_a = {b"a": b"1"}, {b"b": b"2"}, 0xE8B7BE43
     value = paged([0, start_of_a], b, a)
     assert decode_hash(value) == a | b
-    assert Hash(value).get([b"a", b"c", b"b"]) == [b"1", None, b"2"]
     for malformed in (
         paged([0, start_of_a + 1], b, a),
         paged([1, start_of_a], b, a),
@@ -51,16 +48,10 @@ def test_a_field_lies_in_the_page_of_its_checksum():
             decode_hash(malformed)
 
 
-def test_a_hash_equals_a_dict_while_its_pages_split_and_vanish():
-    chance, stored, model = random.Random(0), Hash(), {}
+def test_a_large_hash_and_its_compactions_have_the_same_fields():
     # The last two have the same CRC-32.
     names = [*(b"%d" % number for number in range(600)), b"plumless", b"buckeroo"]
-    for value in [b"v", b"", None] * 10 + [None] * 30 + [b"w"] * 5:
-        changes = dict.fromkeys(chance.sample(names, chance.choice([1, 40, 400])), value)
-        before, model = model, {k: v for k, v in (model | changes).items() if v is not None}
-        stored, gained = stored.updated(changes)
-        assert (stored.count(), gained) == (len(model), len(model) - len(before))
-        assert stored.get(names) == [model.get(name) for name in names]
-        assert (decode_hash(stored.value) if stored.size else {}) == model
-        assert len(stored.value) <= stored.size
-        assert max(map(len, stored.pages())) <= 128
+    fields = {name: name * 2 for name in names}
+    values = [value := encode_hash(fields), *Hash(value).compactions()]
+    assert [len([*checked_pages(each)]) for each in values] == [10, 5, 3, 2, 1]
+    assert [decode_hash(each) for each in values] == [fields] * len(values)

@@ -9,9 +9,11 @@ import pytest
 from support.resp import NULL_ARRAY, RespServer, login_with, serve_resp, serve_valkey, words_of
 from support.resp_random import compare
 from vaylix_protocol import Ok, SetTyped
-from vaylix_protocol.hashes import KIND, Hash, encode_hash
+from vaylix_protocol.hashes import KIND, decode_hash, encode_hash
+from vaylix_resp._commands._hash import Hash
 from vaylix_server import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
+from vaylix_storage.encoded import PackedMap
 
 FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
 ON_ENGINE = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="unused")
@@ -171,8 +173,32 @@ async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
         assert await client.ask_all("MGET s h", "HGET h f") == [[value, None], b"v"]
 
 
+def test_a_hash_equals_a_dict_while_its_pages_split_and_vanish():
+    chance, stored, model = random.Random(0), Hash(PackedMap()), {}
+    # The last two have the same CRC-32.
+    names = [*(b"%d" % number for number in range(600)), b"plumless", b"buckeroo"]
+    for value in [b"v", b"", b"x" * 300, None] * 8 + [None] * 30 + [b"w"] * 5:
+        changes = dict.fromkeys(chance.sample(names, chance.choice([1, 40, 400])), value)
+        before, model = model, {k: v for k, v in (model | changes).items() if v is not None}
+        edit = stored.updated if value is None else stored.with_fields
+        earlier, (stored, gained) = stored, edit(changes)
+        assert (earlier.fields.count(), gained) == (len(before), len(model) - len(before))
+        assert [*map(stored.fields.get, names)] == [model.get(name) for name in names]
+        assert (decode_hash(stored.value) if stored.size else {}) == model
+        assert not model or len(stored.value) <= stored.size
+        assert max(map(len, stored.pages())) <= 2 * 128
+
+
+def test_the_size_of_a_hash_does_not_grow_with_edits_that_keep_it():
+    stored, _ = Hash(PackedMap()).updated({b"f": b"0" * 1000})
+    size = stored.size
+    for number in range(100):
+        stored, _ = stored.updated({b"f": b"%01000d" % number, b"absent": None})
+    assert stored.size == size
+
+
 async def test_a_hash_that_has_grown_field_by_field_can_be_stored_over_vtp2(tmp_path):
-    grown = Hash()
+    grown = Hash(PackedMap())
     for name, value in FIELDS.items():
         grown, _ = grown.updated({name: value})
     async with serve_resp(tmp_path) as server:

@@ -2,8 +2,9 @@
 
 Commands are those of `vaylix_storage.commands`, each in MessagePack as the log holds it, one behind
 the other. `Admission` checks them and returns a `Span`, which the native executor carries out. The
-*native executor* is the C implementation of the commands. Everything here needs the package's
-optional extension module; `IS_NATIVE` says whether that is in use.
+*native executor* is the C implementation of the commands. It needs the package's optional
+extension module; `IS_NATIVE` says whether that is in use. Only `PackedMap`, which reads and edits
+the value of a hash, works without that module.
 
 Results stand one behind the other, too. Each is a byte for its kind, then big-endian fields:
 
@@ -47,6 +48,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from vaylix_storage.keyspace._forms import IS_NATIVE
+from vaylix_storage.keyspace._packed_map import PackedMap
 
 __all__ = [
     "IS_NATIVE",
@@ -57,6 +59,7 @@ __all__ = [
     "WRITES",
     "Admission",
     "Cover",
+    "PackedMap",
     "Span",
     "decode_results",
     "executor_capsule",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands._numbers import (
@@ -16,7 +17,7 @@ from vaylix_resp._commands.patterns import checked_pattern
 from vaylix_resp._wire.values import FIELD_NOT_AN_INTEGER, OK, Error, Listing
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Sequence
 
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._wire.values import Value
@@ -27,7 +28,7 @@ _SCAN_WORK_MAX: Final = 32 * 1024 * 1024
 
 
 def _field(entries: Entries, arguments: Sequence[bytes]) -> bytes | None:
-    return entries.hash(arguments[1]).get(arguments[2:3])[0]
+    return entries.hash(arguments[1]).fields.get(arguments[2])
 
 
 def get(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -37,7 +38,7 @@ def get(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 def get_many(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """HMGET key field [field ...]."""
-    return [*entries.hash(arguments[1]).get(arguments[2:])]
+    return [*map(entries.hash(arguments[1]).fields.get, arguments[2:])]
 
 
 def exists(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -52,29 +53,18 @@ def length(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 def count(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """HLEN key."""
-    return entries.hash(arguments[1]).count()
+    return entries.hash(arguments[1]).fields.count()
 
 
 def get_all(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """HGETALL key."""
-    return Listing(map(_flattened, entries.hash(arguments[1]).pages()), is_map=True)
+    return Listing(entries.hash(arguments[1]).pages(), is_map=True)
 
 
-def _flattened(page: dict[bytes, bytes]) -> Iterable[bytes]:
-    strings: list[bytes] = []
-    for name, value in page.items():
-        strings.append(name)
-        strings.append(value)
-    return strings
-
-
-def list_each(
-    part: Callable[[dict[bytes, bytes]], Iterable[bytes]],
-    entries: Entries,
-    arguments: Sequence[bytes],
-) -> Value:
-    """HKEYS and HVALS key."""
-    return Listing(map(part, entries.hash(arguments[1]).pages()), is_map=False)
+def list_each(first: int, entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """HKEYS and HVALS key; `first` is 0 for the names, and 1 for the values."""
+    pages = entries.hash(arguments[1]).pages()
+    return Listing(map(itemgetter(slice(first, None, 2)), pages), is_map=False)
 
 
 def set_fields(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -136,22 +126,22 @@ def add_float(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 def scan(entries: Entries, arguments: Sequence[bytes]) -> Value:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
-    cursor, fields = parse_cursor(arguments[2]), entries.hash(arguments[1])
+    cursor, fields = parse_cursor(arguments[2]), entries.hash(arguments[1]).fields
     # As in Redis, the options are not checked for a missing key.
     text, wanted, has_values = _scan_options(arguments[3:] if fields.size else ())
     pattern, visited, work = checked_pattern(text), 0, 0
     found: list[Value] = []
     while visited < wanted:
         page, following = fields.page(cursor)
-        work += pattern.size * sum(map(len, page))
+        work += pattern.size * sum(map(len, page[::2]))
         if work > _SCAN_WORK_MAX:
             if not visited:
                 raise Error("ERR the pattern is too long for field names of this size; shorten it")
             break
-        for name, value in page.items():
+        for name, value in zip(page[::2], page[1::2], strict=True):
             if pattern.matches(name):
                 found += [name, value] if has_values else [name]
-        cursor, visited = following, visited + len(page)
+        cursor, visited = following, visited + len(page) // 2
         if not cursor:
             break
     return [b"%d" % cursor, found]

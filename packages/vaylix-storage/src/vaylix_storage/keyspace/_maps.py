@@ -95,9 +95,7 @@ def _change(
     count = 0
     if isinstance(command, c.MapDel):
         for name in command.names:
-            if fields.get(name) is not None:
-                count += 1
-                fields.put(name, None)
+            count -= fields.put(name, None)
         return count, count > 0
     for name, value in command.pairs:
         count += (is_new := fields.get(name) is None)

@@ -23,6 +23,8 @@ _PAGE_FIELDS_MAX: Final = 128
 _CHECKSUM_END: Final = 2**32
 # The headers of a new field and of a split take no more.
 _EDIT_BYTES_MAX: Final = 48
+# Those of a longer value and of its page grow by no more.
+_GROWTH_BYTES_MAX: Final = 6
 # The size of a header of a map or an array by its first byte, if that does not hold the count.
 _HEADER_BYTES: Final = {b"\xdc": 3, b"\xdd": 5, b"\xde": 3, b"\xdf": 5}
 _ENCODE: Final = msgspec.msgpack.encode
@@ -33,7 +35,10 @@ MALFORMED: Final = (ValueError, msgspec.DecodeError)
 
 
 class PackedMap:
-    """Decodes pages on demand. A decoded page has names and values in turn, and never changes."""
+    """The value of a hash, or one without fields. A malformed value raises ValueError.
+
+    It decodes pages on demand. A decoded page has names and values in turn, and never changes.
+    """
 
     def __init__(self, value: bytes | None = None) -> None:
         self._starts = [0]
@@ -73,21 +78,30 @@ class PackedMap:
         """Return all names and values in turn."""
         return tuple(chain.from_iterable(map(self._decoded, range(len(self._pages)))))
 
+    def page(self, cursor: int) -> tuple[list[bytes], int]:
+        """Return the page at a cursor, and the next cursor. The first and the last cursor are 0."""
+        following = bisect(self._starts, cursor)
+        cursor = self._starts[following] if following < len(self._starts) else 0
+        # It is not kept, so that a listing decodes only one page at a time.
+        return _decode_page(self._pages[following - 1]), cursor
+
     def get(self, name: bytes) -> bytes | None:
         """Return the value of a field, or None."""
         _, page, position = self._locate(name)
         return page[position + 1] if position < len(page) else None
 
-    def put(self, name: bytes, value: bytes | None) -> None:
-        """Write a field. None removes it, and `drop_empty_pages` must follow."""
+    def put(self, name: bytes, value: bytes | None) -> int:
+        """Write a field; return the change of the count. After None, call `drop_empty_pages`."""
         index, page, position = self._locate(name)
-        field = [] if value is None else [name, value]
+        old, field = page[position : position + 2], [] if value is None else [name, value]
         self._pages[index] = page[:position] + field + page[position + 2 :]
-        self.size += len(name) + len(value or b"") + _EDIT_BYTES_MAX
+        gained, growth = bool(field) - bool(old), sum(map(len, field)) - sum(map(len, old))
+        self.size += growth + (_EDIT_BYTES_MAX if gained > 0 else _GROWTH_BYTES_MAX * (growth > 0))
         if self._field_count is not None:
-            self._field_count += bool(field) - (position < len(page))
-        if position == len(page) >= 2 * _PAGE_FIELDS_MAX:
+            self._field_count += gained
+        if gained > 0 and len(page) >= 2 * _PAGE_FIELDS_MAX:
             self._split(index)
+        return gained
 
     def drop_empty_pages(self) -> bool:
         """Return whether a page is left."""
@@ -104,14 +118,7 @@ class PackedMap:
         return index, page, 2 * [*page[::2], name].index(name)
 
     def _decoded(self, index: int) -> list[bytes]:
-        page = self._pages[index]
-        if not isinstance(page, bytes):
-            return page
-        # A dict would hide a name that occurs twice.
-        words = _DECODE_WORDS(b"\xdd" + (2 * _count(page)).to_bytes(4) + _items(page))
-        if _encode_page(words) != page:
-            raise ValueError("a page does not have the shortest encoding")
-        self._pages[index] = words
+        self._pages[index] = words = _decode_page(self._pages[index])
         return words
 
     def _split(self, index: int) -> None:
@@ -145,6 +152,16 @@ def _count(page: bytes) -> int:
 
 def _items(container: bytes) -> memoryview:
     return memoryview(container)[_HEADER_BYTES.get(container[:1], 1) :]
+
+
+def _decode_page(page: bytes | list[bytes]) -> list[bytes]:
+    if not isinstance(page, bytes):
+        return page
+    # A dict would hide a name that occurs twice.
+    words = _DECODE_WORDS(b"\xdd" + (2 * _count(page)).to_bytes(4) + _items(page))
+    if _encode_page(words) != page:
+        raise ValueError("a page does not have the shortest encoding")
+    return words
 
 
 def _encode_page(words: list[bytes]) -> bytes:
