@@ -338,6 +338,29 @@ def test_scripts_are_exact_with_an_old_leader_and_after_its_end(release: Path, t
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
+def test_a_node_is_not_ready_while_the_old_leader_holds_an_older_version(release, tmp_path):
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    held = (*wrapper_of(release), "VAYLIX_STATE_MACHINE_VERSION_MAX=8")
+    old = ClusterProcesses(tmp_path, ports=ports, wrapper=held)
+    new = ClusterProcesses(tmp_path, ports=ports)
+    with old, ExitStack() as stack:
+        stack.push(new)
+        leader = old.wait_for_leader()
+        name = next(each for each in NAMES if each != leader)
+        old.wait_until_current(name)
+        assert old.nodes.pop(name).stop() == 0
+        new.start(name).wait_until_listening()
+        wait_until(lambda: new.health(name)["reason"] == "leader_outdated")
+        assert new.health(name)["ready"] == "false"
+        with new.admin(name) as client:
+            assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
+            wait_until(lambda: new.health(name)["ready"] == "true")
+            write = vtp.SetTyped(b"hash", encode_hash({b"field": b"value"}), KIND)
+            assert client.ask(write) == vtp.Ok()
+
+
+@pytest.mark.long
 @pytest.mark.smoke
 @pytest.mark.parametrize("commit", [TOO_OLD], ids=lambda commit: commit[:7])
 def test_an_older_release_is_refused_and_loses_nothing(release: Path, tmp_path: Path) -> None:
@@ -350,7 +373,7 @@ def test_an_older_release_is_refused_and_loses_nothing(release: Path, tmp_path: 
         new.start(first).wait_until_listening()
         for node in (new.nodes[first], old.nodes[leader]):
             logged(node, "runs 0.18.0, and")
-            logged(node, "stop all nodes, upgrade them, and start them again")
+            logged(node, "upgrade it, and stop all nodes first")
         with old.admin(leader) as client:
             assert client.ask(vtp.Set(b"k", b"beside one new node")) == vtp.Ok()
         # Against the advice, the old leader keeps running.

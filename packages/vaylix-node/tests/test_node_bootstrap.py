@@ -21,7 +21,7 @@ async def test_a_node_and_one_that_is_two_releases_behind_both_log_the_remedy(
     tmp_path, monkeypatch, caplog
 ):
     def has_logged(name):
-        remedy = "n2 runs vaylix-node 0.7.0, and n1 shares a cluster only with 0.8 or newer; stop"
+        remedy = "n2 runs vaylix-node 0.7.0, and n1 shares a cluster only with 0.8 or newer"
         return any(line.startswith(name) and remedy in line for line in caplog.messages)
 
     caplog.set_level("INFO")

@@ -103,7 +103,8 @@ def _require_recent(hello: Hello, own_name: str, options: Options) -> None:
         major, minor = options.oldest_release
         raise StreamError(
             f"{hello.node_id} runs {hello.program}, and {own_name} shares a cluster only with "
-            f"{major}.{minor} or newer; stop all nodes, upgrade them, and start them again"
+            f"{major}.{minor} or newer; upgrade it, and stop all nodes first if their cluster "
+            "runs that release"
         )
 
 
