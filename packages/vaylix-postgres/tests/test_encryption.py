@@ -15,6 +15,7 @@ from support.whole_engine import login_with_kinds
 from vaylix_postgres import PostgresStore
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._postgres import bulk
+from vaylix_postgres._sealing import key_change
 from vaylix_protocol import hashes
 from vaylix_server import Settings
 from vaylix_server.cli.command import root_command
@@ -106,6 +107,27 @@ async def test_encryption_keeps_keys_and_users_and_leaves_nothing_readable(site)
     assert await site.items(site.key) == items
     await site.tool("decrypt")
     assert await site.items() == items
+
+
+async def test_two_tools_that_remove_each_others_key_leave_one(postgres, monkeypatch):
+    url, keys, has_read = postgres.new_database(), (b"1234first", b"1234second"), set()
+
+    async def after_both_have_read(connection, kept, added):
+        change = await key_change(connection, kept, added)
+        has_read.add(kept)
+        while len(has_read) < len(keys):
+            await asyncio.sleep(0.01)
+        return change
+
+    async with opened(PostgresStore(url)) as store:
+        await store.convert(dict, bytes, keys[0])
+    async with opened(PostgresStore(url)) as store:
+        store.expect_sealed()
+        await store.change_wrapped_keys(*keys)
+        monkeypatch.setattr("vaylix_postgres._store.key_change", after_both_have_read)
+        removals = (store.change_wrapped_keys(kept, None) for kept in keys)
+        outcomes = await asyncio.gather(*removals, return_exceptions=True)
+        assert await store.wrapped_keys() == [keys[outcomes.index(None)]]
 
 
 async def test_no_server_without_the_key_reads_or_writes(site, released_store):  # noqa: F811
