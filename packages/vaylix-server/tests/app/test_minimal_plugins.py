@@ -1,4 +1,4 @@
-"""Plugins written for 0.10.0 serve a standalone server."""
+"""Plugins without any optional member serve a standalone server."""
 
 import asyncio
 import io
@@ -65,7 +65,7 @@ class Plugin:
         return [AckMode(name="own", acknowledged=lambda progress: progress.match[progress.own_id])]
 
 
-async def test_a_transport_a_backend_and_an_ack_mode_of_the_first_release_serve(tmp_path):
+async def test_a_minimal_transport_backend_and_ack_mode_serve(tmp_path):
     own = dict.fromkeys(("transport", "storage_backend", "write_ack_mode"), "own")
     settings = Settings(port=0, data_dir=tmp_path / "data", **own)
 
