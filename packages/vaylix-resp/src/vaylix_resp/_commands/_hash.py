@@ -10,8 +10,8 @@ from vaylix_storage.encoded import PackedMap
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-# Fewer changes are quick in any case.
-_MANY_CHANGES: Final = 128
+# The edit of a field takes about as long as encoding this many fields anew.
+_FIELDS_PER_EDIT: Final = 4
 
 
 class Hash:
@@ -39,8 +39,9 @@ class Hash:
             yield page
 
     def with_fields(self, fields: dict[bytes, bytes]) -> tuple[Hash, int]:
-        """Do as `updated`. If most fields are written, it is quicker to encode them all anew."""
-        if len(fields) <= _MANY_CHANGES or 2 * len(fields) < (count := self.fields.count()):
+        """Do as `updated`. If many fields are written, encode the whole hash anew."""
+        count = self.fields.count()
+        if _FIELDS_PER_EDIT * len(fields) < count:
             return self.updated(fields)
         words = self.fields.words()
         merged = dict(zip(words[::2], words[1::2], strict=True)) | fields
