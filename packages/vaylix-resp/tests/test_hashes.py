@@ -3,17 +3,17 @@
 import asyncio
 import random
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from support.resp import NULL_ARRAY, RespServer, login_with, serve_resp, serve_valkey, words_of
 from support.resp_random import compare
 from vaylix_protocol import Ok, SetTyped
-from vaylix_protocol.hashes import KIND, decode_hash, encode_hash
-from vaylix_resp._commands._hash import Hash
+from vaylix_protocol.hashes import KIND, Hash, decode_hash, encode_hash
+from vaylix_resp._commands._hash import hash_of
 from vaylix_server import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
-from vaylix_storage.encoded import PackedMap
 
 FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
 ON_ENGINE = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="unused")
@@ -174,13 +174,13 @@ async def test_a_string_with_the_bytes_of_a_hash_stays_a_string(tmp_path):
 
 
 def test_a_hash_equals_a_dict_while_its_pages_split_and_vanish():
-    chance, stored, model = random.Random(0), Hash(PackedMap()), {}
+    chance, stored, model = random.Random(0), hash_of(None), {}
     # The last two have the same CRC-32.
     names = [*(b"%d" % number for number in range(600)), b"plumless", b"buckeroo"]
     for value in [b"v", b"", b"x" * 300, None] * 8 + [None] * 30 + [b"w"] * 5:
         changes = dict.fromkeys(chance.sample(names, chance.choice([1, 40, 400])), value)
         before, model = model, {k: v for k, v in (model | changes).items() if v is not None}
-        edit = stored.updated if value is None else stored.with_fields
+        edit = stored.updated if value is None else partial(stored.with_fields, bytes_max=50_000)
         earlier, (stored, gained) = stored, edit(changes)
         assert (earlier.fields.count(), gained) == (len(before), len(model) - len(before))
         assert [*map(stored.fields.get, names)] == [model.get(name) for name in names]
@@ -189,8 +189,29 @@ def test_a_hash_equals_a_dict_while_its_pages_split_and_vanish():
         assert max(map(len, stored.pages())) <= 2 * 128
 
 
+def test_a_page_that_an_import_has_packed_is_divided_by_its_first_accesses():
+    *_, packed = Hash(encode_hash(FIELDS)).compactions()
+    stored = hash_of(packed)
+    assert [len(page) for page in stored.pages()] == [2 * len(FIELDS)]
+    assert [*map(stored.fields.get, FIELDS)] == [*FIELDS.values()]
+    assert max(map(len, stored.pages())) <= 2 * 128
+    assert stored.value == packed
+    edited, _ = hash_of(packed).updated({b"field:1": None})
+    assert [*map(edited.fields.get, FIELDS)].count(None) == 1
+    assert len(edited.value) <= edited.size
+    assert decode_hash(edited.value) | {b"field:1": b"1"} == FIELDS
+
+
+async def test_many_fields_of_a_hash_at_its_limit_can_be_overwritten(tmp_path):
+    grown, _ = hash_of(None).updated(FIELDS)
+    assert len(grown.value) < len(encode_hash(FIELDS))
+    async with serve_resp(tmp_path, max_value_bytes=len(grown.value)) as server:
+        assert await (await server.memory.login()).ask(SetTyped(b"h", grown.value, KIND)) == Ok()
+        assert await (await server.login()).ask(FILL) == 0
+
+
 def test_the_size_of_a_hash_does_not_grow_with_edits_that_keep_it():
-    stored, _ = Hash(PackedMap()).updated({b"f": b"0" * 1000})
+    stored, _ = hash_of(None).updated({b"f": b"0" * 1000})
     size = stored.size
     for number in range(100):
         stored, _ = stored.updated({b"f": b"%01000d" % number, b"absent": None})
@@ -198,7 +219,7 @@ def test_the_size_of_a_hash_does_not_grow_with_edits_that_keep_it():
 
 
 async def test_a_hash_that_has_grown_field_by_field_can_be_stored_over_vtp2(tmp_path):
-    grown = Hash(PackedMap())
+    grown = hash_of(None)
     for name, value in FIELDS.items():
         grown, _ = grown.updated({name: value})
     async with serve_resp(tmp_path) as server:

@@ -11,7 +11,7 @@ a field name that it covers. The starts ascend from 0, and a field lies in the l
 is at most the CRC-32 of its name. So a command decodes only the pages of its fields, and a start is
 a cursor that stays valid while the hash changes.
 
-This module converts whole values, as a client needs them. vaylix-storage edits their pages.
+This module converts whole values. vaylix-storage edits their pages.
 """
 
 from __future__ import annotations

@@ -6,19 +6,18 @@ from typing import Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_protocol.hashes import KIND
-from vaylix_resp._commands._hash import Hash
+from vaylix_resp._commands._hash import Hash, hash_of
 from vaylix_resp._wire.values import WRONG_TYPE, Error, error_of
-from vaylix_storage.encoded import PackedMap
 
 # Redis's name for each kind of entry.
 TYPE_NAMES: Final = {0: "string", KIND: "hash"}
-_NO_FIELDS: Final = Hash(PackedMap())
+_NO_FIELDS: Final = hash_of(None)
 LAST_BYTES_MAX: Final = 1024**2
 
 
 def content_of(value: bytes, kind: int) -> bytes | Hash:
     """Return a stored value in the form that commands work on."""
-    return Hash(PackedMap(value), value) if kind == KIND else value
+    return hash_of(value) if kind == KIND else value
 
 
 class Entry:
@@ -116,7 +115,7 @@ class Entries:
 
     def set_fields(self, key: bytes, fields: dict[bytes, bytes]) -> int:
         """Write fields of a hash and keep its expiry; return how many are new."""
-        updated, gained = self.hash(key).with_fields(fields)
+        updated, gained = self.hash(key).with_fields(fields, self.value_bytes_max)
         self.update(key, updated)
         return gained
 

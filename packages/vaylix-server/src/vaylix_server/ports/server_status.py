@@ -38,6 +38,11 @@ class LiveStatus(ServerStatus):
         services = self._services
         return services.keyspace.table.value_bytes(key, 0) if services.engine is None else None
 
+    def has_kinds(self) -> bool:
+        """See `ServerStatus`."""
+        engine = self._services.engine
+        return engine is None or engine.path.stores_kinds
+
     def node_name(self) -> str:
         """See `ServerStatus`."""
         return str(self._services.diagnostics.report().node_id)

@@ -38,9 +38,13 @@ class PackedMap:
     """The value of a hash, or one without fields. A malformed value raises ValueError.
 
     It decodes pages on demand. A decoded page has names and values in turn, and never changes.
+
+    Each access takes time in proportion to its page, and an import can make very large ones. With
+    `divides`, an access first splits such a page. Log commands must not do that.
     """
 
-    def __init__(self, value: bytes | None = None) -> None:
+    def __init__(self, value: bytes | None = None, *, divides: bool = False) -> None:
+        self._divides = divides
         self._starts = [0]
         self._pages: list[bytes | list[bytes]] = [[] if value is None else value]
         # An upper bound of the encoded size; 0 without fields.
@@ -55,7 +59,7 @@ class PackedMap:
 
     def copy(self) -> PackedMap:
         """Return a map that shares the pages."""
-        other = PackedMap()
+        other = PackedMap(divides=self._divides)
         other._starts, other._pages, other.size = self._starts.copy(), self._pages.copy(), self.size
         other._field_count = self._field_count
         return other
@@ -115,25 +119,31 @@ class PackedMap:
         """Return the index of a page, the page, and the position of the name or of its end."""
         index = bisect(self._starts, crc32(name)) - 1
         page = self._decoded(index)
+        if self._divides and len(page) > 2 * _PAGE_FIELDS_MAX and self._split(index):
+            self.size += _EDIT_BYTES_MAX
+            return self._locate(name)
         return index, page, 2 * [*page[::2], name].index(name)
 
     def _decoded(self, index: int) -> list[bytes]:
         self._pages[index] = words = _decode_page(self._pages[index])
         return words
 
-    def _split(self, index: int) -> None:
+    def _split(self, index: int) -> bool:
+        """Split a page in the middle of its checksums; return whether that was possible."""
         page = self._decoded(index)
         checksums = list(map(crc32, page[::2]))
         low, high = min(checksums), max(checksums)
         pivot = high - (high - low) // 2
         # Fields in the wrong page must not put the starts out of order.
         start, end, *_ = *self._starts[index : index + 2], _CHECKSUM_END
-        if low < high and start < pivot < end:
-            halves: list[list[bytes]] = [[], []]
-            for position, checksum in enumerate(checksums):
-                halves[checksum >= pivot] += page[2 * position : 2 * position + 2]
-            self._pages[index : index + 1] = halves
-            self._starts.insert(index + 1, pivot)
+        if not (low < high and start < pivot < end):
+            return False
+        halves: list[list[bytes]] = [[], []]
+        for position, checksum in enumerate(checksums):
+            halves[checksum >= pivot] += page[2 * position : 2 * position + 2]
+        self._pages[index : index + 1] = halves
+        self._starts.insert(index + 1, pivot)
+        return True
 
 
 def _header(count: int) -> bytes:
