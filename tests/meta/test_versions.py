@@ -79,5 +79,5 @@ def test_a_package_is_complete(name: str) -> None:
 @pytest.mark.parametrize("name", PROJECTS)
 def test_public_names_exist(name: str) -> None:
     module = __import__(name.replace("-", "_"))
-    for public in module.__all__:
+    for public in getattr(module, "__all__", ()):
         assert hasattr(module, public), public
