@@ -2,18 +2,12 @@
 
 import pytest
 
-from vaylix_resp._connection import codec, transaction
-from vaylix_resp._direct import hash_costs, translation
+from vaylix_resp._connection import codec
+from vaylix_resp._direct import hash_costs
 
 
 @pytest.fixture
 def evaluated(monkeypatch):
-    """Let the port evaluate transactions, and the commands that it sends as port commands."""
-    direct = translation.direct
-
-    def without_port_commands(arguments, **_):
-        return direct(arguments, has_port_commands=False)
-
-    monkeypatch.setattr(hash_costs, "direct", without_port_commands)
-    monkeypatch.setattr(transaction, "direct_transaction", lambda _commands: None)
+    """Let the port evaluate each transaction, as it does if its hashes are very large."""
+    monkeypatch.setattr(hash_costs, "TRANSACTION_BYTES_MAX", -1)
     monkeypatch.setattr(codec, "new_decoder", lambda *_: None)

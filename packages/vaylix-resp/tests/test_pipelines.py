@@ -10,6 +10,8 @@ from vaylix_resp._connection import pipeline as _pipeline
 from vaylix_resp._jobs import evaluation as _evaluation
 
 SCRIPT = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]
+# The server has no such command, so the port evaluates it.
+ADD = "INCRBYFLOAT k 1"
 
 
 def batch_count(server):
@@ -17,25 +19,23 @@ def batch_count(server):
 
 
 @pytest.mark.medium
-@pytest.mark.usefixtures("evaluated")
 async def test_a_pipeline_of_evaluated_commands_and_scripts_needs_one_sync(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         before = batch_count(server)
-        replies = await client.ask_all(*["APPEND k x"] * 100, SCRIPT, "STRLEN k", SCRIPT)
-        assert replies == [*range(1, 101), 1, 100, 2]
+        replies = await client.ask_all(*[ADD] * 100, SCRIPT, "STRLEN k", SCRIPT)
+        assert list(map(int, replies)) == [*range(1, 101), 1, 3, 2]
         assert batch_count(server) == before + 1
 
 
 @pytest.mark.parametrize(
     ("limit", "bound", "command"),
     [
-        ("STEPS_MAX", 4, "APPEND k x"),
-        ("BYTES_MAX", 4 * 32, "APPEND k x"),
+        ("STEPS_MAX", 4, ADD),
+        ("BYTES_MAX", 4 * 37, ADD),
         ("SCRIPTS_MAX", 4, SCRIPT),
     ],
 )
-@pytest.mark.usefixtures("evaluated")
 async def test_a_pipeline_beyond_a_bound_takes_another_batch(
     tmp_path, monkeypatch, limit, bound, command
 ):
@@ -43,8 +43,8 @@ async def test_a_pipeline_beyond_a_bound_takes_another_batch(
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         before = batch_count(server)
-        assert await client.ask_all(*[command] * 4) == [1, 2, 3, 4]
-        assert await client.ask_all(*[command] * 5) == [5, 6, 7, 8, 9]
+        assert [*map(int, await client.ask_all(*[command] * 4))] == [1, 2, 3, 4]
+        assert [*map(int, await client.ask_all(*[command] * 5))] == [5, 6, 7, 8, 9]
         assert batch_count(server) == before + 3
 
 
@@ -110,18 +110,17 @@ async def test_commands_before_malformed_input_are_answered(tmp_path):
         assert (await client.reader.read()).startswith(b":1\r\n:2\r\n-ERR Protocol error")
 
 
-@pytest.mark.usefixtures("evaluated")
 async def test_each_command_of_a_pipeline_has_its_own_refusal_and_audit_record(tmp_path):
     path = tmp_path / "audit.log"
     async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
         client = await login_with(server, write="own:*")
-        sent = ["APPEND own:1 x", "APPEND other x", "INCRBYFLOAT own:1 1", "STRLEN own:1"]
+        sent = ["MSETNX own:1 x", "APPEND other x", "INCRBYFLOAT own:1 1", "STRLEN own:1"]
         first, *errors, last = await client.ask_all(*sent, "SETRANGE own:1 1 y")
         assert (first, [each.word for each in errors], last) == (1, ["NOPERM", "ERR", "NOPERM"], 2)
     events = [json.loads(line) for line in path.read_text().splitlines()]
     records = [one for one in events if one.get("username") == "ann" and one["opcode"] != "AUTH"]
     assert [(one["opcode"], one["error_code"] == "SRV-017", one["status"]) for one in records] == [
-        ("APPEND", False, "ok"),
+        ("MSETNX", False, "ok"),
         ("APPEND", True, "error"),
         ("INCRBYFLOAT", False, "error"),
         ("STRLEN", True, "error"),
