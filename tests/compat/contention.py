@@ -12,10 +12,7 @@ from compat.test_rolling_upgrade import WAIT_SECONDS_MAX, wait_until, wrapper_of
 from vaylix_client.blocking import connect
 
 TURNS_PER_STEP = 3
-CLIENTS = [("old", "blocking"), ("new", "blocking"), ("new", "asyncio")]
-# On these versions, the asyncio client of 0.18 raises AttributeError when it closes TLS.
-if not (3, 11, 1) <= sys.version_info[:3] <= (3, 11, 3):
-    CLIENTS.append(("old", "asyncio"))
+CLIENTS = [(code, kind) for code in ("old", "new") for kind in ("blocking", "asyncio")]
 
 
 class Contender:
