@@ -69,9 +69,9 @@ def test_a_write_follows_an_interrupt_at_any_point(monkeypatch, compacts):
 def interrupted_store(vfs):
     store = Store.open("/data", vfs=vfs)
     count_twice(store)
-    assert is_interrupted(
-        lambda: count_twice(store), lambda frame: frame.f_code.co_name == "sync", SystemExit
-    )
+    # The first point after the write to the log. In the compiled build, that follows the sync.
+    calls = vfs.call_count
+    assert is_interrupted(lambda: count_twice(store), lambda _: vfs.call_count > calls, SystemExit)
     return store
 
 

@@ -15,7 +15,7 @@ from support.simulated_forwarding import Connection, Serving, codes, now, served
 from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_replication.messages import Append, ReadIndex
-from vaylix_server.cluster.forwarding import receiver, sender, wiring
+from vaylix_server.cluster.forwarding import receiver, sender
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward, ForwardReply
 from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
@@ -193,8 +193,10 @@ def test_after_a_crash_of_the_leader_all_requests_go_to_the_next_in_order() -> N
     served(scenario, ack_timeout_seconds=60)
 
 
-def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet(monkeypatch) -> None:
+def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet() -> None:
     async def scenario(world, serving, leader, follower, _third):
+        # If a commit does not suffice for the ack mode, a lost reply leaves a gap.
+        follower.forwarding.forwarder._sender._commit_suffices = False
         # The first write cannot be answered, and so neither can the second.
         world.drops = lambda name, message: name == follower.name and isinstance(message, Append)
         connection = Connection(follower)
@@ -209,13 +211,6 @@ def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet(mon
         assert codes(*await asyncio.gather(*answers)) == [1, "SRV-035", "SRV-037"]
         assert await leader.ask(Get(b"behind")) == [Answer.NOT_FOUND]
 
-    # If a commit does not suffice for the ack mode, a lost reply leaves a gap.
-    sender = wiring.ForwardSender
-    monkeypatch.setattr(
-        wiring,
-        "ForwardSender",
-        lambda *given, **named: sender(*given, **named | {"commit_suffices": False}),
-    )
     served(scenario)
 
 
