@@ -152,11 +152,11 @@ class Replication:
         ),
     )
     follower_mode: str = field(
-        default="redirect",
+        default="serve",
         metadata=uniform(
-            Choice(("redirect", "serve")),
-            "What a follower or read replica does for clients. `redirect` refuses writes, and its "
-            "reads may be stale; `serve` forwards writes, and its reads are linearizable.",
+            Choice(("serve", "redirect")),
+            "What a follower or read replica does for clients. `serve` forwards writes, and its "
+            "reads are linearizable; `redirect` refuses writes, and its reads may be stale.",
         ),
     )
 
