@@ -21,7 +21,7 @@ from vaylix_client._base.arguments import (
     whole_number,
 )
 from vaylix_client._call import Call, Missing, Page, call_of
-from vaylix_client._commands.atomic import ONCE_SECONDS, ExpireCall, once_call, once_of
+from vaylix_client._commands.atomic import ONCE_SECONDS, expire_call, once_call, once_of
 from vaylix_client._commands.command import command
 from vaylix_client.errors import option_conflict
 from vaylix_protocol import (
@@ -32,7 +32,6 @@ from vaylix_protocol import (
     Decr,
     Del,
     Exists,
-    Expiration,
     Expire,
     ExpireMs,
     Get,
@@ -333,19 +332,14 @@ class DataCommands:
     @command
     @staticmethod
     def expire(key: Key, seconds: Lifetime) -> Call[bool]:
-        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key existed.
-
-        The command EXPIRE takes only whole seconds, so the client sends a fractional lifetime as
-        the command GETEX, which takes milliseconds.
-        """
+        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key existed."""
         name = to_bytes(key)
         if isinstance(seconds, int):
             return call_of(Expire(name, in_range("seconds", seconds)), reply.flag)
         ms = lifetime_ms(seconds)
         if ms % 1000 == 0:
             return call_of(Expire(name, ms // 1000), reply.flag)
-        request = GetEx(name, Expiration(TimeUnit.MILLISECONDS, ms), persist=False)
-        return ExpireCall(request, reply.existed, part=ExpireMs(name, ms))
+        return expire_call(ExpireMs(name, ms))
 
     @command
     @staticmethod
