@@ -35,7 +35,7 @@ def test_changes_of_roles_and_their_refusals(admin, user):
         grant role reader to {user}                   => OK
         grant role reader to {user}                   => OK
         revoke role reader from nobody                => SRV-020
-        revoke role nothing from {user}               => OK
+        revoke role nothing from {user}               => SRV-040
         grant permission fly to reader                => SRV-018
         grant permission read to writer               => SRV-022
         grant permission READ on app:* to reader      => OK
@@ -86,7 +86,7 @@ def test_grants_are_listed_by_role_and_text(admin, user):
         grant permission write on app:* to a      => OK
         grant permission read to a                => OK
         grant permission clear to {user}          => OK
-        revoke permission write from a            => OK
+        revoke permission write from a            => SRV-040
     """)
     assert list(admin.entries(f"show grants for user {user}").items()) == [
         (f"user.{user}.grant.000", "role=a read on *"),
@@ -172,16 +172,16 @@ def test_keys_are_matched_by_the_pattern_of_a_grant(admin, node, user, pattern, 
         assert client.say(f"rename {inside[0]} {outside[0]}") == "SRV-017"
 
 
-def test_some_writes_reveal_the_value_without_read_permission(admin, node, user):
-    """As in 0.9; SECURITY.md warns of it."""
+def test_no_write_reveals_the_value_without_read_permission(admin, node, user):
     admin.say(f"grant permission write on app:* to {user}")
     with node.login(user) as client:
         client.check("""
             set app:leak secret => OK
             get app:leak        => SRV-017
-            getex app:leak      => secret
-            set app:leak x get  => secret
-            getdel app:leak     => x
+            getex app:leak      => SRV-017
+            set app:leak x get  => SRV-017
+            getdel app:leak     => SRV-017
+            del app:leak        => 1
         """)
 
 

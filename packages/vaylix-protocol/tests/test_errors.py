@@ -54,12 +54,13 @@ def test_every_code_has_one_readable_alias() -> None:
 def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
-    # Those of ATOMIC and of locks, which version 0.9 does not have.
+    # Those that version 0.9 does not have.
     complete += [
         "ENG-018",
         "ENG-019",
         "ENG-020",
         "ENG-021",
+        "SRV-040",
         "CLI-009",
         "CLI-010",
         "CLI-011",
@@ -88,7 +89,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 8, "ENG": 21, "TRN": 18, "SRV": 39, "CLI": 10}
+FAMILIES = {"CMD": 8, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 10}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

@@ -114,7 +114,7 @@ async def test_each_command_of_a_pipeline_has_its_own_refusal_and_audit_record(t
     path = tmp_path / "audit.log"
     async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
         client = await login_with(server, write="own:*")
-        sent = ["MSETNX own:1 x", "APPEND other x", "INCRBYFLOAT own:1 1", "STRLEN own:1"]
+        sent = ["MSETNX own:1 x", "APPEND other x", "SETRANGE own:1 -1 y", "STRLEN own:1"]
         first, *errors, last = await client.ask_all(*sent, "SETRANGE own:1 1 y")
         assert (first, [each.word for each in errors], last) == (1, ["NOPERM", "ERR", "NOPERM"], 2)
     events = [json.loads(line) for line in path.read_text().splitlines()]
@@ -122,7 +122,7 @@ async def test_each_command_of_a_pipeline_has_its_own_refusal_and_audit_record(t
     assert [(one["opcode"], one["error_code"] == "SRV-017", one["status"]) for one in records] == [
         ("MSETNX", False, "ok"),
         ("APPEND", True, "error"),
-        ("INCRBYFLOAT", False, "error"),
+        ("SETRANGE", False, "error"),
         ("STRLEN", True, "error"),
         ("SETRANGE", False, "ok"),
     ]

@@ -22,7 +22,7 @@ _REMEDIES: Final = {
     ErrorCode.CONNECTION_SLOTS_CLOSED: "try again later, or raise --max-connections",
     ErrorCode.SERVER_IO_FAILED: "check the file on the server, its owner and the free space",
     ErrorCode.ENGINE_UNAVAILABLE: "HEALTH and the log of the server give the reason",
-    ErrorCode.AUTH_REQUIRED: "log in, and check that the user still exists",
+    ErrorCode.AUTH_REQUIRED: "log in; a new password or DROP USER ends earlier logins",
     ErrorCode.AUTH_FAILED: "check the user and the password",
     ErrorCode.RATE_LIMITED: "slow down, or raise --requests-per-second",
     ErrorCode.QUOTA_EXCEEDED: "send less, or raise --max-key-bytes, --max-value-bytes, "

@@ -18,7 +18,9 @@ META: Final = "␛meta".encode()
 """The suffix of the key that holds a `Meta`."""
 LOCK: Final = "␛lock".encode()
 """The suffix of the key that exists while a session holds the lock, and during its lock delay."""
-SESSIONS: Final = b"@consul/sessions/"
+# The prefix of the keys that the HTTP port keeps for itself.
+RESERVED: Final = b"@consul/"
+SESSIONS: Final = RESERVED + b"sessions/"
 """A session is stored under this prefix plus its id, as a JSON object with `name` and `node`."""
 CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 """Matches the start of the value of a key that vaylix-client's `Client.lock` holds as a lock.

@@ -284,6 +284,7 @@ class ErrorCode(enum.Enum):
     )
     SRV_038 = ("SRV-038", "Replication Promotion Denied", "replication promotion denied: {detail}")
     SRV_039 = ("SRV-039", "Healthcheck Failed", "{detail}")
+    SRV_040 = ("SRV-040", "No Effect", "{detail}")
     CLI_003 = ("CLI-003", "Filesystem I/O Failure", "filesystem I/O failed: {err}")
     CLI_004 = ("CLI-004", "Readline Failure", "line editor failure: {err}")
     CLI_005 = (
@@ -404,6 +405,7 @@ class ErrorCode(enum.Enum):
     NOT_LEADER = SRV_037
     PROMOTION_DENIED = SRV_038
     HEALTHCHECK_FAILED = SRV_039
+    NO_EFFECT = SRV_040
     CLIENT_IO_FAILED = CLI_003
     LINE_EDITOR_FAILED = CLI_004
     CLIENT_DIRECTORIES_UNAVAILABLE = CLI_005

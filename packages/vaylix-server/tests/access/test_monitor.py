@@ -51,8 +51,10 @@ async def test_monitor_is_granted_listed_and_revoked_by_its_name(tmp_path):
 
 async def test_no_pattern_of_metrics_covers_monitor(tmp_path):
     async with clients(tmp_path) as (admin, ann):
-        for pattern in ("*", "<*", "monitor"):
-            assert await admin.ask(vtp.GrantPermission("metrics", pattern, "ops")) == vtp.Ok()
+        assert await admin.ask(vtp.GrantPermission("metrics", "*", "ops")) == vtp.Ok()
+        for pattern in ("<*", "monitor"):
+            refusal = await admin.ask(vtp.GrantPermission("metrics", pattern, "ops"))
+            assert refusal.code == "SRV-040"
         for command in STATUS:
             assert await ann.ask(command) == DENIED
 

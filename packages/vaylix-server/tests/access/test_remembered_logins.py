@@ -122,10 +122,10 @@ async def test_a_right_guess_neither_overtakes_wrong_ones_nor_passes_their_lock(
         assert logins.verified.count(FIRST) == 2
 
 
-def test_the_user_who_has_not_logged_in_for_longest_is_forgotten_at_the_bound() -> None:
-    passwords = VerifiedPasswords(users_max=2)
-    for name in "ab":
-        passwords.remember(name, FIRST, "hash")
-    assert passwords.matches("a", FIRST, "hash")
-    passwords.remember("c", FIRST, "hash")
-    assert [passwords.matches(name, FIRST, "hash") for name in "abc"] == [True, False, True]
+def test_the_password_that_was_not_used_for_longest_is_forgotten_at_the_bound() -> None:
+    passwords = VerifiedPasswords(passwords_max=2)
+    for phc in "ab":
+        passwords.remember(FIRST, phc)
+    assert passwords.matches(FIRST, "a")
+    passwords.remember(FIRST, "c")
+    assert [passwords.matches(FIRST, phc) for phc in "abc"] == [True, False, True]

@@ -56,9 +56,12 @@ REFUSALS = [
     (vtp.GrantRole("app", "bob"), "SRV-020"),
     (vtp.RevokeRole("admin", "vaylix"), "SRV-024"),
     (vtp.RevokeRole("app", "bob"), "SRV-020"),
-    (vtp.RevokeRole("none", "ann"), Ok()),
+    (vtp.RevokeRole("none", "ann"), "SRV-040"),
+    (vtp.RevokeRole("admin", "ann"), Ok()),
     (vtp.GrantPermission("fly", "*", "app"), "SRV-018"),
     (vtp.GrantPermission("read", "*", "none"), "SRV-022"),
+    (vtp.GrantPermission("backup", "app:*", "app"), "SRV-040"),
+    (vtp.GrantPermission("clear", "app:*", "app"), "SRV-040"),
     (vtp.GrantPermission("READ", "app:*", "app"), Ok()),
     (vtp.RevokePermission("fly", "*", "app"), "SRV-018"),
     (vtp.RevokePermission("admin", "*", "admin"), "SRV-023"),
@@ -79,6 +82,40 @@ async def test_each_command_refuses_what_it_must_and_changes_nothing(tmp_path):
         assert before == [await shown(admin, show) for show in (vtp.ShowUsers(), vtp.ShowRoles())]
 
 
+@pytest.mark.parametrize(
+    ("held", "revoked", "stays"),
+    [
+        ("write shop/*", "write *", True),
+        ("write shop/*", "write shop/prices/*", True),
+        ("write shop/*", "write shop/tea", True),
+        ("write shop/tea", "write */tea", True),
+        ("write shop/*", "write */tea", True),
+        ("admin *", "write shop/*", True),
+        ("monitor *", "metrics *", True),
+        ("backup *", "backup shop/*", True),
+        ("clear @db1/*", "clear *", True),
+        ("write shop/*", "read shop/*", False),
+        ("write shop/*", "write shop", False),
+        ("write shop/*", "write shed/*", False),
+        ("write */tea", "write */pot", False),
+        ("metrics *", "monitor *", False),
+    ],
+)
+async def test_a_revoke_that_removes_nothing_fails_if_the_right_stays(
+    tmp_path, held, revoked, stays
+):
+    async with serve_in_memory(tmp_path) as server:
+        admin = await server.login()
+        await prepare(admin, held.split())
+        reply = await admin.ask(vtp.RevokePermission(*revoked.split(), "app"))
+        assert code(reply) == ("SRV-040" if stays else Ok())
+        assert not stays or f"keeps {held.replace(' ', ' on ')};" in reply.message
+        # The remedy works, and so does its repeat.
+        for grant in (held, held, revoked):
+            assert await admin.ask(vtp.RevokePermission(*grant.split(), "app")) == Ok()
+        assert await shown(admin, vtp.ShowGrantsForRole("app")) == {}
+
+
 async def test_changes_reach_open_sessions_at_once(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         admin = await server.login()
@@ -91,9 +128,6 @@ async def test_changes_reach_open_sessions_at_once(tmp_path):
         assert await ann.ask(vtp.Get(b"app:1")) == vtp.Value(b"v")
         assert await admin.ask(vtp.DropRole("app")) == Ok()
         assert code(await ann.ask(vtp.Get(b"app:1"))) == "SRV-017"
-        assert await admin.ask(vtp.AlterUserPassword("ann", "another password 2")) == Ok()
-        assert await ann.ask(vtp.Ping()) == vtp.Value(b"PONG"), "she is still logged in"
-        assert code(await (await server.handshake()).ask(vtp.Auth("ann", PASSWORD))) == "SRV-008"
         assert await admin.ask(vtp.DropUser("ann")) == Ok()
         assert code(await ann.ask(vtp.Get(b"app:1"))) == "SRV-007"
 

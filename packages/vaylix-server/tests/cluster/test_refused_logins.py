@@ -62,8 +62,8 @@ async def test_a_lockout_ends_when_the_node_learns_the_password(tmp_path, monkey
                 assert await is_accepted(outdated, port, user, NEW), port
 
 
-async def test_a_lockout_by_a_current_node_outlasts_a_new_password(tmp_path, monkeypatch):
+async def test_a_lockout_by_a_current_node_ends_with_a_new_password(tmp_path, monkeypatch):
     async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((*_, leader), _):
         await lock_out(leader, "changed", "a guess")
         assert await leader.ask(vtp.AlterUserPassword("changed", NEW + "3")) == vtp.Ok()
-        assert (await log_in(leader, "changed", NEW + "3")).code == "SRV-031"
+        assert await log_in(leader, "changed", NEW + "3") == vtp.Ok()

@@ -186,6 +186,9 @@ class AdminCommands:
     def alter_user(username: str, password: str) -> Call[None]:
         """Change the password of a user, or the login method as in `create_user`.
 
+        A change logs out all other connections of the user. If that is this client's own user,
+        call `auth` next, so that its further connections use the new password.
+
         Raise `NotFoundError` if the user does not exist, and `PasswordPolicyError` if the password
         is too weak.
         """
@@ -226,7 +229,11 @@ class AdminCommands:
     @command
     @staticmethod
     def revoke_role(role: str, username: str) -> Call[None]:
-        """Take `role` from a user. Raise `LastAdminError` if no user would keep `admin`."""
+        """Take `role` from a user.
+
+        Raise `LastAdminError` if no user would keep `admin`, and `ServerError` with SRV-040 if
+        there is no such role and the user keeps others.
+        """
         return call_of(RevokeRole(role, username), reply.nothing)
 
     @command
@@ -234,8 +241,8 @@ class AdminCommands:
     def grant_permission(permission: str, role: str, *, pattern: str = "*") -> Call[None]:
         """Give `role` a permission, such as `"read"`, on the keys that match `pattern`.
 
-        The first `*` in the pattern stands for any characters. Permissions other than `read` and
-        `write` have an effect only with the pattern `*`.
+        The first `*` in the pattern stands for any characters. Raise `ServerError` with SRV-040
+        if the grant would allow nothing, as `backup` on a pattern other than `*`.
         """
         return call_of(GrantPermission(permission, pattern, role), reply.nothing)
 
@@ -244,7 +251,8 @@ class AdminCommands:
     def revoke_permission(permission: str, role: str, *, pattern: str = "*") -> Call[None]:
         """Undo the `grant_permission` that had exactly these arguments.
 
-        If the role has no such grant, the call succeeds and changes nothing.
+        If the role has no such grant, nothing changes. If another of its grants then gives all or
+        a part of that right, raise `ServerError` with SRV-040.
         """
         return call_of(RevokePermission(permission, pattern, role), reply.nothing)
 
@@ -410,7 +418,7 @@ class AdminCommands:
     @command
     @staticmethod
     def cluster_remove(node_id: str) -> Call[None]:
-        """Remove a node from the cluster."""
+        """Remove a node from the cluster. Raise `ServerError` with SRV-040 for an unknown id."""
         return call_of(ClusterRemove(node_id), reply.nothing)
 
     @command

@@ -1,7 +1,7 @@
 """Warnings for administrative commands whose OK would mislead, such as a REVOKE of no grant.
 
-A server answers OK whenever the named grant or member is absent afterwards, and programs rely on
-that. So shell and console read the state before the command, and show the warning after its OK.
+A server answers OK to a revoke that may be a repeat, and to one beside which another grant stays.
+So shell and console read the state before the command, and show the warning after its OK.
 
 A check must not affect its command. Its caller therefore gives it a separate connection, since rate
 limits and the order of replies apply per connection, and ends it after `TIMEOUT_SECONDS`.
@@ -9,7 +9,6 @@ limits and the order of replies apply per connection, and ends it after `TIMEOUT
 
 from __future__ import annotations
 
-from difflib import get_close_matches
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -26,9 +25,8 @@ if TYPE_CHECKING:
 
 TIMEOUT_SECONDS: Final = 2.0
 _LISTED_MAX: Final = 10
-_KEY_PERMISSIONS: Final = ("read", "write")
 _SEPARATORS: Final = ("/", ":")
-_UPDATE_FILE: Final = "put the new password into --password-file or --password"
+_AFTER_LEAK: Final = "after a leak, remove each that is not yours, and change the password again"
 
 
 def preflight(command: vtp.Command) -> Steps[str] | None:
@@ -43,8 +41,6 @@ def preflight(command: vtp.Command) -> Steps[str] | None:
             return _revoke_permission(permission.lower(), pattern, role)
         case vtp.RevokeRole(role, user):
             return _revoke_role(role, user)
-        case vtp.ClusterRemove(name):
-            return _remove_member(name)
         case vtp.PauseReplication() | vtp.ResumeReplication():
             return _pause_or_resume(is_pause=isinstance(command, vtp.PauseReplication))
         case vtp.MaintenanceOff():
@@ -57,8 +53,8 @@ def preflight(command: vtp.Command) -> Steps[str] | None:
 def operand_warning(command: vtp.Command) -> str:
     """Return the warning that follows from the operands alone; empty if there is none."""
     match command:
-        case vtp.GrantPermission(permission, pattern):
-            return _grant_permission(permission.lower(), pattern)
+        case vtp.GrantPermission(_, pattern):
+            return _grant_permission(pattern)
         case vtp.CreateUser(name, password):
             return _password(password) or _kept_quotes(name, "name")
         case vtp.AlterUserPassword(_, password):
@@ -72,14 +68,12 @@ def unchecked_warning(command: vtp.Command, cause: str) -> str:
     """Return the warning for a command whose check has failed."""
     doubt = "the command may have changed nothing"
     if isinstance(command, vtp.AlterUserPassword):
-        doubt = f"if {command.username} is the administrator, {_UPDATE_FILE}"
+        doubt = f"if {command.username} is the administrator of a cluster, check its members"
     failure = f"the check on a second connection failed: {cause}"
     return _joined(operand_warning(command), doubt, failure)
 
 
-def _grant_permission(permission: str, pattern: str) -> str:
-    if permission not in _KEY_PERMISSIONS and pattern != "*":
-        return f"this grant allows nothing: {permission} counts only on *"
+def _grant_permission(pattern: str) -> str:
     if "*" in pattern.partition("*")[2]:
         return "only the first * of a grant is a wildcard; a later one matches only itself"
     if "*" not in pattern and pattern.endswith(_SEPARATORS):
@@ -97,16 +91,16 @@ def _alter_user(command: vtp.AlterUserPassword) -> Steps[str]:
     warning = operand_warning(command)
     # INFO needs a permission.
     info = (yield from _read(vtp.Info())) or {}
-    is_administrator = command.username == info.get("security.administrator", DEFAULT_USER)
-    # The default password replaces no other.
-    if not is_administrator or info.get("security.insecure_default_credentials") == "true":
+    if command.username != info.get("security.administrator", DEFAULT_USER):
         return warning
-    health = (yield from _read(vtp.Health())) or {}
-    if health.get("role", "standalone") == "standalone" and "shared_users" not in health:
-        effect = "the next start of the server restores the administrator's configured password"
-        return _joined(warning, effect, _UPDATE_FILE)
-    effect = "this password outlasts restarts, so the administrator's configured one is outdated"
-    return _joined(warning, effect, f"{_UPDATE_FILE} of every server")
+    members = [
+        f"{key.removeprefix('member.').removesuffix('.advertise_addr')} ({address})"
+        for key, address in ((yield from _read(vtp.ShowCluster())) or {}).items()
+        if key.startswith("member.") and key.endswith(".advertise_addr")
+    ]
+    if len(members) < 2:
+        return warning
+    return _joined(warning, f"these nodes stay members: {', '.join(members)}", _AFTER_LEAK)
 
 
 def _kept_quotes(operand: str, name: str) -> str:
@@ -125,11 +119,10 @@ def _revoke_permission(permission: str, pattern: str, role: str) -> Steps[str]:
         if not remaining:
             return ""
         return f"{revoked} is revoked, but the role {role} still has {_listed(remaining)}"
-    similar = [grant for grant in others if _still_applies(grant, permission, "*")]
     return _joined(
         f"nothing was revoked: the role {role} has no grant of exactly {revoked}",
         _kept_quotes(pattern, "pattern"),
-        f"it still has {_listed(similar or others)}" if others else "",
+        f"it still has {_listed(others)}" if others else "",
     )
 
 
@@ -146,35 +139,13 @@ def _still_applies(grant: str, permission: str, pattern: str) -> bool:
 def _revoke_role(role: str, user: str) -> Steps[str]:
     fields = yield from _read(vtp.ShowGrantsForUser(user))
     held = None if fields is None else fields.get(f"user.{user}.roles")
-    if held is None:
-        # `role_admin` alone may list the roles, but not their users.
-        roles = yield from _read(vtp.ShowRoles())
-        if roles is None or role in roles:
-            return ""
-        return _joined(f"nothing was revoked: there is no role {role}", _nearest(role, list(roles)))
     # The name of a role may contain commas.
-    if f",{role}," in f",{held},":
+    if held is None or f",{role}," in f",{held},":
         return ""
-    names = held.split(",")
     return _joined(
         f"nothing was revoked: the user {user} has no role {role}",
-        f"it still has {_listed(names)}" if held else "",
-        _nearest(role, names),
+        f"it still has {_listed(held.split(','))}" if held else "",
     )
-
-
-def _remove_member(name: str) -> Steps[str]:
-    fields = yield from _read(vtp.ShowCluster())
-    members = {
-        key.removeprefix("member.").removesuffix(".advertise_addr"): address
-        for key, address in (fields or {}).items()
-        if key.startswith("member.") and key.endswith(".advertise_addr")
-    }
-    if not members or name in members:
-        return ""
-    # No nearest spelling: after a repeated removal it would name a healthy member.
-    listed = _listed([f"{member} ({address})" for member, address in members.items()])
-    return f"nothing was removed: no member has the ID {name}; the members are {listed}"
 
 
 def _pause_or_resume(*, is_pause: bool) -> Steps[str]:
@@ -209,10 +180,6 @@ def _read(query: vtp.Command) -> Steps[dict[str, str] | None]:
         if error.code != vtp.ErrorCode.UNSUPPORTED_COMMAND.code:
             raise
         return None
-
-
-def _nearest(name: str, names: Sequence[str]) -> str:
-    return "".join(f"did you mean {match}?" for match in get_close_matches(name, names, n=1))
 
 
 def _listed(texts: Sequence[str]) -> str:

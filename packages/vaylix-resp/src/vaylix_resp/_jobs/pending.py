@@ -218,28 +218,15 @@ def refusal_of(client: Client, step: Step) -> ErrorReply | None:
             if (refusal := client.refusal(needed)) is not None:
                 return refusal
     elif isinstance(step, Script):
-        # Without a key, the login, the rate limit and the audit log still count.
+        # A script sees all its keys. Refusing its reads later would not do: errors and the running
+        # time could reveal a value. Without a key, the login, rate limit and audit log still count.
         keys = tuple(dict.fromkeys(step.keys))
-        return _keys_refusal(client, keys) if keys else client.refusal(vtp.Ping())
+        return client.refusal(vtp.MGet(keys) if keys else vtp.Ping())
     elif isinstance(step, Job):
         for queued in step.steps:
             if (refusal := refusal_of(client, queued)) is not None:
                 return refusal
     return None
-
-
-def _keys_refusal(client: Client, keys: tuple[bytes, ...]) -> ErrorReply | None:
-    """Return a refusal unless the user may read or write each of a script's keys.
-
-    Refusing its commands later would not do: errors and the running time could reveal a value.
-    """
-    refusal = client.refusal(vtp.MGet(keys))
-    if refusal is None or client.refusal(vtp.Del(keys)) is None:
-        return None
-    # Asking for each of more keys would hold the loop for too long.
-    if 1 < len(keys) <= vtp.GUARDS_MAX:
-        return next(filter(None, (_keys_refusal(client, (key,)) for key in keys)), None)
-    return refusal
 
 
 def allows_all(client: Client, keys: Collection[bytes], *, may_write: bool) -> bool:

@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from vaylix_resp._commands import DataCommand, Entries, find_command
 from vaylix_resp._commands.databases import database_of, with_stored_keys
 from vaylix_resp._scripts.entries import name_of
 from vaylix_resp._scripts.interpreter import LimitError
 from vaylix_resp._scripts.messages import MOVES_MAX, Arguments, command_words_max
 from vaylix_resp._wire.values import Error, Status, Value
-
-# The options on which the permissions of a command depend.
-_OPTIONS: Final = (b"IFEQ",)
 
 
 class ScriptCommands:
@@ -71,7 +66,7 @@ class ScriptCommands:
     def _report(self, arguments: list[bytes], reported: set[Arguments]) -> None:
         """Keep the words that the server needs to authorize a command."""
         keys = self.declared
-        kept = [word if word in keys or _is_option(word) else b"" for word in arguments[1:]]
+        kept = [word if word in keys else b"" for word in arguments[1:]]
         called = (arguments[0].upper(), *kept)
         if called not in reported:
             self._words_left -= len(called)
@@ -97,10 +92,6 @@ def time_reply(now_ms: int) -> list[bytes]:
     """Return the seconds and the microseconds with which TIME answers."""
     seconds, ms = divmod(now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (ms * 1000)]
-
-
-def _is_option(word: bytes) -> bool:
-    return word[:8].upper() in _OPTIONS
 
 
 def _quoted(name: bytes) -> str:

@@ -18,11 +18,12 @@ from vaylix_server.access._commands import (
     decode_access_commands,
     encode_access_commands,
 )
+from vaylix_server.access._effects import refuse_ineffective
 from vaylix_server.access._key_cover import KeyCover
 from vaylix_server.access._permissions import Grant, Permission, Rights
 from vaylix_server.access._records import ADMIN_ROLE, Role, User
 from vaylix_server.access._replacement import replacement_commands
-from vaylix_server.access._requirements import may_apply
+from vaylix_server.access._requirements import may_apply, may_learn
 from vaylix_server.access._snapshot import decode_access_state, encode_access_state
 from vaylix_server.access._state import AccessState
 
@@ -54,5 +55,7 @@ __all__ = [
     "encode_access_commands",
     "encode_access_state",
     "may_apply",
+    "may_learn",
+    "refuse_ineffective",
     "replacement_commands",
 ]

@@ -56,10 +56,14 @@ class Grant(NamedTuple):
         except ValueError:
             return refusal
 
+    @property
+    def name(self) -> str:
+        """The permission as users write it."""
+        return _MONITOR if self == _STORED_MONITOR else self.permission
+
     def __str__(self) -> str:
         """Return the grant as SHOW GRANTS prints it."""
-        name, pattern = (_MONITOR, "*") if self == _STORED_MONITOR else self
-        return f"{name} on {pattern}"
+        return f"{self.name} on {'*' if self == _STORED_MONITOR else self.pattern}"
 
 
 _MONITOR: Final = "monitor"

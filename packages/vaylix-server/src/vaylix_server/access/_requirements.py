@@ -1,7 +1,8 @@
 """What a command on data needs: a permission, and the keys on which it must be held.
 
-The commands are those of the log. The same check runs twice: at admission, before a command is
-logged, and at apply, when users or roles have changed in between.
+The commands are those of the log. `may_apply` runs twice: at admission, before a command is logged,
+and at apply, when users or roles have changed in between. So it is part of the state machine, and
+cannot change. `may_learn` runs only at admission.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from typing import Final
 
 from vaylix_server.access._permissions import Permission, Rights
 from vaylix_storage import commands as log
-from vaylix_storage.operations import OPERATIONS, Access
+from vaylix_storage.operations import OPERATIONS, Access, value_keys_of
 
 _PERMISSIONS: Final = {
     Access.NONE: None,
@@ -23,6 +24,31 @@ _REQUIREMENTS: Final = {
     kind: (_PERMISSIONS[operation.access], operation.operands)
     for kind, operation in OPERATIONS.items()
 }
+# Writes that use a stored value, and tell no more of it than its size or whether a field exists.
+_BLIND_WRITES: Final = frozenset(
+    (
+        log.Append,
+        log.SetRange,
+        log.MapSet,
+        log.MapDel,
+        log.Expire,
+        log.ExpireAt,
+        log.ExpireIf,
+        log.Persist,
+    )
+)
+
+
+def may_learn(command: log.Command, rights: Rights) -> bool:
+    """Return whether the user may read each value that a write returns, counts with or moves."""
+    if rights.permits_globally(Permission.READ):
+        return True
+    if isinstance(command, log.Bounded):
+        return may_learn(command.command, rights)
+    if isinstance(command, (log.Exec, log.ExecEach, log.Atomic)):
+        return all(may_learn(part, rights) for part in command.commands)
+    keys = () if type(command) in _BLIND_WRITES else value_keys_of(command)
+    return not keys or rights.permits_keys(Permission.READ, keys)
 
 
 def may_apply(command: log.Command, rights: Rights) -> bool:

@@ -5,20 +5,22 @@ applied the same entries know the same users. Everything that needs a clock, ran
 password is done before a command is logged.
 
 `revision` counts changes. A session keeps the rights it resolved together with the revision they
-belong to, and resolves them anew when it has moved on; so a role change is seen at once, and the
-session of a dropped user has no user any more.
+belong to, and resolves them anew when it has moved on; so a role change is seen at once. A session
+ends when its user is dropped or gets another password.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from dataclasses import replace
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_protocol.consul_keys import RESERVED
 from vaylix_server.access._changes import CHANGES
-from vaylix_server.access._commands import CreateUser, DropUser, ReconcileAdmin
+from vaylix_server.access._commands import CreateUser, DropUser, ReconcileAdmin, SetPassword
 from vaylix_server.access._permissions import Grant, Permission, Rights
 from vaylix_server.access._records import ADMIN_ROLE, Role, User
 
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
 _DEFAULT_ADMIN = "vaylix"
 _RECENT_RIGHTS_MAX = 16
 CONFIGURED_ADMINS_MAX = 16
+_ON_PASSWORD = (CreateUser, SetPassword, DropUser, ReconcileAdmin)
+_UNCHANGED = (0, None)
 
 
 class AccessState:
@@ -58,11 +62,13 @@ class AccessState:
         self.revision = revision
         # Authenticates other nodes; see `cluster.members.secret`. No revision counts it.
         self.cluster_secret = cluster_secret
-        # At which revision a user was created since this process began.
-        self._created_at: dict[str, int] = {}
+        # For each user whose password was set since this process began: the first revision with
+        # that password, and the hash that it has replaced, if any.
+        self._passwords: dict[str, tuple[int, str | None]] = {}
         # The rights of each set of roles that a session holds. Roles are immutable, so no entry is
         # ever outdated, and a change costs only the sets that it concerns, once each.
-        self._rights: WeakValueDictionary[frozenset[Role], Rights] = WeakValueDictionary()
+        self._rights: WeakValueDictionary[tuple[frozenset[Role], bool], Rights]
+        self._rights = WeakValueDictionary()
         # Keeps the newest of them between the sessions of clients that connect for each request.
         self._recent_rights: deque[Rights] = deque(maxlen=_RECENT_RIGHTS_MAX)
         # Who may do everything while no entry has been applied: the configured administrator of a
@@ -108,29 +114,42 @@ class AccessState:
             return interim[1]
         return self._users.get(username)
 
-    def created_at(self, username: str) -> int:
-        """Return the revision that created the user, which tells users of one name apart."""
-        return self._created_at.get(username, 0)
+    def password_revision(self, username: str) -> int:
+        """Return the revision that gave the user its password; logins from before it have ended."""
+        return self._passwords.get(username, _UNCHANGED)[0]
 
-    def is_recreated(self, principal: Principal, *, since: int) -> bool:
-        """Return whether the user of a command that was admitted at a revision has a successor."""
-        return principal != "" and self.created_at(principal or "") > since
+    def replaced_hash(self, username: str) -> str | None:
+        """Return the hash of the user's previous password, if this process has seen it change."""
+        return self._passwords.get(username, _UNCHANGED)[1]
 
-    def rights(self, username: str) -> Rights | None:
-        """Return what `username` may do, None when the user is missing or disabled."""
+    def has_login_ended(self, principal: Principal, *, since: int) -> bool:
+        """Return whether the user of a command that was admitted at a revision has a new password.
+
+        That includes another user of the same name.
+        """
+        return principal != "" and self.password_revision(principal or "") > since
+
+    def rights(self, username: str, *, on_consul_port: bool = False) -> Rights | None:
+        """Return what `username` may do, None when the user is missing or disabled.
+
+        A grant of `write` within `@consul/` counts only on the HTTP port, which lets a user end
+        only the sessions whose keys that user may write.
+        """
         if self.is_empty and self.user(username) is not None:
             return Rights.everything()
-        return self._logged_rights(username)
+        return self._logged_rights(username, with_sessions=on_consul_port)
 
-    def _logged_rights(self, username: str) -> Rights | None:
+    def _logged_rights(self, username: str, *, with_sessions: bool = True) -> Rights | None:
         """Return what the log says, the same on every node."""
         user = self._users.get(username)
         if user is None or user.disabled:
             return None
         roles = frozenset(self._roles[name] for name in user.roles if name in self._roles)
-        rights = self._rights.get(roles)
+        rights = self._rights.get((roles, with_sessions))
         if rights is None:
-            rights = self._rights[roles] = Rights(grant for role in roles for grant in role.grants)
+            grants = (grant for role in roles for grant in role.grants)
+            rights = Rights(grants if with_sessions else filterfalse(_writes_sessions, grants))
+            self._rights[roles, with_sessions] = rights
             self._recent_rights.append(rights)
         return rights
 
@@ -138,50 +157,55 @@ class AccessState:
         """Apply committed commands in order; return for each None, or why it changed nothing."""
         refusals: list[ErrorReply | None] = []
         for command in commands:
-            refusal = None
-            if isinstance(command, ReconcileAdmin):
-                self._reconcile_admin(command)
-            else:
-                change, rights = CHANGES[type(command)], self.rights_now(command.principal)
-                if isinstance(rights, ErrorReply):
-                    refusal = rights
-                elif not rights.permits_globally(change.permission):
-                    refusal = error_reply(ErrorCode.PERMISSION_DENIED)
-                else:
-                    refusal = change.apply(command, self._users, self._roles)
-                if refusal is None and isinstance(command, CreateUser):
-                    self._created_at[command.username] = self.revision
-                elif refusal is None and isinstance(command, DropUser):
-                    self._created_at.pop(command.username, None)
-            refusals.append(refusal)
+            name = command.username if isinstance(command, _ON_PASSWORD) else None
+            before = None if name is None else self._users.get(name)
+            refusals.append(self._apply(command))
             self.revision += 1
+            if name is not None:
+                self._note_password(name, before)
         return refusals
 
-    def replace_with(self, other: AccessState) -> None:
-        """Hold what another state held.
+    def _apply(self, command: AccessCommand) -> ErrorReply | None:
+        if isinstance(command, ReconcileAdmin):
+            self._reconcile_admin(command)
+            return None
+        change, rights = CHANGES[type(command)], self.rights_now(command.principal)
+        if isinstance(rights, ErrorReply):
+            return rights
+        if not rights.permits_globally(change.permission):
+            return error_reply(ErrorCode.PERMISSION_DENIED)
+        return change.apply(command, self._users, self._roles)
 
-        A user whose password differs may be another user of that name, and has to log in again.
-        """
-        for name, user in other.users.items():
-            known = self._users.get(name)
-            if known is None or known.password_hash != user.password_hash:
-                self._created_at[name] = other.revision
-        self._users, self._roles = dict(other.users), dict(other.roles)
-        self._managed_admin = other.managed_admin
-        self.configured_admins += other.configured_admins
-        self.revision = other.revision
+    def _note_password(self, username: str, before: User | None) -> None:
+        user = self._users.get(username)
+        if user is None:
+            self._passwords.pop(username, None)
+        elif before is None or before.password_hash != user.password_hash:
+            self._passwords[username] = (
+                self.revision,
+                None if before is None else before.password_hash,
+            )
+
+    def replace_with(self, other: AccessState) -> None:
+        """Hold what another state held."""
+        self._adopt(other, other.revision, self._users)
         self.cluster_secret = other.cluster_secret
 
     def follow(self, other: AccessState, same_users: Container[str]) -> None:
-        """Take the users and roles of another state as one change; `same_users` keep sessions."""
-        self.revision += 1
-        self._created_at = {
-            name: self.created_at(name) if name in same_users else self.revision
-            for name in other.users
-        }
+        """Take the users and roles of another state as one change.
+
+        Users that are not among `same_users` have been created anew.
+        """
+        same = {name: user for name, user in self._users.items() if name in same_users}
+        self._adopt(other, self.revision + 1, same)
+
+    def _adopt(self, other: AccessState, revision: int, known: Mapping[str, User]) -> None:
+        self.revision = revision
         self._users, self._roles = dict(other.users), dict(other.roles)
         self._managed_admin = other.managed_admin
         self.configured_admins += other.configured_admins
+        for name in self._users.keys() | self._passwords.keys():
+            self._note_password(name, known.get(name))
 
     def rights_now(self, principal: Principal) -> Rights | ErrorReply:
         """Return what the principal of a logged command may do by now; "" may do everything."""
@@ -214,3 +238,7 @@ class AccessState:
         user = self._users.get(username)
         if user is not None and ADMIN_ROLE in user.roles:
             del self._users[username]
+
+
+def _writes_sessions(grant: Grant) -> bool:
+    return grant.permission == Permission.WRITE and grant.pattern.encode().startswith(RESERVED)

@@ -7,8 +7,8 @@ A failure may name its guess, by a digest of the password. The same guess again 
 tells an attacker nothing new, and comes from clients that reconnect with an outdated password.
 With `counts_repeats` it counts all the same.
 
-A node of a cluster may have refused a right password, since its users were outdated. Such failures
-count like all others, until the user has another password here: they say nothing about that one.
+Failures count until the user has another password: they say nothing about that one. So the clients
+of a new password cannot stay locked out because they came before it, or to an outdated node.
 
 The table is bounded. When it is full, the record that was changed longest ago is dropped. An
 attacker who fills it with names has to pay for a password verification with each.
@@ -69,23 +69,24 @@ class LockoutTable:
         guess: bytes | None = None,
         *,
         counts_repeats: bool = False,
+        is_void: Callable[[], bool] = lambda: False,
     ) -> str | None:
-        """Count a failed attempt; return the address it has locked the user out from, if any."""
+        """Count a failed attempt; return the address it has locked the user out from, if any.
+
+        The failures of this name and address, and their locks, end when `is_void` holds.
+        """
         limit = self.policy.failures_max
         by_address, by_name = _scopes(username, address)
         locked = self._count(by_address, limit, now_ms, guess, counts_repeats=counts_repeats)
         locked_name = self._count(
             by_name, max(1, NAME_SCOPE_FACTOR * limit), now_ms, guess, counts_repeats=counts_repeats
         )
+        for key in (by_address, by_name):
+            if (record := self._records.get(key)) is not None:
+                record.is_void = is_void
         if locked_name:
             return "any address"
         return address if locked else None
-
-    def void_when(self, username: str, address: str, is_void: Callable[[], bool]) -> None:
-        """Let the failures of this name and address, and their locks, end with a condition."""
-        for key in _scopes(username, address):
-            if (record := self._records.get(key)) is not None:
-                record.is_void = is_void
 
     def record_success(self, username: str, address: str) -> None:
         """Forget the failures of this name from this address, and those of the name."""

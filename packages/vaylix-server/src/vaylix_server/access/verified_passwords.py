@@ -8,34 +8,33 @@ import secrets
 from collections import OrderedDict
 from typing import Final
 
-USERS_MAX: Final = 10_000
+PASSWORDS_MAX: Final = 10_000
 
 
 class VerifiedPasswords:
-    """One password for each of the users who logged in last.
+    """The passwords that were used last, by their stored hashes.
 
-    The stored hash is part of what is hashed, so an entry matches nothing once the password is set
-    again or the user is created anew. The key never leaves the process.
+    The stored hash is part of what is hashed, so equal passwords of two users look different. The
+    key never leaves the process.
     """
 
-    def __init__(self, users_max: int = USERS_MAX) -> None:
+    def __init__(self, passwords_max: int = PASSWORDS_MAX) -> None:
         self._key = secrets.token_bytes(32)
-        self._users_max = users_max
+        self._passwords_max = passwords_max
         self._digests: OrderedDict[str, bytes] = OrderedDict()
 
-    def remember(self, username: str, password: str, phc: str) -> None:
+    def remember(self, password: str, phc: str) -> None:
         """Record that `password` matches the stored hash `phc`."""
-        self._digests[username] = self.digest(password, phc)
-        self._digests.move_to_end(username)
-        if len(self._digests) > self._users_max:
+        self._digests[phc] = self.digest(password, phc)
+        self._digests.move_to_end(phc)
+        if len(self._digests) > self._passwords_max:
             self._digests.popitem(last=False)
 
-    def matches(self, username: str, password: str, phc: str) -> bool:
-        """Return whether that was recorded; it takes as long for a user without an entry."""
-        known = self._digests.get(username, b"")
-        if not hmac.compare_digest(known, self.digest(password, phc)):
+    def matches(self, password: str, phc: str) -> bool:
+        """Return whether that was recorded; it takes as long for a hash without an entry."""
+        if not hmac.compare_digest(self._digests.get(phc, b""), self.digest(password, phc)):
             return False
-        self._digests.move_to_end(username)
+        self._digests.move_to_end(phc)
         return True
 
     def digest(self, password: str, phc: str) -> bytes:

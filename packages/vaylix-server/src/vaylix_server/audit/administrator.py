@@ -16,8 +16,6 @@ class PasswordOutcome(StrEnum):
 
     # The configured ones, which have changed.
     REPLACED = "replaced"
-    # The configured ones, against an ALTER USER or DROP USER.
-    REVERTED = "reverted"
     # The stored ones.
     KEPT = "kept"
 
@@ -28,17 +26,11 @@ def report_password(
     """Write the log line and the audit record."""
     if result is PasswordOutcome.REPLACED:
         log.info("server.startup", f"the administrator {settings.user} has the configured password")
-    elif result is PasswordOutcome.REVERTED:
-        log.warning(
-            "server.security",
-            f"the administrator {settings.user} has the configured password again, which undoes an "
-            "ALTER USER or DROP USER; to change it for good, change --password-file or --password",
-        )
     else:
         (log.info if settings.uses_default_credentials else log.warning)(
             "server.security",
             "the administrator keeps the password that was set earlier, not the configured one; "
-            "pass it with --password-file, or change it with ALTER USER",
+            "put that password into --password-file, or a new one to replace it",
         )
     if trail is not None:
         trail.runtime("administrator_password", {"username": settings.user, "result": result.value})

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply, refusals
-from vaylix_server.access import Permission, Rights
+from vaylix_server.access import Permission, Rights, SetPassword
 from vaylix_server.access.passwords import verify_password
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-    from vaylix_server.access import KeyCover, Principal
+    from vaylix_server.access import KeyCover, Principal, UserCommand
     from vaylix_server.commands.services import Services
     from vaylix_server.interfaces import Identity
 
@@ -24,11 +25,12 @@ _is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
 class Login:
     """Follows the changes of users and roles at each `refresh_rights`.
 
-    Only `Caller` calls `note_check`, `confirm` and `clear`, since they decide its native path.
+    Only `Caller` sets `is_unconfirmed` and calls `clear`, since these decide its native path.
     """
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, *, on_consul_port: bool) -> None:
         self._services = services
+        self._on_consul_port = on_consul_port
         self._access = services.access
         self.username: str | None = None
         # The user whose roles count for what is logged, if there is one.
@@ -38,7 +40,11 @@ class Login:
         # The keys that listings may name; None if there are none.
         self.readable: KeyCover | None = None
         self._rights_revision = services.access.revision
-        self._created_at = 0
+        self._password_revision = 0
+        # Whether the login is that of the configured administrator, before this node had users.
+        self._is_interim = False
+        # The hash of a password that this client is giving to its own user.
+        self._own_new_hash: str | None = None
         # Whether the operating system authenticated the client, so that it needs no login.
         self.is_local = False
         self.may_log_in = True
@@ -49,8 +55,8 @@ class Login:
         self.audit_details: dict[str, str] = {}
         # On a served path: whether a read index came before the login that is under way.
         self.are_users_confirmed = False
-        # The password hash of a login that was checked against users which may be outdated.
-        self._login_hash: str | None = None
+        # Whether the login was checked against users that may be outdated.
+        self.is_unconfirmed = False
         self._update_readable()
 
     @property
@@ -69,19 +75,16 @@ class Login:
         """Whether the client has logged in, or need not."""
         return self.rights is not None
 
-    @property
-    def is_unconfirmed(self) -> bool:
-        """Whether the password was checked against users that may be outdated."""
-        return self._login_hash is not None
-
     def log_in(self, username: str) -> None:
         """Take the identity of this user."""
+        access = self._access
         self.username = username
-        self._created_at = self._services.access.created_at(username)
+        self._password_revision = access.password_revision(username)
+        self._is_interim = access.is_empty
         self.is_local = False
         if not self._services.settings.disable_auth:
             self._logged_user = username
-            self.rights = self._services.access.rights(username)
+            self.rights = access.rights(username, on_consul_port=self._on_consul_port)
         self._update_readable()
 
     def authenticate_local(self, username: str, rights: Rights) -> None:
@@ -93,47 +96,25 @@ class Login:
 
     def clear(self) -> None:
         """Forget the user."""
-        self.username = self._logged_user = self._login_hash = None
+        self.username = self._logged_user = None
+        self.is_unconfirmed = False
         if not self._services.settings.disable_auth:
             self.rights = None
         self._update_readable()
 
-    def note_check(self, *, is_confirmed: bool) -> None:
-        """Record whether the login of just now was checked against the current users."""
-        user = None if is_confirmed else self._access.user(self.username or "")
-        self._login_hash = None if user is None else user.password_hash
-
-    def confirm(self) -> None:
-        """Log out if the users, which are current now, have another password than at the login."""
-        if self._login_hash is None:
-            return
-        user = self._access.user(self.username or "")
-        if user is None or not self._has_logged_in_with(user.password_hash):
-            self.username = self.rights = None
-        self._login_hash = None
-        self._update_readable()
-
-    def _has_logged_in_with(self, password_hash: str) -> bool:
-        if password_hash == self._login_hash:
-            return True
-        # The configured administrator has a hash with another salt on each node.
-        interim = self._access.interim_admin
-        return (
-            interim is not None
-            and interim[1].password_hash == self._login_hash
-            and _is_configured_password(self._services.settings.password, password_hash)
-        )
-
     def refresh_rights(self) -> None:
-        """Apply changed roles, and log a dropped user out. Called before requests are checked."""
+        """Apply changed roles, and end the login of a dropped user or a replaced password.
+
+        Called before requests are checked.
+        """
         access = self._access
         if self._rights_revision == access.revision:
             return
         self._rights_revision = access.revision
         if self.username is not None and not self.is_local:
-            is_same = access.created_at(self.username) == self._created_at
+            is_valid = self._knows_password(self.username)
             self.log_in(self.username)
-            if not is_same:
+            if not is_valid:
                 self.rights = None
         if self.rights is None:
             # A later user of the same name is a different one.
@@ -142,6 +123,28 @@ class Login:
             if self._logged_user is None and self.try_certificate is not None:
                 # This node may not have known the user at the time of the handshake.
                 self.try_certificate()
+
+    @contextmanager
+    def kept_through(self, change: UserCommand) -> Iterator[None]:
+        """Let this login outlast a change of its own password that is applied within the block."""
+        if isinstance(change, SetPassword) and change.username == self.username:
+            self._own_new_hash = change.password_hash
+        try:
+            yield
+        finally:
+            self.refresh_rights()
+            self._own_new_hash = None
+
+    def _knows_password(self, username: str) -> bool:
+        """Return whether the client has shown or chosen the present password of its user."""
+        user, settings = self._access.user(username), self._services.settings
+        if user is None or settings.disable_auth:
+            return settings.disable_auth
+        if self._is_interim:
+            # The configured administrator has a hash with another salt on each node.
+            return _is_configured_password(settings.password, user.password_hash)
+        is_same = self._access.password_revision(username) == self._password_revision
+        return is_same or user.password_hash == self._own_new_hash
 
     def readable_by(self, principal: Principal) -> KeyCover | None:
         """Return the keys that listings may name to the user of a run by now."""

@@ -122,10 +122,7 @@ class LiveStatus(ServerStatus):
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
-        if self._services.settings.disable_auth:
-            return True
-        username = client.username
-        rights = None if username is None else self._services.access.rights(username)
+        rights = cast("CodecClient", client).rights
         if rights is None:
             return False
         cover = rights.cover(permission if permission == "monitor" else Permission(permission))

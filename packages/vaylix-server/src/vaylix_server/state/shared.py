@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_protocol import ErrorReply
-from vaylix_server.access import decode_access_state, encode_access_state
+from vaylix_server.access import decode_access_state, encode_access_state, refuse_ineffective
 from vaylix_server.state.machine import StateMachine
 from vaylix_storage import Keyspace
 
@@ -45,11 +45,11 @@ class SharedState(msgspec.Struct, frozen=True, array_like=True):
     def after(
         self, change: AccessCommand | SetMaintenance, revision: int
     ) -> SharedState | ErrorReply:
-        """Return the state after a change, or the refusal that its log entry would get."""
+        """Return the state after a change, or its refusal."""
         machine = StateMachine(Keyspace())
         machine.access = decode_access_state(self.access)
         machine.maintenance_reason = self.maintenance_reason
-        outcome = machine.apply_change(change)
+        outcome = refuse_ineffective(change, machine.access) or machine.apply_change(change)
         if isinstance(outcome, ErrorReply):
             return outcome
         return self.of(machine, revision, self.created_at)

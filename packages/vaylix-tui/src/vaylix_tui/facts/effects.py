@@ -99,7 +99,7 @@ def _on_users(command: vtp.Command) -> list[str]:
         case vtp.DropRole(role=role):
             return [f"Deletes the role {role}. Its users lose its permissions.", _FINAL]
         case vtp.AlterUserPassword(username=user):
-            return [f"Replaces the password of {user}. Programs with the old one cannot log in."]
+            return [f"Replaces the password of {user}. Its other connections are logged out."]
         case vtp.RevokeRole(role=role, username=user):
             return [f"{user} loses the role {role} and its permissions."]
         case vtp.RevokePermission(permission=permission, pattern=pattern, role=role):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, Request, error_reply
-from vaylix_server.access import may_apply
+from vaylix_server.access import may_apply, may_learn
 from vaylix_server.commands.actions import Action, Read, Submit
 from vaylix_server.commands.spec import (
     Records,
@@ -53,8 +53,8 @@ def _exec(caller: Caller, _request: Request) -> Action:
         # The transaction stays open.
         return refusal
     caller.set_transaction(None)
-    command = Exec(tuple(transaction.commands))
-    if caller.login.rights is not None and not may_apply(command, caller.login.rights):
+    command, rights = Exec(tuple(transaction.commands)), caller.login.rights
+    if rights is not None and not (may_apply(command, rights) and may_learn(command, rights)):
         # Users or roles may have changed since the commands were queued.
         return error_reply(ErrorCode.PERMISSION_DENIED)
     return Submit(command, transaction.queued_bytes) if transaction.has_writes else Read(command)

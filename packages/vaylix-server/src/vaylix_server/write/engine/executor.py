@@ -85,7 +85,7 @@ class BatchExecutor:
             rights = self._access.rights_now(source.run.principal)
             if isinstance(rights, ErrorReply):
                 refusals[position] = rights
-            elif self._access.is_recreated(source.run.principal, since=source.access_revision):
+            elif self._access.has_login_ended(source.run.principal, since=source.access_revision):
                 refusals[position] = error_reply(ErrorCode.AUTH_REQUIRED)
             elif not may_apply(batch.commands[position], rights):
                 refusals[position] = error_reply(ErrorCode.PERMISSION_DENIED)

@@ -131,7 +131,7 @@ class SharedUsers:
         await self.refresh()
         if self.revision and not self._has_joined:
             was_valid = await self._has_configured_password()
-            await self._reconcile_administrator()
+            await self._reconcile_administrator(was_valid=was_valid)
             if not await self._has_configured_password():
                 self._report_password(PasswordOutcome.KEPT)
             elif not was_valid:
@@ -145,7 +145,7 @@ class SharedUsers:
         async with self._changing:
             while True:
                 await self.refresh()
-                if self._access.is_recreated(principal, since=admitted):
+                if self._access.has_login_ended(principal, since=admitted):
                     return error_reply(ErrorCode.AUTH_REQUIRED)
                 known, revision = self.revision, self._next_revision()
                 state = self._state.after(change, revision)
@@ -228,25 +228,24 @@ class SharedUsers:
             self.accepts, settings.user, settings.password
         )
 
-    async def _reconcile_administrator(self) -> None:
-        settings = self._settings
-        # The server's own log gets a new salt whenever other credentials are configured.
-        own = self._machine.access.user(settings.user)
+    async def _reconcile_administrator(self, *, was_valid: bool) -> None:
+        settings, own = self._settings, self._machine.access
         record = self._recorded or b""
-        if own is not None and not settings.disable_auth:
-            record = hashlib.sha256(own.password_hash.encode()).hexdigest().encode()
+        if own.configured_admins and not settings.disable_auth:
+            # The server's own log gets a new salt whenever other credentials are configured.
+            configured = own.configured_admins[-1]
+            record = hashlib.sha256(configured.password_hash.encode()).hexdigest().encode()
             if self._access.managed_admin is None or (
                 not settings.uses_default_credentials
                 and (self._recorded not in {None, b"", record} or self.accepts("vaylix", "vaylix"))
             ):
-                refusal = await self.submit(ReconcileAdmin(settings.user, own.password_hash))
+                phc = own.managed_hash or configured.password_hash
+                if was_valid:
+                    # The configuration follows an ALTER USER. The same hash keeps the logins.
+                    phc = self._access.users[settings.user].password_hash
+                refusal = await self.submit(ReconcileAdmin(configured.username, phc))
                 if refusal is not None:
                     raise EngineUnavailableError(refusal.message)
-            if not settings.uses_default_credentials and not await asyncio.to_thread(
-                verify_password, settings.password, own.password_hash
-            ):
-                # After a local ALTER USER, the new salt of the next start is no rotation.
-                record = b""
         if self._marker is not None and record != self._recorded:
             await asyncio.to_thread(replace_file_durably, RealVfs(), self._marker, record)
         self._recorded = record

@@ -1,0 +1,241 @@
+"""One ALTER USER ends a leaked password on every node and port, and admits the new one."""
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.http_port import PASSWORD, serve_http, waiting
+from support.local_cluster import LocalCluster, lose_messages, until
+from support.outdated_node import log_in
+from support.resp import RespClient
+from vaylix_server.access.lockout import LockoutPolicy
+from vaylix_server.access.passwords import verify_password
+
+NEW = "the new password 2"
+OK = vtp.Ok()
+PORTS = "consul=127.0.0.1:0,resp=127.0.0.1:0"
+CHANGE = vtp.AlterUserPassword("ann", NEW)
+
+
+async def logged_in(server, user="ann", password=PASSWORD):
+    client = await server.memory.handshake()
+    assert await client.ask(vtp.Auth(user, password)) == OK
+    return client
+
+
+async def connect_as(node, user, password):
+    settings = node.settings
+    node.settings = replace(settings, user=user, password=password)
+    try:
+        return await node.connect()
+    finally:
+        node.settings = settings
+
+
+async def add_ann(node):
+    for command in (vtp.CreateUser("ann", PASSWORD), vtp.GrantRole("admin", "ann")):
+        assert await node.ask(command) == OK
+
+
+async def test_a_new_password_ends_the_logins_on_all_ports_and_the_same_one_ends_none(tmp_path):
+    async with serve_http(tmp_path, listen=PORTS) as server:
+        http, own = await server.user(read="*"), await logged_in(server)
+        server.clients.append(redis := RespClient(*server.memory.open_stream("resp")))
+        assert await redis.ask(["AUTH", "ann", PASSWORD]) == "OK"
+        assert await server.admin.ask(vtp.Set(b"k", b"v")) == OK
+        for _ in range(2):
+            assert await own.ask(vtp.Get(b"k")) == vtp.Value(b"v")
+            assert await redis.ask("GET k") == b"v"
+            assert (await http.ask("GET kv/k?raw")).body == b"v"
+            assert await server.admin.ask(vtp.AlterUserPassword("ann", PASSWORD)) == OK
+        assert await server.admin.ask(CHANGE) == OK
+        assert (await own.ask(vtp.Get(b"k"))).code == "SRV-007"
+        assert (await redis.ask("GET k")).word == "NOAUTH"
+        # A proxy repeats the token on its pooled connection.
+        assert (await http.ask("GET kv/k?raw")).status == 403
+        assert await own.ask_all([vtp.Auth("ann", NEW), vtp.Get(b"k")]) == [OK, vtp.Value(b"v")]
+
+
+async def test_requests_that_wait_get_no_later_value(tmp_path):
+    async with serve_http(tmp_path) as server:
+        http, own = await server.user(read="*"), await logged_in(server)
+        await http.block("kv/k?raw")
+        wait = vtp.Wait(30_000, (vtp.Selector(b"k", vtp.Tag(0, 0)),))
+        waited = asyncio.create_task(own.ask(wait))
+        await waiting(server, 2)
+        assert await server.admin.ask_all([CHANGE, vtp.Set(b"k", b"later")]) == [OK, OK]
+        assert (await waited).code == "SRV-007"
+        assert (await http.receive()).status == 403
+
+
+async def test_only_the_connection_that_changes_its_own_password_stays(tmp_path):
+    async with serve_http(tmp_path) as server:
+        other = await server.memory.login()
+        change = vtp.AlterUserPassword("vaylix", NEW)
+        assert await server.admin.ask_all([change, vtp.Set(b"k", b"v")]) == [OK, OK]
+        assert (await other.ask(vtp.Get(b"k"))).code == "SRV-007"
+        successor = await logged_in(server, "vaylix", NEW)
+        assert await successor.ask(vtp.AlterUserPassword("vaylix", PASSWORD)) == OK
+        assert (await server.admin.ask(vtp.Get(b"k"))).code == "SRV-007"
+
+
+@pytest.mark.medium
+async def test_an_ended_login_creates_no_user_after_the_reply(tmp_path):
+    async with serve_http(tmp_path) as server:
+        await server.user(admin="*")
+        thieves = [await logged_in(server) for _ in range(6)]
+
+        async def create(client, name):
+            number = 0
+            while await client.ask(vtp.CreateUser(f"{name}-{number}", PASSWORD)) == OK:
+                number += 1
+
+        tasks = asyncio.gather(*(create(each, name) for name, each in enumerate(thieves)))
+        assert await server.admin.ask(CHANGE) == OK
+        users = set(server.services.access.users)
+        await tasks
+        assert set(server.services.access.users) == users
+
+
+@pytest.mark.medium
+async def test_a_change_at_a_follower_reaches_all_nodes_and_locks_nobody_out(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        leader, issuer, unused = await cluster.roles()
+        await add_ann(leader)
+        old = [await connect_as(node, "ann", PASSWORD) for node in (leader, issuer)]
+        own = await connect_as(issuer, "ann", PASSWORD)
+        assert await own.ask_all([CHANGE, vtp.Set(b"k", b"v")]) == [OK, OK]
+        for client in old:
+            replies = await client.ask_all([vtp.Get(b"k"), vtp.Set(b"k", b"stolen")])
+            assert [reply.code for reply in replies] == ["SRV-007", "SRV-007"]
+        # One node has verified the old password, and the other has not.
+        for node in (issuer, unused):
+            for _ in range(LockoutPolicy().failures_max + 1):
+                assert (await log_in(node, "ann", PASSWORD)).code == "SRV-008"
+            assert await log_in(node, "ann", NEW) == OK
+            for number in range(LockoutPolicy().failures_max):
+                assert (await log_in(node, "ann", f"guess {number}")).code == "SRV-008"
+            assert (await log_in(node, "ann", NEW)).code == "SRV-031"
+
+
+async def test_the_previous_password_counts_as_no_guess(tmp_path):
+    async with serve_http(tmp_path, auth_failure_limit=1) as server:
+        await server.user()
+        client = await logged_in(server)
+        assert await server.admin.ask(CHANGE) == OK
+        assert (await client.ask(vtp.Auth("ann", PASSWORD))).code == "SRV-008"
+        assert await client.ask(vtp.Auth("ann", NEW)) == OK
+
+
+@pytest.mark.medium
+async def test_by_default_a_node_that_is_cut_off_serves_no_old_value(tmp_path, monkeypatch):
+    settings = {"disable_auth": False, "replication_ack_timeout_ms": 1500}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        former, *others = await cluster.roles()
+        await add_ann(former)
+        for number in range(20):
+            assert await former.ask(vtp.Set(b"k", b"%d" % number)) == OK
+            assert await others[0].ask(vtp.Get(b"k")) == vtp.Value(b"%d" % number)
+        lose_messages(monkeypatch, former, lambda _: True)
+        assert await others[0].ask(vtp.PromoteFollower()) is not None
+        monkeypatch.setattr(former.server.services.cluster._member.peers, "send", lambda *_: None)
+        leader, _ = await cluster.roles(among=others)
+        for command in (vtp.Set(b"k", b"new"), vtp.DropUser("ann")):
+            assert await leader.ask(command) == OK
+        dropped = await connect_as(former, "ann", PASSWORD)
+        replies = await asyncio.gather(former.ask(vtp.Get(b"k")), dropped.ask(vtp.Get(b"k")))
+        assert [reply.code for reply in replies] == ["SRV-037", "SRV-037"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("mode", ["serve", "redirect"])
+@pytest.mark.parametrize("is_right", [False, True])
+async def test_a_login_at_a_waiting_node_lasts_only_with_the_password_of_the_cluster(
+    tmp_path, mode, is_right
+):
+    settings = {"disable_auth": False, "follower_mode": mode, "replication_password": "for nodes"}
+    async with LocalCluster(tmp_path, 1, **settings) as cluster:
+        (leader,) = await cluster.roles()
+        assert await leader.ask(vtp.Set(b"k", b"v")) == OK
+        new = await cluster.add("new", password=leader.settings.password if is_right else "vaylix")
+        assert await leader.ask(vtp.ClusterJoin("new", f"127.0.0.1:{new.settings.port}")) == OK
+        early, new.client = new.client, None
+
+        async def has_the_key():
+            return new.server.services.keyspace.table.entry_count
+
+        await until(has_the_key)
+        reply = await early.ask(vtp.Get(b"k"))
+        assert reply == vtp.Value(b"v") if is_right else reply.code == "SRV-007"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("own_password", [None, "for nodes"])
+async def test_the_log_names_the_members_if_the_changed_password_admits_nodes(
+    tmp_path, own_password
+):
+    settings = {"disable_auth": False, "replication_password": own_password}
+    async with LocalCluster(tmp_path, 1, **settings) as cluster:
+        (leader,) = await cluster.roles()
+        await cluster.add("laptop", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        await cluster.roles()
+        node = leader.server.services.cluster
+        node.tick()
+        assert "stay members" not in leader.output.getvalue()
+        assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == OK
+        node.tick()
+        node.tick()
+        lines = [line for line in leader.output.getvalue().splitlines() if "stay members" in line]
+        assert ["laptop at 127.0.0.1" in line for line in lines] == [True] * (own_password is None)
+
+
+@pytest.mark.medium
+async def test_a_file_that_follows_alter_user_ends_no_login_and_another_ends_all(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        leader, restarted, _ = await cluster.roles()
+        assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == OK
+        access = leader.server.services.access
+        for password, stays in ((NEW, True), (PASSWORD, False)):
+            revision = access.revision
+            await restarted.stop()
+            restarted.settings = replace(restarted.settings, password=password)
+            await restarted.start(logs_in=False)
+
+            async def is_logged(revision=revision):
+                return access.revision > revision
+
+            await until(is_logged)
+            assert (await leader.ask(vtp.Set(b"k", b"v")) == OK) == stays
+
+
+@pytest.mark.medium
+async def test_the_cluster_state_has_no_hash_that_admits_a_node(tmp_path):
+    async with LocalCluster(tmp_path, 1, disable_auth=False) as cluster:
+        (node,) = await cluster.roles()
+        file, logged = tmp_path / "n1/cluster-state.json", node.server.services.access.managed_hash
+        _, remembered = json.loads(file.read_text())["administrator"]
+        assert verify_password(node.settings.password, remembered)
+        assert logged not in file.read_text()
+        await node.stop()
+        # As 0.19 has left it.
+        file.write_text(file.read_text().replace(remembered, logged))
+        await node.start()
+
+        async def is_replaced():
+            return logged not in file.read_text()
+
+        await until(is_replaced)
+        assert node.server.services.access.managed_hash == logged
+
+
+@pytest.mark.medium
+async def test_the_removal_of_a_mistyped_member_fails_and_a_repeat_does_not(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        refusal = await leader.ask(vtp.ClusterRemove("n4"))
+        assert (refusal.code, refusal.message.endswith("n1, n2, n3")) == ("SRV-040", True)
+        for _ in range(2):
+            assert await leader.ask(vtp.ClusterRemove(follower.name)) == OK
