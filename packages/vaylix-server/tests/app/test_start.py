@@ -293,7 +293,7 @@ def test_the_metrics_port_includes_ipv4_if_that_is_free(has_proxy: bool, new_loo
 def test_clients_of_ipv4_and_ipv6_are_served(bind: str, new_loop: NewLoop) -> None:
     async def serve() -> None:
         output = io.StringIO()
-        settings = Settings(bind=bind, port=0, storage_backend="memory")
+        settings = Settings(bind=bind, port=0, storage_backend="memory", password="vaylix")
         async with compose(settings, log=EventLog(output)) as server:
             port = int(server.address.rpartition(":")[2])
             for host, peer in (("127.0.0.1", "127.0.0.1"), ("::1", "[::1]")):
@@ -363,7 +363,7 @@ async def test_default_credentials_are_an_error_where_other_hosts_can_use_them(
     bind: str, level: str, changes: dict[str, bool], risk: str
 ) -> None:
     output = io.StringIO()
-    settings = Settings(bind=bind, port=0, storage_backend="memory", **changes)
+    settings = Settings(bind=bind, port=0, storage_backend="memory", password="vaylix", **changes)
     async with compose(settings, log=EventLog(output)):
         assert f"[{level}] [server.security] {risk}" in output.getvalue()
 

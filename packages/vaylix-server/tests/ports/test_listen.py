@@ -146,7 +146,7 @@ async def test_default_credentials_on_an_exposed_port_are_logged_as_an_error(
         return listener
 
     monkeypatch.setattr(transport_memory, "_listen", naming_its_host)
-    settings = Settings(listen="lines=0.0.0.0:7")
+    settings = Settings(password="vaylix", listen="lines=0.0.0.0:7")
     async with serve_in_memory(tmp_path, settings, extra_plugins=[Lines()]) as server:
         assert "every host that reaches 127.0.0.1:9173, 0.0.0.0:7" in server.output.getvalue()
 

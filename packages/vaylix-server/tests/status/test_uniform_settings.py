@@ -70,7 +70,7 @@ async def test_info_names_the_administrator_only_to_those_who_may_list_users(
     commands = [vtp.CreateUser("ann", password), vtp.CreateRole("desk")]
     commands += [vtp.GrantPermission(each, "*", "desk") for each in ("metrics", permission)]
     commands += [vtp.GrantRole("desk", "ann"), vtp.Auth("ann", password)]
-    async with serve_in_memory(tmp_path, Settings(user="chief")) as server:
+    async with serve_in_memory(tmp_path, Settings(user="chief", password="of the chief")) as server:
         client = await server.login()
         for command in commands:
             assert await client.ask(command) == vtp.Ok()
