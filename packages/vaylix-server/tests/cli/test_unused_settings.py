@@ -1,4 +1,4 @@
-"""A start and `config show` warn of each setting that has no effect."""
+"""A start and `config show` refuse each setting that has no effect, or warn of it."""
 
 import re
 from pathlib import Path
@@ -6,10 +6,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-import vaylix_protocol as vtp
 from support.nodes import until
+from vaylix_server import Settings, SettingsError
 from vaylix_server.cli.command import root_command
-from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 MEMBER = "--node-id=a --cluster-peers=a@127.0.0.1:1"
@@ -26,15 +25,21 @@ def warned(flags, **variables):
     return sorted(re.findall(r"(?m)^# warning: (\S+)", shown.output))
 
 
+def refused(flags, **variables):
+    shown = CliRunner().invoke(root_command(), [*flags.split(), "config", "show"], env=variables)
+    assert shown.exit_code == 2, shown.output
+    return shown.stderr
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("used", "unused"),
     [
-        ("--node-id=a", "--replication-upstream=a:1 --follower-mode=serve --write-ack-mode=ALL"),
+        ("--node-id=a", "--replication-user=nodes --write-ack-mode=ALL"),
         ("--follower-mode=redirect --wal-sync=flush", "--replication-poll-interval-ms=5"),
         (f"{MEMBER} --follower-mode=serve", "--wal-sync=flush --replication-upstream=a:1"),
         ("--node-id=r --replication-role=follower --replication-upstream=127.0.0.1:1", ""),
-        ("", "--tls-min-version=1.3 --wal-archive-retain-seconds=1d --backup-window-seconds=1d"),
+        ("", "--wal-archive-retain-seconds=1d --backup-window-seconds=1d"),
         ("--wal-archive-dir=archive --wal-archive-retain-seconds=1d --audit-commands", ""),
         (
             "--snapshot-retain=1 --log-format=json",
@@ -42,7 +47,7 @@ def warned(flags, **variables):
         ),
         ("--disable-auth", "--password=p --auth-failure-limit=9"),
         (f"{MEMBER} --disable-auth --password=p --auth-failure-limit=9", "--write-ack-mode=local"),
-        ("--storage-backend=memory", "--audit-commands --disable-plugins=mistyped"),
+        ("--storage-backend=memory", "--audit-retain-files=1 --disable-plugins=mistyped"),
         ("--listen=RESP=127.0.0.1:1 --resp-scripts=off", "--consul-max-value-bytes=1MiB"),
         (f"{MEMBER} --resp-max-value-bytes=1MiB", "--resp-scripts=off"),
     ],
@@ -52,7 +57,7 @@ def test_exactly_the_unused_flags_are_named(used, unused):
 
 
 def test_a_key_in_a_variable_needs_its_provider():
-    assert warned("", VAYLIX_STORAGE_KEY="5a" * 32) == ["VAYLIX_STORAGE_KEY"]
+    assert "set --key-provider env" in refused("", VAYLIX_STORAGE_KEY="5a" * 32)
     assert warned("--key-provider=env", VAYLIX_STORAGE_KEY="5a" * 32) == []
 
 
@@ -62,18 +67,78 @@ def test_the_production_file_of_the_guide_gets_no_warning(tmp_path):
     assert warned("--config=vaylix.toml --password=p --data-dir=data") == []
 
 
-async def test_a_replica_without_its_role_says_that_it_takes_writes(tmp_path):
-    async with serve_in_memory(tmp_path, Settings(replication_upstream="a:1")) as server:
-        assert await (await server.login()).ask(vtp.Set(b"k", b"v")) == vtp.Ok()
-    warning = "--replication-upstream has no effect: this server is standalone and takes writes"
-    assert f"[WARN] [server.configuration] {warning}" in server.output.getvalue()
+@pytest.mark.parametrize(
+    ("flags", "remedy"),
+    [
+        ("--tls-min-version=1.3", "turn it on with --ssl"),
+        ("--storage-backend=memory --audit-commands", "set --audit-log-path"),
+        ("--storage-backend=memory --audit-fail-policy=block", "set --audit-log-path"),
+        ("--replication-upstream=a:1", "--replication-role follower"),
+        ("--node-id=a --replication-role=leader --replication-upstream=a:1", "role follower"),
+    ],
+)
+def test_a_protection_that_would_be_off_is_refused(flags, remedy):
+    assert remedy in refused(flags)
+
+
+async def test_a_replica_without_its_role_does_not_start(tmp_path):
+    with pytest.raises(SettingsError, match="would take writes alone"):
+        async with serve_in_memory(tmp_path, Settings(replication_upstream="a:1")):
+            pass
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("TLS", "SSL"),
+        ("CLUSTER_PEER", "CLUSTER_PEERS"),
+        ("PASSWORDFILE", "PASSWORD_FILE"),
+        ("PASSWROD", "PASSWORD"),
+        ("MAX_MEMORY", "MAX_MEMORY_BYTES"),
+        ("CONFIG_FILE", "CONFIG"),
+        ("DATADIR", "DATA_DIR"),
+        ("RESP_SCRIPT", "RESP_SCRIPTS"),
+    ],
+)
+def test_a_misspelled_variable_is_refused_without_its_value(typed, meant):
+    # The image sets the second variable.
+    variables = {f"VAYLIX_{typed}": "hunter2", "VAYLIX_DATA_DIR": "data"}
+    said = refused("", **variables)
+    assert f"rename it to VAYLIX_{meant}," in said
+    assert "hunter2" not in said
+    assert CliRunner().invoke(root_command(), ["--user=a"], env=variables).stderr == said
+
+
+def test_a_foreign_or_harmless_variable_does_not_stop_a_start():
+    names = ("HOST", "PORT_A", "AUDIT_SINK_FILE", "RESP_MAX_REQUEST_PAYLOAD_BYTES", "PASWORD")
+    variables = {f"VAYLIX_{name}": "1" for name in names} | {"VAYLIX_TLS": "false"}
+    assert warned("--password=p --disable-plugins=resp", **variables) == []
+
+
+@pytest.mark.parametrize("form", ['["{}","{}"]', "[{}]", "[{} {}]", '"{}","{}"', "{},'{}'"])
+@pytest.mark.parametrize(
+    ("variable", "parts"),
+    [
+        ("VAYLIX_AUDIT_KEYS", ("a/*", "b/*")),
+        ("VAYLIX_DISABLE_PLUGINS", ("resp", "consul")),
+        ("VAYLIX_MEMORY_QUOTAS", ("a/*=1MiB", "b/*=1MiB")),
+        ("VAYLIX_LISTEN", ("resp=127.0.0.1:1", "consul=127.0.0.1:2")),
+        ("VAYLIX_PROTOCOL_OPTIONS", ("resp-scripts=off", "resp-max-value-bytes=9")),
+        ("VAYLIX_CLUSTER_PEERS", ("a@127.0.0.1:1", "b@127.0.0.1:2")),
+    ],
+)
+def test_the_syntax_of_a_list_is_refused(form, variable, parts):
+    refused("--node-id=a", **{variable: form.format(*parts)})
 
 
 @pytest.mark.medium
 async def test_a_member_is_recognized_by_its_directory(tmp_path):
     async with serve_in_memory(tmp_path, Settings(node_id="a", replication_role="leader")):
         await until((tmp_path / "data/cluster-state.json").exists)
-    later = Settings(follower_mode="serve", replication_group_id="other")
+    later = Settings(
+        follower_mode="serve", replication_group_id="other", replication_upstream="a:1"
+    )
     async with serve_in_memory(tmp_path, later) as server:
         names = re.findall(r"(\S+) has no effect", server.output.getvalue())
-    assert names == ["--replication-group-id"]
+    assert names == ["--replication-upstream", "--replication-group-id"]

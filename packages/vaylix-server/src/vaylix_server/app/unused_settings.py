@@ -1,7 +1,7 @@
-"""Finds the settings that have no effect, for the log of a start and for `config show`.
+"""Finds the settings that have no effect, for a start and for `config show`.
 
-They get a warning and no refusal, since a server works with them. A setting counts only if it
-differs from its default, so an image or a template may spell out the defaults.
+One that promises a protection stops the start, and the others get a warning. A setting counts only
+if it differs from its default, so an image or a template may spell out the defaults.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from vaylix_server.app.backend_marker import reads_cluster_state
 from vaylix_server.builtin.storage_wal import KEY_VARIABLE
 from vaylix_server.cluster.members.startup import stored_names
-from vaylix_server.errors import StartupError
+from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.ports.protocol_options import ignored_limit_warnings, unserved_option_warnings
 from vaylix_server.settings import Settings, flag_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from vaylix_server.app.plugins import Plugins
     from vaylix_server.interfaces import StorageBackend
 
     # Fields of `Settings`, and why they have no effect.
-    _Unused: TypeAlias = Iterator[tuple[tuple[str, ...], str]]
+    _Unused: TypeAlias = Iterable[tuple[tuple[str, ...], str]]
 
 
 # Without `node_id` and `replication_ack_timeout_ms`, which a standalone server uses, too.
@@ -45,31 +45,70 @@ _STANDALONE: Final = (
     "this server is standalone; a cluster node needs --cluster-peers or --replication-role"
 )
 _NO_LOGINS: Final = "--disable-auth turns logins off"
+_NO_AUDIT_LOG: Final = "this --storage-backend has no audit log; set --audit-log-path"
+
+
+def refuse_unused_protections(settings: Settings, backend: StorageBackend) -> None:
+    """Raise `SettingsError` for a setting that would leave off what it promises."""
+    if os.environ.get(KEY_VARIABLE) and (backend.name, settings.key_provider) == ("wal", "file"):
+        raise SettingsError(
+            f"{KEY_VARIABLE} has no effect: the key is in a file; unset the variable, or set "
+            '--key-provider env. For existing data, first see "A key in a variable" in '
+            "docs/reference/settings.md"
+        )
+    for message in _messages(settings, _protections(settings, backend)):
+        raise SettingsError(f"{message}, or remove this setting")
 
 
 def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[str]:
-    """Yield one warning for each such setting. Reads the cluster state, and changes nothing."""
+    """Yield one warning for each other setting. Reads the cluster state, and changes nothing."""
     backend = plugins.storage_backend(settings.storage_backend)
-    try:
-        stored = stored_names(settings.data_dir)
-    except (OSError, StartupError):
-        # As for another user than the server's. The directory may be that of a member.
-        stored, is_standalone = None, False
-    else:
-        stored = stored if reads_cluster_state(settings, backend) else None
-        is_standalone = stored is None and not settings.forms_cluster
+    stored, is_known = _membership(settings, backend)
+    is_standalone = is_known and stored is None and not settings.forms_cluster
     unused = list(_of_any_server(settings, backend))
     if is_standalone:
         unused += _of_standalone_server(settings)
     elif stored is not None or settings.forms_cluster:
         unused += _of_member(settings, stored)
+    yield from _messages(settings, unused)
+    yield from _plugin_warnings(settings, plugins, is_standalone=is_standalone)
+
+
+def _membership(settings: Settings, backend: StorageBackend) -> tuple[tuple[str, str] | None, bool]:
+    """Return the names that a member has stored, and whether the directory could be read."""
+    try:
+        stored = stored_names(settings.data_dir)
+    except (OSError, StartupError):
+        # As for another user than the server's. The directory may be that of a member.
+        return None, False
+    return stored if reads_cluster_state(settings, backend) else None, True
+
+
+def _messages(settings: Settings, unused: _Unused) -> Iterator[str]:
     for name, why in {name: why for names, why in unused for name in names}.items():
         if getattr(settings, name) != getattr(Settings, name):
             has_file = getattr(settings, f"{name}_file", None) is not None
             yield f"{flag_of(name)}{'-file' if has_file else ''} has no effect: {why}"
-    if os.environ.get(KEY_VARIABLE) and (backend.name, settings.key_provider) == ("wal", "file"):
-        yield f"{KEY_VARIABLE} has no effect: without --key-provider env, the key is in a file"
-    yield from _plugin_warnings(settings, plugins, is_standalone=is_standalone)
+
+
+def _protections(settings: Settings, backend: StorageBackend) -> _Unused:
+    if not settings.ssl:
+        files = ("tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca")
+        yield (*files, "tls_min_version"), "TLS is off; turn it on with --ssl"
+    if settings.disable_auth:
+        yield ("authenticator", "tls_client_user"), f"{_NO_LOGINS}; leave that out"
+    if settings.audit_log_path is None and not backend.is_durable:
+        yield ("audit_commands", "audit_fail_policy"), _NO_AUDIT_LOG
+    # A member needs no role after its first start.
+    joins = settings.cluster_peers or settings.replication_role == "follower"
+    if settings.replication_upstream and not joins:
+        stored, is_known = _membership(settings, backend)
+        if is_known and stored is None:
+            why = (
+                "this server would take writes alone; start a read replica with "
+                "--replication-role follower, a --node-id and an empty --data-dir"
+            )
+            yield ("replication_upstream",), why
 
 
 def _of_any_server(settings: Settings, backend: StorageBackend) -> _Unused:
@@ -80,9 +119,6 @@ def _of_any_server(settings: Settings, backend: StorageBackend) -> _Unused:
             ("replication_upstream",),
             "it needs --replication-role follower and no --cluster-peers",
         )
-    if not settings.ssl:
-        files = ("tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca")
-        yield (*files, "tls_min_version"), "TLS is off; turn it on with --ssl"
     if settings.wal_archive_dir is None:
         yield ("wal_archive_retain_seconds",), "there is no archive; set --wal-archive-dir"
     if settings.snapshot_retain == 1:
@@ -92,25 +128,14 @@ def _of_any_server(settings: Settings, backend: StorageBackend) -> _Unused:
         yield ("backup_window_seconds", "backup_interval_seconds"), why
     if settings.data_engine is not None:
         yield ("expiration_sweep_interval_seconds",), "the --data-engine removes expired keys"
-    if settings.disable_auth:
-        yield ("authenticator", "tls_client_user"), _NO_LOGINS
     if settings.audit_log_path is None and not backend.is_durable:
-        why = f"--storage-backend {backend.name} has no audit log; set --audit-log-path"
-        yield (
-            ("audit_commands", "audit_fail_policy", "audit_rotate_bytes", "audit_retain_files"),
-            why,
-        )
+        yield ("audit_rotate_bytes", "audit_retain_files"), _NO_AUDIT_LOG
     if (settings.log_format, settings.log_timestamps) == ("json", "off"):
         yield ("log_timestamps",), "--log-format json always has the time"
 
 
 def _of_standalone_server(settings: Settings) -> _Unused:
     yield _CLUSTER_SETTINGS, _STANDALONE
-    why = (
-        "this server is standalone and takes writes; a read replica needs "
-        "--replication-role follower and an empty --data-dir"
-    )
-    yield ("replication_upstream",), why
     if settings.write_ack_mode in ("replica", "all"):
         yield ("write_ack_mode",), _STANDALONE
     # The nodes of a cluster use these for each other.

@@ -75,6 +75,7 @@ def _serve(
         ctx.obj = partial(read_configuration, flags, os.environ, declared=declared_choices)
         return
     configuration = read_configuration(flags, os.environ, config, declared=declared_choices)
+    configuration.check()
     try:
         sys.exit(run_server(configuration.settings, notes=configuration.notes))
     except OSError as error:

@@ -62,7 +62,12 @@ class Operations:
     )
 
     def check(self) -> None:
-        """Reject a malformed `--http-bind`, and a hold that this release cannot keep."""
+        """Reject malformed values, and a hold that this release cannot keep."""
+        if any(re.search(r"""[][(){}"'\s;]""", name) for name in self.disabled_plugins):
+            raise SettingsError(
+                f"--disable-plugins {self.disable_plugins} would disable no plugin; write only "
+                "names and commas, as in resp,consul"
+            )
         if (hold := self.state_machine_version_max) is not None and hold < OLDEST_VERSION:
             raise SettingsError(
                 f"--state-machine-version-max {hold}: this release writes only under version "

@@ -21,12 +21,13 @@ from vaylix_server.settings.quoting import has_stray_ends, read_path, unwrapped
 from vaylix_server.settings.units import unit_of
 from vaylix_server.settings.unknown_names import (
     is_kubernetes_port,
+    mistyped_name,
     nearest_name,
     unknown_variables,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
     from vaylix_server.settings.kinds import Kind
 
@@ -49,6 +50,8 @@ _DISK_SETTINGS = (
 )
 # Names that are stored, or that other nodes compare: a change would make another user or node.
 _VERBATIM_SETTINGS = ("user", "node_id", "replication_group_id", "replication_user")
+# The image and the systemd unit set their variables, which the operator does not see.
+_PRESET_SETTINGS = ("data_dir", "bind")
 _TOML_TYPES: dict[type, tuple[tuple[type, ...], str]] = {
     Number: ((int, str), "a whole number"),
     Switch: ((bool, int, str), "true or false"),
@@ -68,6 +71,13 @@ class Configuration:
     origins: Mapping[str, str]
     # What an operator should know, for the log.
     notes: tuple[str, ...]
+    # Why a server must not start. Tools still work, since they may lack the server's flags.
+    faults: tuple[str, ...] = ()
+
+    def check(self) -> None:
+        """Raise `SettingsError` if a server would ignore what a variable or the file asks for."""
+        if self.faults:
+            raise SettingsError(self.faults[0])
 
 
 class _Given(NamedTuple):
@@ -126,7 +136,8 @@ def read_configuration(
         disabled = environ.get("VAYLIX_DISABLE_PLUGINS", table.get("disable-plugins", ""))
         choices = declared(flags.get("disable_plugins", str(disabled)))
     kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()} | dict(choices)
-    notes[:0] = unknown_variables(environ, kinds)
+    unknown = unknown_variables(environ, kinds)
+    notes[:0] = unknown.values()
     file = _texts_of(table, kinds, config)
     given: dict[str, _Given] = {}
     for name in kinds:
@@ -145,6 +156,8 @@ def read_configuration(
                 )
                 given[name] = _Given(value, source, rank)
                 break
+    chosen = {*flags, *file, *given.keys() - _PRESET_SETTINGS, *(["config"] if config else [])}
+    faults = tuple(_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen))
     _gather_protocol_options(given, choices)
     _refuse_disk_settings_in_memory(given)
     if needs_passwords:
@@ -162,7 +175,7 @@ def read_configuration(
             "set --max-request-payload-bytes above it, too"
         )
     origins = {name: one.source for name, one in given.items()}
-    return Configuration(settings=settings, origins=origins, notes=tuple(notes))
+    return Configuration(settings=settings, origins=origins, notes=tuple(notes), faults=faults)
 
 
 def read_file_settings(
@@ -195,9 +208,25 @@ def read_file_settings(
     return values
 
 
+def _typos(
+    unknown: Mapping[str, str], names: Collection[str], chosen: Collection[str]
+) -> Iterator[str]:
+    """Yield a fault for each variable that misspells a setting which is not `chosen`."""
+    # A secret and its file are one setting.
+    settled = {name.removesuffix("_file") for name in chosen}
+    for variable, text in unknown.items():
+        name = mistyped_name(variable, names)
+        asks_for_something = bool(text) and switch_value(unwrapped(text)) is not False
+        if name and name.removesuffix("_file") not in settled and asks_for_something:
+            yield (
+                f"the variable {variable} is not a setting of the server; rename it to "
+                f"{variable_of(name)}, or unset it"
+            )
+
+
 def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
     is_known = all(name.replace("-", "_") in _FIELDS for name in names)
-    return not is_known or any(unknown_variables(environ, _FIELDS))
+    return not is_known or bool(unknown_variables(environ, _FIELDS))
 
 
 def parse_value(kind: Kind, name: str, text: str) -> object:

@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Mapping
 
 
 _PREFIX: Final = "VAYLIX_"
@@ -35,6 +35,15 @@ _OF_KUBERNETES: Final = re.compile(
 )
 # Habits from other servers, which no spelling distance finds.
 _SYNONYMS: Final = {"tls": "ssl", "host": "bind", "dir": "data_dir"}
+# The same for variables. `host` is missing, since it is likely meant for a client.
+_MISNOMERS: Final = {
+    "tls": "ssl",
+    "tlsenabled": "ssl",
+    "sslenabled": "ssl",
+    "configfile": "config",
+    "peers": "cluster_peers",
+}
+_UNIT: Final = re.compile(r"_(bytes|seconds|ms)$")
 
 
 def is_kubernetes_port(text: str) -> bool:
@@ -48,9 +57,26 @@ def nearest_name(name: str, names: Collection[str]) -> str | None:
     return _SYNONYMS.get(name) or next(iter(difflib.get_close_matches(name, names, n=1)), None)
 
 
-def unknown_variables(environ: Mapping[str, str], fields: Collection[str]) -> Iterator[str]:
-    """Yield a warning for each `VAYLIX_` variable that nothing reads; never with its value."""
-    names = (*fields, *_OTHER_NAMES)
+def mistyped_name(variable: str, names: Collection[str]) -> str | None:
+    """Return the field that an unknown variable surely means; None if it may be a foreign one.
+
+    The two may differ in underscores, the unit, the order of the letters, or one letter in ten.
+    """
+    typed = variable.removeprefix(_PREFIX).lower().replace("_", "")
+    alike = {}
+    for name in names:
+        letters = name.replace("_", "")
+        if sorted(typed) == sorted(letters) or typed == _UNIT.sub("", name).replace("_", ""):
+            return name
+        if abs(len(typed) - len(letters)) <= 1:
+            alike[letters] = name
+    close = difflib.get_close_matches(typed, alike, n=1, cutoff=0.9)
+    return alike[close[0]] if close else _MISNOMERS.get(typed)
+
+
+def unknown_variables(environ: Mapping[str, str], fields: Collection[str]) -> dict[str, str]:
+    """Return a warning for each `VAYLIX_` variable that nothing reads; never with its value."""
+    names, warnings = (*fields, *_OTHER_NAMES), {}
     known = {_PREFIX + name.upper() for name in names}
     for variable in sorted(environ):
         if (
@@ -63,4 +89,5 @@ def unknown_variables(environ: Mapping[str, str], fields: Collection[str]) -> It
             continue
         nearest = nearest_name(variable.removeprefix(_PREFIX), names)
         hint = f"did you mean {_PREFIX}{nearest.upper()}?" if nearest else "see `vaylix --help`"
-        yield f"the variable {variable} is not a setting of the server; {hint}"
+        warnings[variable] = f"the variable {variable} is not a setting of the server; {hint}"
+    return warnings

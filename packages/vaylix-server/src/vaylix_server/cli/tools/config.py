@@ -30,6 +30,7 @@ def show() -> None:
     Settings that a start would refuse are refused; ports and writing to paths are not tried.
     """
     configuration = server_configuration()
+    configuration.check()
     warnings = check_settings(configuration.settings)
     for note in configuration.notes:
         emit(f"# {note}")
