@@ -332,12 +332,13 @@ def test_the_systemd_recipe_installs_what_the_unit_starts(engine):
     recipe = re.search(r"## Run as a systemd service.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
     unit = (ROOT / "deploy/vaylix.service").read_text(encoding="utf-8")
     start = re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1]
+    variable = re.search(r"^Environment=(.*)", unit, re.MULTILINE)[1]
     # No systemd runs in the container, so these lines do its part.
     script = f"""
         umask 077
         apt-get update
         {re.sub(r"(?m)^systemctl .*", "", recipe)}
-        export CREDENTIALS_DIRECTORY=/run/credentials
+        export CREDENTIALS_DIRECTORY=/run/credentials {variable}
         install -D -o vaylix /etc/vaylix/password $CREDENTIALS_DIRECTORY/password
         setpriv --reuid vaylix --regid vaylix --clear-groups {start} config show
     """

@@ -71,9 +71,13 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     line = line.replace("/etc/vaylix", str(tmp_path))
     program, *flags = shlex.split(line.removeprefix("ExecStart="))
     assert Path(program).name == "vaylix"
-    result = CliRunner().invoke(root_command(), [*flags, "config", "show"])
+    variables = dict(re.findall(r"(?m)^Environment=(\w+)=(.*)", UNIT.read_text()))
+    result = CliRunner().invoke(root_command(), [*flags, "config", "show"], env=variables)
     assert result.exit_code == 0, result.output
-    assert 'data-dir = "/var/lib/vaylix"  # --data-dir' in result.output.splitlines()
+    assert 'data-dir = "/var/lib/vaylix"  # VAYLIX_DATA_DIR' in result.output.splitlines()
+    (tmp_path / "vaylix.toml").write_text('data-dir = "/var/lib/restored"')
+    result = CliRunner().invoke(root_command(), [*flags, "config", "show"], env=variables)
+    assert "VAYLIX_DATA_DIR overrules it" in result.stderr
 
 
 def test_the_unit_restarts_a_failed_server_for_ever_with_a_pause() -> None:

@@ -80,8 +80,9 @@ class Machine:
         unit = self.service.path("/etc/systemd/system/vaylix.service").read_text()
         line = self.service.local(re.search(r"(?m)^ExecStart=(.*)", unit)[1])
         _, *flags = shlex.split(line.replace("${CREDENTIALS_DIRECTORY}", str(self.etc)))
-        data = Path(flags.pop(flags.index("--data-dir") + 1))
-        flags.remove("--data-dir")
+        data = Path(
+            self.service.local(re.search(r"(?m)^Environment=VAYLIX_DATA_DIR=(.*)", unit)[1])
+        )
         manager = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
         manager.bind("")
         manager.settimeout(120)

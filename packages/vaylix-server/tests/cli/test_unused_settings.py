@@ -142,3 +142,21 @@ async def test_a_member_is_recognized_by_its_directory(tmp_path):
     async with serve_in_memory(tmp_path, later) as server:
         names = re.findall(r"(\S+) has no effect", server.output.getvalue())
     assert names == ["--replication-upstream", "--replication-group-id"]
+
+
+@pytest.mark.parametrize(
+    ("name", "own", "preset"), [("data-dir", "mine", "usual"), ("bind", "127.0.0.2", "127.0.0.1")]
+)
+def test_a_variable_of_the_image_does_not_overrule_the_file_in_silence(name, own, preset):
+    variable, flags = f"VAYLIX_{name.upper().replace('-', '_')}", "--config=vaylix.toml"
+    Path("vaylix.toml").write_text(f'{name} = "{own}"')
+    assert f"or set {variable}={own}" in refused(flags, **{variable: preset})
+    assert warned(flags, **{variable: own}) == []
+    assert warned(f"{flags} --{name}={own}", **{variable: preset}) == []
+    listed = CliRunner().invoke(root_command(), [flags, "plugins", "list"], env={variable: preset})
+    assert listed.exit_code == 0
+
+
+def test_two_spellings_of_one_directory_do_not_contradict_each_other(tmp_path):
+    Path("vaylix.toml").write_text('data-dir = "data/"')
+    assert warned("--config=vaylix.toml", VAYLIX_DATA_DIR=f'"{tmp_path}/data"') == []

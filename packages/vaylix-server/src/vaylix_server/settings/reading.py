@@ -8,6 +8,7 @@ the environment over the file, the file over the default.
 from __future__ import annotations
 
 import dataclasses
+import os.path
 import tomllib
 from contextlib import suppress
 from pathlib import Path
@@ -157,7 +158,10 @@ def read_configuration(
                 given[name] = _Given(value, source, rank)
                 break
     chosen = {*flags, *file, *given.keys() - _PRESET_SETTINGS, *(["config"] if config else [])}
-    faults = tuple(_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen))
+    faults = (
+        *_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen),
+        *_overruled({name: file[name] for name in file.keys() - flags}, environ, config),
+    )
     _gather_protocol_options(given, choices)
     _refuse_disk_settings_in_memory(given)
     if needs_passwords:
@@ -222,6 +226,27 @@ def _typos(
                 f"the variable {variable} is not a setting of the server; rename it to "
                 f"{variable_of(name)}, or unset it"
             )
+
+
+def _overruled(
+    file: Mapping[str, str], environ: Mapping[str, str], path: str | None
+) -> Iterator[str]:
+    """Yield a fault for each line of the file that a preset variable contradicts.
+
+    The file must not win, since the data are in the directory of the variable.
+    """
+    for name in _PRESET_SETTINGS:
+        if name in file and (variable := variable_of(name)) in environ:
+            own, preset = (
+                _meant_text(_FIELDS[name], text, "", []) for text in (file[name], environ[variable])
+            )
+            normalized = os.path.realpath if name == "data_dir" else str
+            if normalized(own) != normalized(preset):
+                yield (
+                    f"{flag_of(name)[2:]} in {path} is {own}, but {variable} overrules it with "
+                    f"{preset}, as under the image or the systemd unit; remove that line to keep "
+                    f"{preset}, or set {variable}={own}"
+                )
 
 
 def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
