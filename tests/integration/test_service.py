@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import configparser
 import re
+import resource
 import shlex
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -175,3 +177,19 @@ def test_the_nightly_check_passes_only_if_there_is_a_backup(tmp_path: Path) -> N
     with ServerProcess(tmp_path / "data", f"--config={config}"):
         eventually(lambda: list(tmp_path.rglob("*.base")))
         subprocess.run(command, check=True)
+
+
+@pytest.mark.medium
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_the_signal_of_the_watchdog_prints_stacks_and_dumps_no_core(tmp_path: Path) -> None:
+    limits = resource.getrlimit(resource.RLIMIT_CORE)
+    with ExitStack() as stack:
+        stack.callback(resource.setrlimit, resource.RLIMIT_CORE, limits)
+        resource.setrlimit(resource.RLIMIT_CORE, (limits[1], limits[1]))
+        server = stack.enter_context(ServerProcess(tmp_path / "data"))
+        assert resource.prlimit(server.pid, resource.RLIMIT_CORE) == (0, limits[1])
+        assert int(Path(f"/proc/{server.pid}/coredump_filter").read_text(), 16) == 0
+        server.signal(signal.SIGABRT)
+        code, errors = server.wait()
+    assert code == -signal.SIGABRT
+    assert "most recent call first" in errors

@@ -8,9 +8,11 @@ all output is flushed, signals are ignored, except after a SIGINT: the exit may 
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import io
 import os
+import resource
 import signal
 import sys
 from contextlib import suppress
@@ -33,6 +35,7 @@ def main() -> None:
     if is_interruptible:
         signal.signal(signal.SIGINT, _exit_immediately)
     _open_standard_streams()
+    _replace_core_dumps()
     # Imports make little garbage, and collections during them would slow the start by a sixth.
     gc.disable()
     # Imported only now that signals are handled; the health check skips the server's imports.
@@ -56,6 +59,15 @@ def main() -> None:
         if signal.getsignal(signal.SIGINT) is not _exit_immediately:
             for number in (signal.SIGINT, signal.SIGTERM):
                 signal.signal(number, signal.SIG_IGN)
+
+
+def _replace_core_dumps() -> None:
+    """Let a fatal signal print the stacks of all threads, and write no values or keys to disk."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+    # Linux ignores that limit if it pipes dumps to a program. This leaves the memory out of them.
+    with suppress(OSError), open("/proc/self/coredump_filter", "wb") as mappings:  # noqa: PTH123
+        mappings.write(b"0")
+    faulthandler.enable()
 
 
 def _terminate(number: int, frame: FrameType | None) -> None:
