@@ -26,6 +26,7 @@ from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
 from vaylix_bench.report import Report
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
+from vaylix_protocol.internal import hide_credentials_on_stderr
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -109,7 +110,14 @@ _WORKLOAD: Final = _option(
 )
 
 
-@click.group(context_settings={"max_content_width": 100})
+class _Group(click.Group):
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Run as the command of the process."""
+        hide_credentials_on_stderr()
+        return super().__call__(*args, **kwargs)
+
+
+@click.group(cls=_Group, context_settings={"max_content_width": 100})
 @click.version_option(package_name="vaylix-bench")
 def main() -> None:
     """Generate load on a Vaylix server and report throughput and latency."""

@@ -10,12 +10,7 @@ import re
 from typing import Final
 
 # A single letter is a drive of Windows.
-_SCHEME: Final = r"[A-Za-z][A-Za-z0-9+.-]++"
-_URL: Final = re.compile(rf"({_SCHEME})://")
-# A user or a query. As a path the URL has lost a slash. A secret key may contain slashes.
-_WITH_CREDENTIALS: Final = re.compile(
-    rf"(?<![A-Za-z0-9+.-])({_SCHEME}):/[^\s@?]*+[@?]\S*?(?=[\"']?[:;,]?(?:\s|$))"
-)
+_URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]++)://")
 
 
 def scheme_of(path: str | None) -> str | None:
@@ -32,8 +27,3 @@ def local_path_warning(what: str, path: str | None) -> str:
         f"{what} takes a local path, so {scheme}://... names the folder {scheme}: in the current "
         "directory; use a local file, and transfer it with another program"
     )
-
-
-def without_credentials(text: str) -> str:
-    """Return a message about paths, with only the scheme of each URL that may hold a secret."""
-    return _WITH_CREDENTIALS.sub(r"\1://...", text)

@@ -18,10 +18,10 @@ import re
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
-from vaylix_client._url_paths import without_credentials
 from vaylix_client.hints import remedy_for
 from vaylix_protocol import ErrorCode, LocalProtocolError
 from vaylix_protocol.error_text import describe_error
+from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -85,6 +85,7 @@ class ClientError(Exception):
     """
 
     def __init__(self, code: str, name: str, message: str, *, retryable: bool = False) -> None:
+        message = without_credentials(message)
         super().__init__(f"[{code}] {name}: {message}")
         self.code = code
         self.name = name
@@ -381,7 +382,7 @@ def url_error(why: str) -> ConfigurationError:
 
 def unusable_file(what: str, remedy: str | None = None) -> ConfigurationError:
     """CLI-003 for a file that the caller named: what is wrong with it, and what would help."""
-    why = without_credentials(what if remedy is None else f"{what}; {remedy}")
+    why = what if remedy is None else f"{what}; {remedy}"
     return ConfigurationError.of(
         ErrorCode.CLIENT_IO_FAILED, ErrorCode.CLIENT_IO_FAILED.message(err=why)
     )

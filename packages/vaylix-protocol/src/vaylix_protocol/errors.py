@@ -20,6 +20,7 @@ import enum
 from typing import Final, Self
 
 from vaylix_protocol._replies import ErrorReply
+from vaylix_protocol.internal import without_credentials
 
 __all__ = [
     "Aftermath",
@@ -429,11 +430,11 @@ class ErrorCode(enum.Enum):
 
     def message(self, **fields: object) -> str:
         """Fill in the template; a missing field is a KeyError, that is, a bug of the caller."""
-        return self.template.format(**fields)
+        return without_credentials(self.template.format(**fields))
 
     def reply(self, message: str) -> ErrorReply:
-        """Return an `ErrorReply` with this code and exactly `message`; the template is not used."""
-        return ErrorReply(self.code, self.title, message)
+        """Return an `ErrorReply` with this code and `message`; the template is not used."""
+        return ErrorReply(self.code, self.title, without_credentials(message))
 
     def describe(self, message: str) -> str:
         """Return `message` with this code and its name, as `[CODE] Name: message`."""

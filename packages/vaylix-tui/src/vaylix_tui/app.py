@@ -12,6 +12,7 @@ from textual.worker import Worker, WorkerState
 
 from vaylix_client.contexts import reads_only
 from vaylix_protocol.grammar import COMMANDS
+from vaylix_protocol.internal import without_credentials
 from vaylix_tui.facts.advice import advice
 from vaylix_tui.facts.cluster import ClusterFacts
 from vaylix_tui.facts.danger import LOCAL
@@ -280,13 +281,13 @@ class Console(TypeAheadApp):
         """Show a message in the status line."""
         self._message_at = time.monotonic()
         self._success_situation = self._situation if grade is Grade.GOOD else None
-        self.message = graded(grade, text, " ") if text else line()
+        self.message = graded(grade, without_credentials(text), " ") if text else line()
         if self._front is not None:
             self._front.show_message()
 
     def report(self, text: str, grade: Grade = Grade.BAD) -> None:
         """Show the outcome of an action, and record it in the journal."""
-        self.fleet.journal.note(time.time(), grade, text)
+        self.fleet.journal.note(time.time(), grade, without_credentials(text))
         self.say(text, grade)
 
     def work(self, coroutine: Coroutine[None, None, None]) -> Worker[None]:

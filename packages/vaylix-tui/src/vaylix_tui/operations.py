@@ -14,7 +14,7 @@ from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceeded
 from vaylix_client.hints import remedy_for
 from vaylix_client.internal import lockouts
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
-from vaylix_client.internal.reach import name_warning, shown_safely
+from vaylix_client.internal.reach import name_warning
 from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol.grammar import (
     OutputMode,
@@ -24,6 +24,7 @@ from vaylix_protocol.grammar import (
     line_warnings,
     parse_typed_line,
 )
+from vaylix_protocol.internal import without_credentials
 from vaylix_tui.context import Live, present, subject
 from vaylix_tui.facts.danger import LOCAL, Consent, consent_for, typed_consent
 from vaylix_tui.facts.effects import effects
@@ -134,7 +135,7 @@ class Operations:
         console = self._console
         if node is None:
             raise InputError("No node is known.")
-        title = shown_safely(title, command)
+        title = without_credentials(title)
         if not reads_only(command):
             console.say(f"{title} …")
         try:
@@ -155,7 +156,7 @@ class Operations:
                 return checked
             hint = quota_hint(command, node.info) if reply == UNNAMED_QUOTA else ""
             failure = f"{reply.code}, {hint or _with_remedy(reply)}"
-            failure = checked.with_remarks(shown_safely(failure, command))
+            failure = checked.with_remarks(without_credentials(failure))
         console.report(f"{title}: {failure}")
         raise InputError(failure)
 
@@ -463,7 +464,7 @@ class Operations:
 
         def lines() -> list[str]:
             found = self._effects(self.target(node, command), command)
-            return [*cautions, *(shown_safely(each, command) for each in found)]
+            return [*cautions, *map(without_credentials, found)]
 
         if not await self.consented(node, command, question, lines):
             return
@@ -528,8 +529,8 @@ class Operations:
 def _title(line: str, command: vtp.Command) -> str:
     """Return the line for titles and the journal, without passwords and long values."""
     if isinstance(command, vtp.CreateUser | vtp.AlterUserPassword):
-        return f"{command_phrase(line)} {command.username}"
-    return fit(shown_safely(line, command), 48)
+        return without_credentials(f"{command_phrase(line)} {command.username}")
+    return fit(without_credentials(line), 48)
 
 
 def _with_remedy(error: ClientError | vtp.ErrorReply) -> str:

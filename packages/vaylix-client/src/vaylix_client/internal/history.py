@@ -5,9 +5,9 @@ from __future__ import annotations
 from difflib import get_close_matches
 from typing import Final
 
-from vaylix_client.internal.reach import names_credentials
 from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
+from vaylix_protocol.internal import without_credentials
 
 _PASSWORD_ROOTS: Final = frozenset(("auth", "create", "alter"))
 # Shell and console run these themselves, so the grammar does not know their operands.
@@ -22,7 +22,7 @@ def holds_secret(text: str) -> bool:
     unless it is recognizable as another command. A comment counts if it begins like a user command.
     """
     words = text.replace('"', " ").lower().lstrip("# \t").split()
-    if "password" in words:
+    if "password" in words or without_credentials(text) != text:
         return True
     if (has_password := _has_password(text)) is not None:
         return has_password
@@ -44,7 +44,7 @@ def _has_password(line: str) -> bool | None:
         return None
     if isinstance(command, CreateUser | AlterUserPassword):
         return command.password not in _LOGIN_METHODS
-    return isinstance(command, Auth) or names_credentials(command)
+    return isinstance(command, Auth)
 
 
 def _is_harmless_typo(line: str) -> bool:

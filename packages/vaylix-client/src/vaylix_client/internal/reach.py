@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_client._call import call_of, text_entries
 from vaylix_client._connection.steps import Pause, send
-from vaylix_client._url_paths import scheme_of, without_credentials
+from vaylix_client._url_paths import scheme_of
 from vaylix_client.errors import ClientError, RateLimitedError, server_error
 from vaylix_client.reports import DumpRow, NodeReply, dump_rows
 from vaylix_protocol import reasons
+from vaylix_protocol.internal import without_credentials
 from vaylix_protocol.reach import describe_reach
 
 if TYPE_CHECKING:
@@ -78,19 +79,9 @@ def name_warning(command: vtp.Command) -> str:
         f"a dump is a file on the server, so {scheme}://... names the folder {scheme}: in its "
         "backup directory; give a file name, and transfer the file with another program"
     )
-    if isinstance(command, vtp.BackupTo) and names_credentials(command):
+    if isinstance(command, vtp.BackupTo) and without_credentials(command.path) != command.path:
         return f"{warning}; any credentials in the URL become a part of the file's name"
     return warning
-
-
-def names_credentials(command: object) -> bool:
-    """Whether a command names a dump by a URL that may hold a secret."""
-    return isinstance(command, _WITH_NAME) and without_credentials(command.path) != command.path
-
-
-def shown_safely(text: str, command: vtp.Command) -> str:
-    """Return a text about a command, without the credentials of a URL that names its dump."""
-    return without_credentials(text) if names_credentials(command) else text
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,8 +222,7 @@ class DumpCheck:
             self._outdated = _outdated("backup", cause)
 
     def _on_failure(self, error: ClientError) -> None:
-        cause = shown_safely(error.message, self._command)
-        self._doubt = self._doubt or f"its check failed: {cause}"
+        self._doubt = self._doubt or f"its check failed: {error.message}"
 
 
 def _may_read_dumps() -> Steps[bool]:

@@ -5,13 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._url_paths import local_path_warning, scheme_of, without_credentials
+from vaylix_client._url_paths import local_path_warning, scheme_of
 from vaylix_client.errors import connect_error
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-__all__ = ["check_paths", "without_credentials"]
 
 _VARIABLES: Final = ("VAYLIX_PASSWORD_FILE", "VAYLIX_TOKEN_FILE")
 

@@ -18,6 +18,7 @@ from vaylix_client._transfer.entries import KINDS
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
 from vaylix_protocol import KEY_BYTES_MAX
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
+from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -456,5 +457,5 @@ def _parse(
         if isinstance(error, click.NoSuchOption):
             refuse_flag(error.option_name)
         # A misplaced URL may hold a password.
-        why = re.sub(r"://.*@", "://...@", " ".join(error.format_message().split())).rstrip(".")
+        why = without_credentials(" ".join(error.format_message().split()).rstrip("."))
         raise click.UsageError(f"{why[0].lower()}{why[1:]}; usage: {usage}") from None

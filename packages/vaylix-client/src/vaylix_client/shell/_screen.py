@@ -21,6 +21,7 @@ from vaylix_client.shell._streams import (
 )
 from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
+from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -76,7 +77,7 @@ class Screen:
     def note(self, text: str) -> None:
         """Write a text that is no result, unless the shell is quiet."""
         if not self._is_quiet:
-            self.write(text)
+            self.write(without_credentials(text))
 
     def show(self, reply: Reply) -> None:
         """Write a result."""
@@ -153,6 +154,7 @@ class Screen:
         self, text: str, reply: Reply | None = None, hint: str = "", *, is_answer: bool = True
     ) -> None:
         """Write why a line has no result, or what else went wrong; `reply` says it for JSONL."""
+        text = without_credentials(text)
         # Scripts for 0.9 may expect an empty standard error.
         if (self.is_strict or self._out.isatty()) and isinstance(reply, ErrorReply):
             hint = hint or ("" if "; " in text else remedy_for(reply.code, reply.message))

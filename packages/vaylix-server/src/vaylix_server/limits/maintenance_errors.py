@@ -18,4 +18,4 @@ def cluster_refusal(reason: str) -> ErrorReply:
 def _refusal(scope: str, reason: str) -> ErrorReply:
     code = ErrorCode.MAINTENANCE_MODE
     why = f": {reason}" if reason else ""
-    return ErrorReply(code.code, code.title, error_reply(code).message + scope + why)
+    return code.reply(error_reply(code).message + scope + why)

@@ -17,6 +17,8 @@ import traceback
 from datetime import UTC, datetime
 from typing import TextIO
 
+from vaylix_protocol.internal import without_credentials
+
 # Buffer for a slow reader; lines beyond it are dropped.
 PENDING_CHARACTERS_MAX = 1024 * 1024
 _LOCK_OF_DESCRIPTOR: dict[int, threading.Lock] = {}
@@ -57,7 +59,7 @@ class EventLog:
         self._log(Level.ERROR, component, text)
 
     def _log(self, level: Level, component: str, text: str) -> None:
-        line = self._line(level, component, text)
+        line = self._line(level, component, without_credentials(text))
         if self._dropped:
             lost = f"{self._dropped} lines were dropped here: they were not read in time"
             line = self._line(Level.WARN, "server.log", lost) + line

@@ -7,6 +7,7 @@ import json
 
 import click
 
+from vaylix_protocol.internal import without_credentials
 from vaylix_server.app.process import check_settings
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
@@ -33,7 +34,7 @@ def show() -> None:
     configuration.check()
     warnings = check_settings(configuration.settings)
     for note in configuration.notes:
-        emit(f"# {note}")
+        emit(without_credentials(f"# {note}"))
     for setting in dataclasses.fields(configuration.settings):
         value = getattr(configuration.settings, setting.name)
         name, origin = flag_of(setting.name)[2:], configuration.origins.get(setting.name)
@@ -42,10 +43,10 @@ def show() -> None:
             emit(f"# {name} is unset")
         elif origin is None:
             emit(f"# {name} = {text}")
-        elif not setting.repr:
+        elif not setting.repr or without_credentials(text) != text:
             emit(f"# {name} comes from {origin}")
         else:
             emit(f"{name} = {text}  # {origin}")
     # Last, so that a terminal still shows them.
     for warning in warnings:
-        emit(f"# warning: {warning}")
+        emit(without_credentials(f"# warning: {warning}"))
