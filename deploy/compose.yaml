@@ -1,5 +1,6 @@
 # Three nodes on one machine, to try a cluster:
-#   VAYLIX_PASSWORD=... podman-compose -f deploy/compose.yaml up     (or docker compose)
+#   VAYLIX_PASSWORD=... VAYLIX_REPLICATION_PASSWORD=... podman-compose -f deploy/compose.yaml up
+# `docker compose` works, too. The second password admits nodes, and is for no client.
 # Any node serves any request. Containers on the network of this file need only vaylix://vaylix,
 # a name of all three. On this machine any one port will do; this URL survives the loss of a node:
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
@@ -19,9 +20,9 @@ x-node: &node
 
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: a@a:9173,b@b:9173,c@c:9173
-  VAYLIX_FOLLOWER_MODE: serve
   VAYLIX_LISTEN: resp=0.0.0.0:6379
   VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:?give all nodes one password}
+  VAYLIX_REPLICATION_PASSWORD: ${VAYLIX_REPLICATION_PASSWORD:?give all nodes a second password, which admits nodes}
 
 services:
   a:

@@ -1,5 +1,5 @@
-# A cluster of three nodes. It needs the Secrets `vaylix` and `vaylix-key`: README.md in this folder
-# has the steps for a new cluster and for an upgrade.
+# A cluster of three nodes. It needs the Secrets `vaylix`, `vaylix-replication` and `vaylix-key`:
+# README.md in this folder has the steps for a new cluster and for an upgrade.
 apiVersion: v1
 kind: Service
 metadata:
@@ -133,9 +133,10 @@ spec:
             - name: VAYLIX_CLUSTER_PEERS
               value: >-
                 vaylix-0@vaylix-0.vaylix-nodes:9173,vaylix-1@vaylix-1.vaylix-nodes:9173,vaylix-2@vaylix-2.vaylix-nodes:9173
-            - {name: VAYLIX_FOLLOWER_MODE, value: serve}
             - {name: VAYLIX_LISTEN, value: "resp=0.0.0.0:6379"}
             - {name: VAYLIX_PASSWORD_FILE, value: /run/secrets/vaylix/password}
+            - name: VAYLIX_REPLICATION_PASSWORD_FILE
+              value: /run/secrets/vaylix-replication/replication-password
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
             - {name: VAYLIX_KEY_FILE, value: /run/secrets/vaylix-key/key}
             # For `kubectl exec`, whose user can read the password anyway.
@@ -171,12 +172,15 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaylix}
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
+            - {name: replication, mountPath: /run/secrets/vaylix-replication, readOnly: true}
             - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
             - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
             - {name: backup-key, mountPath: /run/secrets/vaylix-backup-key, readOnly: true}
       volumes:
         - name: password
           secret: {secretName: vaylix, defaultMode: 0440}
+        - name: replication
+          secret: {secretName: vaylix-replication, defaultMode: 0440}
         - name: key
           secret:
             secretName: vaylix-key

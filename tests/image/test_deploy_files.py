@@ -38,11 +38,12 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
     assert len(nodes) == 6
     for variables in nodes:
         assert variables.keys() <= known
-        if variables.pop("VAYLIX_PASSWORD_FILE", None):
-            variables["VAYLIX_PASSWORD"] = "of the file"
+        for name in ("VAYLIX_PASSWORD", "VAYLIX_REPLICATION_PASSWORD"):
+            if path := variables.pop(f"{name}_FILE", None):
+                variables[name] = f"that of {path}"
         settings = settings_from_text({}, variables)
         assert f"{settings.node_id}@" in settings.cluster_peers
-        assert settings.follower_mode == "serve"
+        assert settings.peer_credentials[1] != settings.password
 
 
 def test_applications_reach_ready_nodes_and_nodes_reach_all():

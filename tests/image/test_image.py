@@ -230,6 +230,7 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(engine, tmp_path):
             (tmp_path / name).mkdir()
             variables = service["environment"] | {
                 "VAYLIX_PASSWORD": "the same",
+                "VAYLIX_REPLICATION_PASSWORD": "of the nodes",
                 "VAYLIX_PORT": ports[name],
                 "VAYLIX_LISTEN": "resp=127.0.0.1:0",
             }

@@ -98,6 +98,7 @@ def pods(tmp_path):
         pytest.skip("only root can mount")
     with Pods(tmp_path) as pods:
         pods.secrets["vaylix"] = {"password": b"of the administrator\n"}
+        pods.secrets["vaylix-replication"] = {"replication-password": b"of the nodes\n"}
         pods.secrets["vaylix-key"] = {"key": secrets.token_hex(32).encode() + b"\n"}
         yield pods
 

@@ -117,6 +117,7 @@ def go_into_production(recipe: Recipe) -> None:
                 case "security.md#the-password-of-the-administrator":
                     for machine in others:
                         shutil.copy(first.etc / "password", machine.etc)
+                        shutil.copy(first.etc / "replication.key", machine.etc)
                 case "security.md#encryption-on-the-wire":
                     first.run(authority.text)
                     for machine in machines:
