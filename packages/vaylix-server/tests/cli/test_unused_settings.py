@@ -8,6 +8,8 @@ from click.testing import CliRunner
 
 from support.nodes import until
 from vaylix_server import Settings, SettingsError
+from vaylix_server.app.plugins import load_plugins
+from vaylix_server.app.unused_settings import refuse_unused_protections
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import serve_in_memory
 
@@ -160,3 +162,9 @@ def test_a_variable_of_the_image_does_not_overrule_the_file_in_silence(name, own
 def test_two_spellings_of_one_directory_do_not_contradict_each_other(tmp_path):
     Path("vaylix.toml").write_text('data-dir = "data/"')
     assert warned("--config=vaylix.toml", VAYLIX_DATA_DIR=f'"{tmp_path}/data"') == []
+
+
+def test_a_login_method_is_refused_while_logins_are_off():
+    settings = Settings(disable_auth=True, authenticator="any://issuer")
+    with pytest.raises(SettingsError, match="--authenticator has no effect: --disable-auth"):
+        refuse_unused_protections(settings, load_plugins().storage_backend("wal"))
