@@ -95,8 +95,8 @@ async def test_the_http_port_records_refusals_and_the_deletion_of_all_keys(tmp_p
         for client in (server.client, await server.user(read="a*")):
             for line in ("GET kv/a", "GET kv/b", "DELETE kv/a?recurse", "DELETE kv/?recurse"):
                 await client.ask(line)
-            await client.ask("PUT txn", [operation("delete-tree", "")])
-    assert commands(tmp_path / "data") == executed("CLEAR CLEAR") + denied(
+            await client.ask("PUT txn", [operation("delete-tree", "a")])
+    assert commands(tmp_path / "data") == executed("CLEAR") + denied(
         "KV_GET KV_DELETE KV_DELETE TXN"
     )
 

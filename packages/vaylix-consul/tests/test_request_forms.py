@@ -80,3 +80,57 @@ async def test_the_flag_sets_the_limit_of_a_value_in_each_kind_of_request(tmp_pa
         assert (await server.client.put("txn", [operation("get", "k")]))["Results"] == [
             {"KV": entry}
         ]
+
+
+async def keys_after(client, line, body=b""):
+    """Return the status of a request, and which of two keys it has left."""
+    for key in ("app", "app/db"):
+        await client.put(f"kv/{key}")
+    status = (await client.ask(line, body)).status
+    return status, (await client.ask("GET kv/?keys")).json
+
+
+async def test_a_delete_is_recursive_only_if_the_value_of_recurse_says_so(tmp_path):
+    outcomes = {
+        (200, ()): ("app?recurse", "app?recurse=", "app?recurse=1", "app?recurse=True", "?recurse"),
+        (200, ("app/db",)): ("app?recurse=false", "app?recurse=False", "app?recurse=0"),
+        (200, ("app", "app/db")): ("app?recurse=false&cas=1",),
+        (400, ("app", "app/db")): ("?recurse=false", "app?recurse=None", "app?recurse=flase"),
+    }
+    async with serve_http(tmp_path) as server:
+        for (status, left), targets in outcomes.items():
+            for target in targets:
+                assert await keys_after(server.client, f"DELETE kv/{target}") == (status, [*left])
+
+
+async def test_a_switch_of_a_read_is_on_unless_its_value_is_false(tmp_path):
+    async with serve_http(tmp_path) as server:
+        ask = server.client.ask
+        # The native path leaves a large value to the other one.
+        for value in (b"v", b"v" * 100_000):
+            for key in ("app", "app/db"):
+                await server.client.put(f"kv/{key}", value)
+            off = (await ask("GET kv/app")).body
+            for name in ("raw", "recurse", "keys"):
+                on = (await ask(f"GET kv/app?{name}")).body
+                assert on != off
+                for text, body in {"false": off, "true": on, "0": off, "None": on}.items():
+                    assert (await ask(f"GET kv/app?{name}={text}")).body == body
+        listing = (await ask("GET kv/app?recurse")).body
+        assert (await ask("GET kv/app?recurse&keys=false")).body == listing
+
+
+async def test_a_missing_field_neither_widens_a_deletion_nor_passes_a_check(tmp_path):
+    trees = [{}, {"Key": None}, {"Key": ""}, {"Prefix": "app/"}, {"Key": 0}]
+    checks = [{}, {"Session": None}, {"SessionID": "x"}]
+    refused = [{"Verb": "delete-tree"} | fields for fields in trees]
+    refused += [{"Verb": "check-session", "Key": "app"} | fields for fields in checks]
+    delete = operation("delete", "app")
+    async with serve_http(tmp_path) as server:
+        for fields in refused:
+            body = [{"KV": fields}, delete]
+            assert await keys_after(server.client, "PUT txn", body) == (400, ["app", "app/db"])
+        body = [operation("delete-cas", "app", Index=None)]
+        assert await keys_after(server.client, "PUT txn", body) == (409, ["app", "app/db"])
+        body = [operation("check-session", "app", Session=""), delete]
+        assert await keys_after(server.client, "PUT txn", body) == (200, ["app/db"])

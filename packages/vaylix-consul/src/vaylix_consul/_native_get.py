@@ -15,6 +15,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_consul._core.entries import LOCK, META, check_key, entry_of
+from vaylix_consul._core.fields import is_on
 from vaylix_consul._core.responses import HttpError
 from vaylix_consul._reads import answer_for
 from vaylix_consul._routes import KV_GET, route_of
@@ -74,7 +75,7 @@ class NativeGets:
             return None
         found = _USUAL(data) if len(data) == head.size_bytes and head.body_bytes == 0 else None
         self._head, self._rest = head, data[found.end() :] if found else None
-        return self._run(key, is_raw="raw" in head.query)
+        return self._run(key, is_raw=is_on(head.query, "raw"))
 
     def run_of_similar(self, data: bytes) -> RequestRun | None:
         """Do the same without parsing, if `data` differs from the last one only in its target."""

@@ -10,6 +10,7 @@ from msgspec.json import encode
 import vaylix_protocol as vtp
 from vaylix_consul._blocking import blocking_query
 from vaylix_consul._core.entries import META, Entry, check_key, entry_of, is_visible, names_of
+from vaylix_consul._core.fields import is_on
 from vaylix_consul._core.responses import TEXT, Response
 from vaylix_consul._indexes import Index, Reading, index_of, index_of_present, last_change_of
 from vaylix_consul._shared_readings import shared_reading
@@ -24,12 +25,12 @@ _POLL_MS: Final = 1000
 
 async def get(store: Store, key: bytes, query: dict[str, str], _body: bytes) -> Response:
     """Answer with a key, or with the entries or names under a prefix."""
-    is_prefix = "recurse" in query or "keys" in query
+    is_prefix = is_on(query, "recurse") or is_on(query, "keys")
     check_key(key, store.context.settings.max_key_bytes, is_prefix=is_prefix)
     if is_prefix:
         # Consul takes both spellings.
         separator = (query.get("separator") or query.get("seperator", "")).encode()
-        terms = key, separator if "keys" in query else None
+        terms = key, separator if is_on(query, "keys") else None
         read = partial(shared_reading, store, vtp.ReadPrefix(key), _read_prefix, *terms)
     else:
         read = partial(store.attempt, _read_key, key, query)
@@ -53,7 +54,9 @@ async def _read_key(store: Store, key: bytes, query: dict[str, str]) -> Reading:
     await store.admit(vtp.Get(key))
     view = await store.read(names_of(key))
     entry = entry_of(key, view.items, view.now_ms)
-    response, index = answer_for(entry, view.now_ms, store.context.status, is_raw="raw" in query)
+    response, index = answer_for(
+        entry, view.now_ms, store.context.status, is_raw=is_on(query, "raw")
+    )
     return Reading(response, index, view.selectors(), _ms_until(entry.held_until_ms, view.now_ms))
 
 

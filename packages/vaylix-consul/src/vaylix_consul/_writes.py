@@ -70,8 +70,6 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
     if evaluation.failures:
         errors = [{"OpIndex": at, "What": each.text} for at, each in evaluation.failures.items()]
         return json_response({"Results": None, "Errors": errors}, 409)
-    if any(not each.key and each.verb is Verb.DELETE_TREE for each in operations):
-        store.audit_clear()
     return json_response({"Results": evaluation.shown_results(revision), "Errors": None})
 
 

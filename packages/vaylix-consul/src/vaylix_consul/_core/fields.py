@@ -1,19 +1,36 @@
-"""Numbers, durations and JSON objects, in the forms that Consul's clients send."""
+"""Switches, numbers, durations and JSON objects, in the forms that Consul's clients send."""
 
 from __future__ import annotations
 
 import re
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
 from vaylix_consul._core.responses import HttpError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 _T = TypeVar("_T")
 _UNIT_MS: Final = {"ns": 1e-6, "us": 1e-3, "µs": 1e-3, "ms": 1, "s": 1e3, "m": 6e4, "h": 36e5}
 _TERM: Final = re.compile(r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})(ns|us|µs|ms|s|m|h)")
 _DURATION: Final = re.compile(rf"[-+]?(?:0|(?:{_TERM.pattern}){{1,8}})")
 _FIELDS_MAX: Final = 64
+_OFF: Final = frozenset(("false", "f", "0", "no", "off"))
+_ON: Final = frozenset(("", "true", "t", "1", "yes", "on"))
+
+
+def is_on(query: Mapping[str, str], name: str, *, is_strict: bool = False) -> bool:
+    """Return whether a switch is given, and not as false.
+
+    Only `is_strict` refuses other values: the library consulate reads with `recurse=None`.
+    """
+    if name not in query or (value := query[name].lower()) in _OFF:
+        return False
+    if is_strict and value not in _ON:
+        raise HttpError(400, f"Invalid {name}: it must be true or false, or have no value")
+    return True
 
 
 def number_of(text: str, name: str) -> int:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from vaylix_consul._core.fields import bad_body, json_of, number_of, record_of
+from vaylix_consul._core.fields import bad_body, is_on, json_of, number_of, record_of
 from vaylix_consul._core.responses import HttpError, not_offered
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class _Operands(msgspec.Struct, frozen=True):
     value: str | list[Annotated[int, msgspec.Meta(ge=0, le=255)]] = ""
     flags: int = 0
     index: int = 0
-    session: str = ""
+    session: str | None = None
     namespace: str = ""
     partition: str = ""
 
@@ -84,8 +84,13 @@ def _operation_of(element: _Element) -> Operation:
         raise not_offered("namespaces and partitions")
     if not (0 <= given.flags < 2**64 and 0 <= given.index < 2**64):
         raise bad_body("Flags and Index must be from 0 to 2^64 - 1")
-    value = _bytes_of(given.value)
-    return Operation(given.verb, given.key.encode(), value, given.flags, given.index, given.session)
+    # Go's client sends an unset Key as an empty one.
+    if given.verb is Verb.DELETE_TREE and not given.key:
+        raise bad_body("delete-tree needs a Key; DELETE /v1/kv/?recurse deletes all keys")
+    if given.verb is Verb.CHECK_SESSION and given.session is None:
+        raise bad_body('check-session needs a Session; "" checks that no session holds the key')
+    value, session = _bytes_of(given.value), given.session or ""
+    return Operation(given.verb, given.key.encode(), value, given.flags, given.index, session)
 
 
 def _bytes_of(value: str | list[int]) -> bytes:
@@ -114,8 +119,9 @@ def put_of(key: bytes, query: Mapping[str, str], value: bytes) -> Operation:
 
 def delete_of(key: bytes, query: Mapping[str, str]) -> Operation:
     """Return the operation of a DELETE."""
+    is_recursive = is_on(query, "recurse", is_strict=True)
     if "cas" not in query:
-        return Operation(Verb.DELETE_TREE if "recurse" in query else Verb.DELETE, key)
-    if "recurse" in query:
+        return Operation(Verb.DELETE_TREE if is_recursive else Verb.DELETE, key)
+    if is_recursive:
         raise HttpError(400, "Conflicting flags: use only one of cas and recurse")
     return Operation(Verb.DELETE_CAS, key, index=number_of(query["cas"], "cas"))
