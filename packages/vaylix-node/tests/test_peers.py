@@ -252,11 +252,16 @@ async def test_a_new_node_cannot_keep_a_stream_to_a_member_for_later(monkeypatch
     assert not wires["g"].is_closed
 
 
-def test_nodes_that_are_refused_in_turn_are_logged_once_each() -> None:
+def test_nodes_that_are_refused_in_turn_are_logged_once_each_and_at_a_bounded_rate(
+    monkeypatch,
+) -> None:
     warnings = []
     peers = Peers(PeerHandler(), None, warnings.append)
     lines = [f"refused {number}" for number in range(peers_module.LOGGED_REFUSALS_MAX)]
-    for line in (*lines, *lines, "one more", lines[0]):
+    for line in (*lines, "too early"):
+        peers.log_refusal(line)
+    monkeypatch.setattr(peers_module, "REFUSAL_SECONDS", 0.0)
+    for line in (*lines, "one more", lines[0]):
         peers.log_refusal(line)
     assert warnings == [*lines, "one more", lines[0]]
 
