@@ -215,3 +215,22 @@ async def test_ctrl_c_shows_the_records_so_far(tmp_path, monkeypatch):
         monkeypatch.setattr(AuditSearch, "run", interrupted)
         result = await report(node)
         assert (result.exit_code, "UNLOCK_USER" in result.stdout) == (130, True)
+
+
+@pytest.mark.medium
+async def test_a_count_of_omitted_records_is_shown_as_its_user_host_and_event(tmp_path):
+    async with serve(tmp_path) as node:
+        audit = node.server.services.audit
+        for _ in range(63):
+            audit.sample("ann", "::1", "SET", "SRV-017")
+            audit.sample("ann", "10.0.0.7", "AUTH", None, is_access=True)
+        audit._note_suppressed()
+        await written(node)
+
+        async def rows(*words):
+            lines = (await report(node, "--of-user", "ann", *words)).stdout.splitlines()
+            return [" ".join(line.split()[3:]) for line in lines if "omitted" in line]
+
+        refusals = "ann [::1] SET error SRV-017 omitted=3"
+        assert await rows() == ["ann 10.0.0.7 AUTH ok omitted=3", refusals]
+        assert await rows("--no-logins") == [refusals]

@@ -11,7 +11,8 @@ from support.local_cluster import LocalCluster, until
 from support.resp import login_with, serve_resp
 from support.whole_engine import WholeEngine
 from vaylix_server import Settings
-from vaylix_server.audit import sampling, trail
+from vaylix_server.audit import trail
+from vaylix_server.telemetry import sampling
 from vaylix_server.testing import serve_in_memory
 
 DENIED = "SRV-017"
@@ -136,7 +137,7 @@ async def test_a_flood_of_refusals_is_counted_and_hides_no_other_command(tmp_pat
         await ann.ask(vtp.Clear())
     assert commands(tmp_path / "data") == denied("GET " * 60 + "CLEAR")
     assert [e["details"] for e in events(tmp_path / "data", "audit_events_suppressed")] == [
-        {"username": "ann", "opcode": "GET", "error_code": DENIED, "count": "140"}
+        {"username": "ann", "host": "memory", "opcode": "GET", "error_code": DENIED, "count": "140"}
     ]
 
 
@@ -155,17 +156,17 @@ async def test_each_period_reports_its_count_and_begins_anew(tmp_path, monkeypat
 
     async with serve_in_memory(tmp_path) as server:
         audit = server.server.services.audit
-        assert sum(audit.sample("ann", "GET", DENIED) for _ in range(61)) == 60
+        assert sum(audit.sample("ann", "h", "GET", DENIED) for _ in range(61)) == 60
         await until(is_reported)
-        assert audit.sample("ann", "GET", DENIED)
+        assert audit.sample("ann", "h", "GET", DENIED)
 
 
 def test_many_users_get_a_bounded_number_of_records_and_counters():
     sampler = sampling.Sampler()
-    kinds = [(str(user), "GET", DENIED) for user in range(2000) for _ in range(10)]
+    kinds = [(str(user), "h", "GET", DENIED) for user in range(3000) for _ in range(10)]
     passed = sum(sampler.admit(kind, has_capacity=True) for kind in kinds)
-    assert passed <= sampling.RECORDS_MAX + sampling.KINDS_MAX
-    assert len(sampler.suppressed) <= sampling.KINDS_MAX + 1
+    assert passed <= sampling.RECORDS_MAX + 2 * sampling.KINDS_MAX
+    assert len(sampler.suppressed) <= 2 * sampling.KINDS_MAX + 1
     assert passed + sum(sampler.suppressed.values()) == len(kinds)
 
 

@@ -15,7 +15,11 @@ _ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM"
 # The line of such a command contains `_COMMAND`, and one of `_NAMES`.
 _COMMAND: Final = b'"event_type":"command"'
 _NAMES: Final = (b"CLEAR", b"FLUSH", b"RESTORE")
-_LOGIN: Final = re.compile(rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"auth"')
+# A successful login, or the count of such logins.
+_LOGIN: Final = re.compile(
+    rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"(?:auth"|audit_events_'
+    rb'suppressed","details":\{"count":"\d+","error_code":"","host":"[^"]*","opcode":"AUTH")'
+)
 # A short text of these digits occurs in most lines, in fields that are not searched.
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-f]{1,5}")
 _HASHES: Final = re.compile(rb'"previous_hash":".{64}","event_hash":".{64}"')
@@ -34,7 +38,7 @@ class AuditQuery:
     is_key: bool = False
     # The user who has sent the request, or whom the request names.
     user: str | None = None
-    # Whether successful logins are selected.
+    # Whether successful logins, and the records that count them, are selected.
     with_logins: bool = True
     # The earliest time of a record, as Unix time.
     since_ms: int = 0

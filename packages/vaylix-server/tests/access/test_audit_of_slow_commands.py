@@ -9,8 +9,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_server.audit import trail
-from vaylix_server.audit.sampling import SLOW_RECORDS_MAX, SlowSampler
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.sampling import SLOW_RECORDS_MAX, SlowSampler
 from vaylix_server.testing import serve_in_memory
 
 

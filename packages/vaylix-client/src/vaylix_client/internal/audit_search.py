@@ -59,7 +59,8 @@ class AuditRow(NamedTuple):
     @property
     def host(self) -> str | None:
         """The address without its port."""
-        return (self.address or "").rpartition(":")[0] or self.address
+        host, _, port = (self.address or "").rpartition(":")
+        return host if host and port.isdecimal() else self.address
 
 
 @dataclass(slots=True)
@@ -217,6 +218,19 @@ async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:
 def _row(node: str, text: str) -> AuditRow:
     record = json.loads(text)
     details, opcode, kind = record["details"], record["opcode"], record["event_type"]
+    if kind == "audit_events_suppressed":
+        # It is shown as the events that it counts.
+        opcode, code, host = (
+            details.pop("opcode"),
+            details.pop("error_code"),
+            details.pop("host", ""),
+        )
+        record["username"], record["peer"] = (
+            details["username"] or None,
+            f"[{host}]" if ":" in host else host,
+        )
+        record["status"], record["error_code"] = "error" if code else "ok", code
+        details = {"omitted": details["count"]}
     if details.get("username") == record["username"]:
         details.pop("username", None)
     event = kind if opcode == "RUNTIME" else f"slow {opcode}" if kind == "slow_command" else opcode

@@ -31,6 +31,17 @@ class Events:
         """Log a warning."""
         self._log.warning(COMPONENT, line)
 
+    def warn_of_caller(self, host: str, line: str) -> None:
+        """Log a warning that anyone can cause, at a bounded rate."""
+        self._log.client_warning(COMPONENT, None, host, line)
+
+    def audit_refusal(
+        self, event_type: str, host: str, code: str, details: Mapping[str, str]
+    ) -> None:
+        """Do as `audit`, or only count the event beyond the limits of `AuditTrail.sample`."""
+        if self._trail and self._trail.sample(None, host, event_type, code, is_access=True):
+            self.audit(event_type, details)
+
     def audit(self, event_type: str, details: Mapping[str, str]) -> None:
         """Add an event to the audit log, if there is one."""
         if self._trail is not None:

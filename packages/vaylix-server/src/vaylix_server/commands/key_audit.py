@@ -162,10 +162,14 @@ class KeyAudit:
         repeat: Result | None = None,
     ) -> None:
         # Failures are cheap to cause, and must not push changes out of the queue.
-        is_failure = code is not None and result is Result.NOT_APPLIED
-        if is_failure and not self._trail.sample(user, _EVENT_TYPE, code):
+        is_failure, caller = code is not None and result is Result.NOT_APPLIED, self._caller
+        is_sampled = not caller.services.settings.audit_commands or self._trail.refuses
+        if (
+            is_failure
+            and is_sampled
+            and not self._trail.sample(user, caller.address, _EVENT_TYPE, code)
+        ):
             return
-        caller = self._caller
         details = {"key": recorded_key(key), "result": result.value, "port": caller.port_name}
         if len(key) > RECORDED_KEY_BYTES_MAX:
             details["key_bytes"] = str(len(key))

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 # After any other error a write has changed nothing.
-_OUTCOME_UNKNOWN: Final = frozenset(
+OUTCOME_UNKNOWN: Final = frozenset(
     error.code
     for error in (
         ErrorCode.ENGINE_UNAVAILABLE,
@@ -75,7 +75,7 @@ def result_of(write: Write, outcome: Outcome) -> tuple[Result, str | None]:
     if isinstance(outcome, (AtomicResult, ExecResult)) and write.position is not None:
         outcome = outcome.results[write.position]
     if isinstance(outcome, ErrorReply):
-        is_unknown = outcome.code in _OUTCOME_UNKNOWN
+        is_unknown = outcome.code in OUTCOME_UNKNOWN
         return Result.UNKNOWN if is_unknown else Result.NOT_APPLIED, outcome.code
     if isinstance(outcome, CommandFailure):
         return Result.NOT_APPLIED, outcome.code.code

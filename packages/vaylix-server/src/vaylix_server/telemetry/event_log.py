@@ -13,14 +13,17 @@ import os
 import select
 import sys
 import threading
+import time
 import traceback
 from datetime import UTC, datetime
 from typing import TextIO
 
 from vaylix_protocol.internal import without_credentials
+from vaylix_server.telemetry.sampling import Sampler
 
 # Buffer for a slow reader; lines beyond it are dropped.
 PENDING_CHARACTERS_MAX = 1024 * 1024
+SAMPLING_SECONDS = 60.0
 _LOCK_OF_DESCRIPTOR: dict[int, threading.Lock] = {}
 
 
@@ -45,6 +48,7 @@ class EventLog:
         self._has_time = self._stream.isatty() if timestamps == "auto" else timestamps == "on"
         self._as_json = as_json
         self._dropped = 0
+        self._sampler, self._period_end = Sampler(), 0.0
 
     def info(self, component: str, text: str) -> None:
         """Log an event of normal operation."""
@@ -53,6 +57,16 @@ class EventLog:
     def warning(self, component: str, text: str) -> None:
         """Log something that an operator should look at."""
         self._log(Level.WARN, component, text)
+
+    def client_warning(self, component: str, user: str | None, host: str, text: str) -> None:
+        """Log a warning that a client can cause at will, at a bounded rate. On the loop only."""
+        if (now := time.monotonic()) >= self._period_end:
+            self._sampler, self._period_end = Sampler(), now + SAMPLING_SECONDS
+        muted_count = len(self._sampler.suppressed)
+        if self._sampler.admit((user or "", host, component, "")):
+            self.warning(component, text)
+        elif len(self._sampler.suppressed) > muted_count:
+            self.warning(component, f"further such warnings about {host} are omitted this minute")
 
     def error(self, component: str, text: str) -> None:
         """Log a failure."""

@@ -188,7 +188,8 @@ class AuditScreen(TableScreen):
         """Show what the columns leave out of the selected record."""
         parts = []
         if row := self._listed.get(self.rows.selected or ""):
-            who = f"{row.user or 'the server'}{f' from {row.address}' if row.address else ''}"
+            who = f"{row.user or 'a client'} from {row.address}"
+            who = who if row.address else row.user or "the server"
             parts = [
                 line((f" {shown_time(row.time_ms)} at {row.node}, {who}: {row.result}", DIM)),
                 line(f" {row.event} {fit(shown_details(row), self.app.size.width)}"),

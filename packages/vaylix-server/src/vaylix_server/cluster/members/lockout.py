@@ -10,6 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.wire import StreamError
+from vaylix_protocol import ErrorCode
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.cluster.dialect import PEER_NAME
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 # A new node repeats its handshake until it is a member. So many are remembered, and audited once.
 REMEMBERED_NODES_MAX: Final = 256
+_FAILURE: Final = "peer_auth_failure"
 
 
 class PeerLockout:
@@ -43,6 +45,7 @@ class PeerLockout:
         self._events = events
         self._metrics = metrics
         self._now_ms = now_ms
+        self._records_all = settings.audit_commands
         # The address is also the name, so that no failure counts against other addresses.
         self._lockouts = LockoutTable(
             LockoutPolicy(
@@ -66,7 +69,6 @@ class PeerLockout:
             )
         if not is_correct:
             self._metrics.auth_failures += 1
-            # The lock also bounds what an unauthenticated client can write to the audit log.
             if not is_locked:
                 self._record_failure(hello, address)
         elif not is_member:
@@ -99,13 +101,17 @@ class PeerLockout:
     def _record_failure(self, hello: Hello, address: str) -> None:
         locks = self._lockouts.record_failure(address, address, self._now_ms()) is not None
         details = _details(hello, address) | {"locked": str(locks).lower()}
-        self._events.audit("peer_auth_failure", details)
+        if self._records_all:
+            self._events.audit(_FAILURE, details)
+        else:
+            self._events.audit_refusal(_FAILURE, address, ErrorCode.AUTH_FAILED.code, details)
         if locks:
             self._metrics.auth_locked_attempts += 1
-            self._events.warn(
+            self._events.warn_of_caller(
+                address,
                 f"no new node is admitted from {address} for "
                 f"{self._lockouts.policy.lockout_seconds} s: too many failed peer logins; "
-                f"`unlock user {PEER_NAME}` ends that"
+                f"`unlock user {PEER_NAME}` ends that",
             )
 
 

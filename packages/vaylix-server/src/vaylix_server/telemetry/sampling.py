@@ -1,7 +1,8 @@
-"""Bounds the records of refused, failed and slow commands, so that a loop cannot fill the disk.
+"""Bounds what clients can write to the logs, so that a loop cannot fill the disk.
 
-Errors are counted by user, command and error. The first of each kind in a period always passes,
-so a flood does not hide another user or command.
+Events are counted by user, host, command and error. The first of each kind in a period passes, so a
+flood hides no other user or host. Beyond `KINDS_MAX` kinds, further hosts count as one. Beyond
+twice as many, all further kinds do.
 
 Slow commands share one bound. In an overload every request is slow, and records add to the load.
 """
@@ -10,14 +11,14 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-# User, opcode and error code; each may be empty.
-Kind: TypeAlias = tuple[str, str, str]
+# User, host, opcode and error code; each may be empty.
+Kind: TypeAlias = tuple[str, str, str, str]
 
 RECORDS_PER_KIND_MAX: Final = 60
 RECORDS_MAX: Final = 600
 KINDS_MAX: Final = 1024
 SLOW_RECORDS_MAX: Final = 128
-_OTHERS: Final[Kind] = ("*", "*", "*")
+_OTHERS: Final[Kind] = ("*", "*", "*", "*")
 
 
 class Sampler:
@@ -28,10 +29,12 @@ class Sampler:
         self._passed: dict[Kind, int] = {}
         self.suppressed: dict[Kind, int] = {}
 
-    def admit(self, kind: Kind, *, has_capacity: bool) -> bool:
+    def admit(self, kind: Kind, *, has_capacity: bool = True) -> bool:
         """Count an event, and return whether it gets a record."""
         if kind not in self._passed and len(self._passed) >= KINDS_MAX:
-            kind = _OTHERS
+            kind = (kind[0], "*", kind[2], kind[3])
+            if kind not in self._passed and len(self._passed) >= 2 * KINDS_MAX:
+                kind = _OTHERS
         count = self._passed.setdefault(kind, 0)
         if has_capacity and count < (RECORDS_PER_KIND_MAX if self._total < RECORDS_MAX else 1):
             self._passed[kind] += 1
