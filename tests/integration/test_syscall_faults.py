@@ -196,12 +196,12 @@ def test_a_shortage_when_the_next_segment_is_due_refuses_no_write(
 
 @needs_strace
 def test_a_full_disk_of_the_audit_log_is_reported_and_costs_no_event(tmp_path: Path) -> None:
-    path, login, logins = tmp_path / "data" / "audit.log", vtp.Auth("vaylix", "vaylix"), 1
+    path, unlocks = tmp_path / "data" / "audit.log", 0
     with server_with_one_fault(tmp_path, "pwrite64:2", "ENOSPC", str(path)) as server:
         with server.admin() as client:
             while b"audit_failed" not in (reason := reason_of(client)):
-                assert client.ask(login) == Ok()
-                logins += 1
+                assert client.ask(vtp.UnlockUser("ann")) == vtp.CountReply(0)
+                unlocks += 1
             assert os.strerror(errno.ENOSPC).encode() in reason
             assert client.ask(vtp.Set(b"k", b"1")) == Ok()
             while reason_of(client) != b"none":
@@ -210,7 +210,8 @@ def test_a_full_disk_of_the_audit_log_is_reported_and_costs_no_event(tmp_path: P
     # The next start verifies the chain.
     with ServerProcess(tmp_path / "data"):
         events = map(json.loads, path.read_text(encoding="utf-8").splitlines())
-        assert [event["event_type"] for event in events].count("auth") == logins
+        kinds = [event["event_type"] for event in events]
+        assert (kinds.count("auth"), kinds.count("auth_unlock")) == (1, unlocks)
 
 
 def reason_of(client: SocketClient) -> bytes:

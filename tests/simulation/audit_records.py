@@ -2,7 +2,7 @@
 
 The exceptions are those of audit.md. A kill loses the events that are not written yet, a power cut
 also those that are not synced, and both lose the events that wait for a failing disk. In each case
-the lost events are the last ones of their process.
+the lost events are the last ones of their process. Repeated logins and refusals are only counted.
 """
 
 import json
@@ -16,6 +16,7 @@ from pathlib import Path
 import vaylix_protocol as vtp
 from simulation.rules import ViolationError, expect, fail_scenario, require
 from simulation.world.loop import clock_offsets, current_process, loop, unix_time
+from vaylix_server.telemetry.sampling import RECORDS_PER_KIND_MAX
 
 RULE = "each login and administrative change has its audit record"
 # The event of each command, also of a refused one.
@@ -75,6 +76,20 @@ class _Event:
             for each in records.get((self.kind, self.peer), ())
             if first_ms <= each["timestamp_ms"] <= last_ms and self.fields.items() <= each.items()
         ]
+
+    def may_be_counted(self, records):
+        """Return whether equal events from its host had used up the records of the period."""
+        if self.kind != "auth" and self.fields.get("error_code") is None:
+            return False
+        (first_ms, last_ms), host = self.times_ms, self.peer.rpartition(":")[0]
+        count = sum(
+            first_ms - 61_000 <= each["timestamp_ms"] <= last_ms
+            and self.fields.items() <= each.items()
+            for (kind, peer), listed in records.items()
+            if kind == self.kind and peer.startswith(f"{host}:")
+            for each in listed
+        )
+        return count >= RECORDS_PER_KIND_MAX
 
 
 # By the process of the server.
@@ -144,7 +159,9 @@ def check_running(node, answered_before):
     """The faults of the disks have ended, so the events that have waited must be written, too."""
     events = [each for each in _events.get(node.process, ()) if each.answered_at < answered_before]
     records = _read(node.directory)
-    missing = [each for each in events if not each.matches_in(records)]
+    missing = [
+        each for each in events if not (each.matches_in(records) or each.may_be_counted(records))
+    ]
     expect(not missing, RULE, node, len(missing), "are missing:", missing[:2])
 
 
@@ -169,7 +186,7 @@ def _require_records(process, records, stage):
     for event in _events[process]:
         matches = event.matches_in(records)
         if not matches:
-            absent.append(event)
+            absent += [] if event.may_be_counted(records) else [event]
         # With a wrong clock, a lost event can also match the record of an earlier one.
         elif own := next((each for each in matches if id(each) not in claimed), None):
             claimed.add(id(own))

@@ -23,6 +23,9 @@ class Journal:
 
     warning = error = info
 
+    def client_warning(self, _component: str, _user: str | None, _host: str, line: str) -> None:
+        self.lines.append(line)
+
     def count(self, part: str) -> int:
         return sum(part in line for line in self.lines)
 
