@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 import click
 
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.recovery.choice import candidates
+from vaylix_server.backups.continuous.recovery.later_users import undone_in_backup
 from vaylix_server.backups.continuous.undo.deletions import Deletions
 from vaylix_server.cli.tools._backup_backend import (
     backend_option,
@@ -42,6 +44,9 @@ from vaylix_server.cli.tools._moved_wal import warn_if_wal_moved
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+# The search for later changes of users may take this long, or as long as the restore took.
+LATER_USERS_SECONDS = 10.0
 
 
 @click.command(
@@ -87,7 +92,7 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     For a cluster, restore only on the node whose name sorts first. Start the other nodes with empty
     directories, and add them with `cluster join`.
     """
-    time_ms = None if to_time is None else parse_time(to_time)
+    time_ms, began = None if to_time is None else parse_time(to_time), time.monotonic()
     with errors_reported():
         target = choose_destination(
             storage_backend, target_dir, key_provider, key_file, force=force
@@ -105,5 +110,9 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         say(f"the old target is kept in {replaced}")
         warn_if_wal_moved(replaced, target_dir)
     show_state(restored)
+    if time_ms is not None:
+        seconds_max = max(LATER_USERS_SECONDS, time.monotonic() - began)
+        for line in undone_in_backup(files, restored, chain, seconds_max):
+            say(line)
     warn_if_within(deletions.interrupted(files, restored))
     say(f"restored the state of {time_text(restored.time_ms)} into {target_dir}")

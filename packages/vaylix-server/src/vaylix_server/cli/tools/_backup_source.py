@@ -88,7 +88,7 @@ strict_option = click.option(
 )
 
 
-def open_backup(url: str | None, key_file: Path | None) -> BackupFiles:
+def open_backup(url: str | None, key_file: Path | None) -> RetryingFiles:
     """Return the files at a URL, which are closed with the command; raises UsageError."""
     if not url or key_file is None:
         raise click.UsageError("pass --backup-url and --backup-key-file, or a --config with both")

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_storage.format._batch import Batch
+    from vaylix_storage.offline.pitr.history import History
 
 
 class Point(msgspec.Struct, frozen=True):
@@ -89,6 +90,7 @@ class RestoreOptions:
       entries to append to the target.
     - `on_chunk`, `on_batch`: called before `epilogue`, with each chunk of the target's snapshot and
       its section name, and with each batch that is kept.
+    - `on_point`: gets the history of the source and the last entry to restore, also in a dry run.
     """
 
     now_ms: int
@@ -104,3 +106,4 @@ class RestoreOptions:
     epilogue: Callable[[Iterator[Batch]], Sequence[tuple[int, bytes]]] | None = None
     on_chunk: Callable[[str, bytes], None] = lambda _section, _plain: None
     on_batch: Callable[[Batch], None] = lambda _batch: None
+    on_point: Callable[[History, int], None] = lambda _history, _index: None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
@@ -65,6 +66,8 @@ class RetryingFiles(BackupFiles):
         self._next_note_at = 0.0
         self._has_answered = False
         self._closed = threading.Event()
+        # The monotonic time after which no read is retried.
+        self.deadline = math.inf
 
     def close(self) -> None:
         """End the retries of all threads, which would delay the exit of the process."""
@@ -121,7 +124,9 @@ class RetryingFiles(BackupFiles):
         """Wait for the next attempt, or raise the error."""
         now = time.monotonic()
         is_absent = isinstance(error.__cause__, ConnectionRefusedError) and not self._has_answered
-        left = failed_at + (REFUSED_SECONDS if is_absent else RETRY_SECONDS) - now
+        left = (
+            min(failed_at + (REFUSED_SECONDS if is_absent else RETRY_SECONDS), self.deadline) - now
+        )
         if error.is_permanent or left <= 0 or self._closed.is_set():
             raise error
         if now >= self._next_note_at:
