@@ -195,12 +195,19 @@ def keys_in(command: vtp.Command) -> list[bytes]:
     return [key for key in single if key is not None] + pairs + list(getattr(command, "keys", ()))
 
 
+def revealed(row: Row) -> list[Grant]:
+    """Return the grant on the key whose value a write returns, counts with or moves."""
+    kinds = (vtp.GetEx, vtp.GetDel, vtp.Incr, vtp.Decr, vtp.Add, vtp.Rename, vtp.RenameNx)
+    return [Grant(P.READ, K.decode())] if isinstance(row.command, kinds) else []
+
+
 def sufficient(row: Row) -> list[Grant]:
     """Return what is just enough."""
     if row.permission is None:
         return []
     if row.scope is Scope.KEYS:
-        return [Grant(row.permission, key.decode()) for key in keys_in(row.command)]
+        grants = [Grant(row.permission, key.decode()) for key in keys_in(row.command)]
+        return [*grants, *revealed(row)]
     narrow = isinstance(row.command, vtp.ReadPrefix | vtp.ReadChanges | vtp.ScanSizes) or (
         isinstance(row.command, vtp.Scan) and row.command.pattern is not None
     )
@@ -211,12 +218,12 @@ def insufficient(row: Row) -> list[list[Grant]]:
     """Return sets of grants each of which lacks something; none where nothing is needed."""
     if row.permission is None:
         return []
-    # An administrator of some keys is none.
-    others = [Grant(kind, "*") for kind in P if kind not in {row.permission, P.ADMIN}]
-    others.append(Grant(P.ADMIN, "app:*"))
     enough = sufficient(row)
+    needed = {P.ADMIN, row.permission, *(each.permission for each in enough)}
+    others = [Grant(kind, "*") for kind in P if kind not in needed]
     lacking = [[each for each in enough if each is not left] for left in enough]
-    if row.scope is not Scope.KEYS:
+    # The server refuses a pattern for the other permissions.
+    if row.scope is not Scope.KEYS and row.permission is P.READ:
         elsewhere = "app:y*" if enough[0].pattern == "app:*" else "app:*"
         lacking += [[Grant(row.permission, elsewhere)], [Grant(row.permission, "app")]]
     return [grants + others for grants in lacking]
@@ -241,7 +248,7 @@ def test_without_a_login_only_ping_is_answered(node):
 def test_exactly_the_permission_of_a_command_is_enough(client, grant):
     for enough in (
         sufficient,
-        lambda row: [Grant(row.permission or P.READ, "*")],
+        lambda row: [Grant(row.permission or P.READ, "*"), *revealed(row)],
         lambda _: [ADMIN],
     ):
         for row in MATRIX:

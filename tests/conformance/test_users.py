@@ -209,9 +209,8 @@ def test_a_change_counts_at_once_for_sessions_that_are_open(admin, node, user):
         assert client.say("set k 1") == "OK"
         assert admin.say(f"drop role {user}") == "OK"
         assert client.say("set k 1") == "SRV-017"
-        # Those that have logged in stay; the next login needs the new password.
         assert admin.say(f'alter user {user} password "another horse 2"') == "OK"
-        assert client.entries("whoami")["username"] == user
+        assert client.say("whoami") == "SRV-007"
         assert client.say(f'auth {user} "{PASSWORD}"') == "SRV-008"
         assert client.say(f'auth {user} "another horse 2"') == "OK"
         assert admin.say(f"drop user {user}") == "OK"

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from support.local_cluster import LocalCluster
 from vaylix_client.shell import main
-from vaylix_protocol import AlterUserPassword, Ok
+from vaylix_protocol import AlterUserPassword, Ok, Save
 from vaylix_server import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 
@@ -28,16 +28,12 @@ def audited(directory):
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "line", "result"),
-    [
-        ({}, {}, "undoes an ALTER USER", "reverted"),
-        ({}, SHARING, "undoes an ALTER USER", "reverted"),
-        (SHARING, SHARING, KEPT, "kept"),
-    ],
+    ("before", "after"),
+    [({}, {}), ({}, SHARING), (SHARING, SHARING)],
     ids=["standalone", "sharing begins", "shared users"],
 )
-async def test_a_start_after_alter_user_says_which_password_counts(
-    tmp_path, before, after, line, result
+async def test_a_start_keeps_an_altered_password_until_the_configured_one_changes(
+    tmp_path, before, after
 ):
     engine = MemoryEngine()
 
@@ -47,12 +43,23 @@ async def test_a_start_after_alter_user_says_which_password_counts(
     async with serve(password=FIRST, **before) as server:
         assert await (await server.login()).ask(AlterUserPassword("vaylix", ALTERED)) == Ok()
     async with serve(password=FIRST, **after) as server:
-        await server.login("vaylix", ALTERED if result == "kept" else FIRST)
-    assert line in server.output.getvalue()
+        await server.login("vaylix", ALTERED)
+    assert KEPT in server.output.getvalue()
     for _ in range(2):
         async with serve(password=SECOND, **after) as server:
             await server.login("vaylix", SECOND)
-    assert audited(tmp_path / "data") == [result, "replaced"]
+    assert audited(tmp_path / "data") == ["kept", "replaced"]
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_file_that_has_followed_one_change_does_not_undo_the_next(tmp_path, has_snapshot):
+    for configured, valid, new in ((FIRST, FIRST, SECOND), (SECOND, SECOND, ALTERED)):
+        async with serve_in_memory(tmp_path, Settings(password=configured)) as server:
+            admin = await server.login("vaylix", valid)
+            assert await admin.ask(AlterUserPassword("vaylix", new)) == Ok()
+            assert not has_snapshot or await admin.ask(Save()) == Ok()
+    async with serve_in_memory(tmp_path, Settings(password=SECOND)) as server:
+        await server.login("vaylix", ALTERED)
 
 
 async def test_a_cluster_keeps_an_altered_password_until_the_configured_one_changes(tmp_path):
@@ -61,7 +68,7 @@ async def test_a_cluster_keeps_an_altered_password_until_the_configured_one_chan
         arguments = ["--port", leader.settings.port, "--password", FIRST]
         line = f'alter user vaylix password "{ALTERED}"'
         result = await asyncio.to_thread(CliRunner().invoke, main, [*map(str, arguments), line])
-        assert "warning: this password outlasts restarts" in result.stderr
+        assert "warning: these nodes stay members: n1 (127.0.0.1:" in result.stderr
         for password, expected in (FIRST, KEPT), (SECOND, "has the configured password"):
             await node.stop()
             node.settings = replace(node.settings, password=password)

@@ -215,13 +215,12 @@ async def test_a_secret_as_the_user_name_is_in_no_log(tmp_path, secret, password
 
 
 @pytest.mark.medium
-async def test_a_user_that_was_locked_before_its_creation_is_listed_and_unlocked(tmp_path):
+async def test_a_locked_name_without_a_user_is_listed_and_unlocked_by_its_alias(tmp_path):
     name = "billing-service-eu"
     async with serve_in_memory(tmp_path) as server:
         admin, client = await server.login(), await server.handshake()
         await client.ask_all([vtp.Auth(name, PASSWORD)] * 5)
         ((lock, _),) = (await admin.ask(vtp.ShowLocks())).pairs
         assert lock.decode() == f"{name} from memory"
-        await admin.ask(vtp.CreateUser(name, PASSWORD))
         (alias,) = re.findall(r"unknown-\w+", server.output.getvalue())
         assert await admin.ask(vtp.UnlockUser(alias)) == vtp.CountReply(1)

@@ -25,7 +25,9 @@ async def shell(node, *words: str) -> tuple[int, str]:
 
 @pytest.mark.medium
 async def test_a_follower_forwards_a_local_import_and_no_other_write(tmp_path_factory) -> None:
-    async with LocalCluster(tmp_path_factory.mktemp("nodes"), 2) as cluster:
+    async with LocalCluster(
+        tmp_path_factory.mktemp("nodes"), 2, follower_mode="redirect"
+    ) as cluster:
         leader, follower = await cluster.roles()
         assert await leader.ask(vtp.Set(b"kept", b"new")) == vtp.Ok()
         code, said = await shell(follower, "import", "-", "--on-conflict", "skip")

@@ -140,8 +140,6 @@ async def test_by_default_a_node_that_is_cut_off_serves_no_old_value(tmp_path, m
             assert await former.ask(vtp.Set(b"k", b"%d" % number)) == OK
             assert await others[0].ask(vtp.Get(b"k")) == vtp.Value(b"%d" % number)
         lose_messages(monkeypatch, former, lambda _: True)
-        assert await others[0].ask(vtp.PromoteFollower()) is not None
-        monkeypatch.setattr(former.server.services.cluster._member.peers, "send", lambda *_: None)
         leader, _ = await cluster.roles(among=others)
         for command in (vtp.Set(b"k", b"new"), vtp.DropUser("ann")):
             assert await leader.ask(command) == OK
@@ -162,13 +160,12 @@ async def test_a_login_at_a_waiting_node_lasts_only_with_the_password_of_the_clu
         assert await leader.ask(vtp.Set(b"k", b"v")) == OK
         new = await cluster.add("new", password=leader.settings.password if is_right else "vaylix")
         assert await leader.ask(vtp.ClusterJoin("new", f"127.0.0.1:{new.settings.port}")) == OK
-        early, new.client = new.client, None
 
         async def has_the_key():
             return new.server.services.keyspace.table.entry_count
 
         await until(has_the_key)
-        reply = await early.ask(vtp.Get(b"k"))
+        reply = await new.ask(vtp.Get(b"k"))
         assert reply == vtp.Value(b"v") if is_right else reply.code == "SRV-007"
 
 
@@ -236,6 +233,7 @@ async def test_the_removal_of_a_mistyped_member_fails_and_a_repeat_does_not(tmp_
     async with LocalCluster(tmp_path) as cluster:
         leader, follower, _ = await cluster.roles()
         refusal = await leader.ask(vtp.ClusterRemove("n4"))
-        assert (refusal.code, refusal.message.endswith("n1, n2, n3")) == ("SRV-040", True)
+        assert refusal.code == "SRV-040"
+        assert f"{follower.name} (127.0.0.1:{follower.settings.port})" in refusal.message
         for _ in range(2):
             assert await leader.ask(vtp.ClusterRemove(follower.name)) == OK

@@ -36,7 +36,7 @@ async def remarks_of_shell(node, line: str) -> list[str]:
 
 
 async def test_the_console_shows_each_warning_of_the_shell(tmp_path) -> None:
-    async with LocalCluster(tmp_path) as cluster:
+    async with LocalCluster(tmp_path, follower_mode="redirect") as cluster:
         leader, paused, _ = await cluster.roles()
         assert await paused.ask(vtp.PauseReplication()) == vtp.Ok()
         assert await leader.ask(vtp.Set(b"new", b"1")) == vtp.Ok()

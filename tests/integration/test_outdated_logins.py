@@ -76,7 +76,10 @@ async def test_a_wrong_password_gets_its_error_whichever_nodes_answer(tmp_path, 
 
 
 async def test_the_repeats_at_one_address_are_bounded_and_count_once(tmp_path, monkeypatch):
-    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), _):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused", follower_mode="redirect") as (
+        (outdated, *_),
+        _,
+    ):
         with pytest.raises(AuthenticationError):
             await whoami("asyncio", url_of(outdated.settings.port), "changed", "wrong")
         assert outdated.server.services.metrics.auth_failures == DOUBTS_MAX
@@ -105,7 +108,10 @@ async def test_calls_beside_a_search_in_doubt_add_no_failure(tmp_path, monkeypat
 
 async def test_a_pool_logs_in_soon_after_its_node_has_caught_up(tmp_path, monkeypatch):
     monkeypatch.setattr(logins, "UNCOUNTED_REPEAT_SECONDS", 0.0)
-    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), heal):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused", follower_mode="redirect") as (
+        (outdated, *_),
+        heal,
+    ):
         url = url_of(outdated.settings.port)
         async with Pool(url, user="new", password=NEW) as pool:
             errors = await asyncio.gather(pool.get("a"), pool.get("b"), return_exceptions=True)
@@ -147,7 +153,10 @@ async def test_a_watch_lasts_until_a_current_node_decides(tmp_path, monkeypatch,
 
 
 async def test_a_watch_without_a_state_raises_a_refusal_in_doubt(tmp_path, monkeypatch):
-    async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((outdated, *_), _):
+    async with with_outdated_node(tmp_path, monkeypatch, "paused", follower_mode="redirect") as (
+        (outdated, *_),
+        _,
+    ):
         async with Pool(url_of(outdated.settings.port), user="new", password=NEW) as pool:
             with pytest.raises(AuthenticationError):
                 await following(pool.watch("k"))

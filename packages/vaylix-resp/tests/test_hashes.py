@@ -243,9 +243,9 @@ async def test_grants_apply_to_the_key_of_a_hash_and_not_to_its_fields(tmp_path)
     writes = ["HSET {} f 1", "HMSET {} f 1", "HSETNX {} f 1", "HINCRBY {} f 1"]
     writes += ["HINCRBYFLOAT {} f 1", "HDEL {} f g"]
     async with serve_resp(tmp_path) as server:
-        client = await login_with(server, read="r*", write="w*")
+        client = await login_with(server, read="r*", write="rw*")
         for command in reads + writes:
-            allowed, denied = map(command.format, "rw" if command in reads else "wr")
+            allowed, denied = map(command.format, ("r", "x") if command in reads else ("rw", "r"))
             replies = await client.ask_all(allowed, in_script(allowed), denied, in_script(denied))
             words = [getattr(reply, "word", None) for reply in replies]
             assert words == [None, None, "NOPERM", "NOPERM"], command

@@ -38,8 +38,8 @@ def refused(flags, **variables):
     ("used", "unused"),
     [
         ("--node-id=a", "--replication-user=nodes --write-ack-mode=ALL"),
-        ("--follower-mode=redirect --wal-sync=flush", "--replication-poll-interval-ms=5"),
-        (f"{MEMBER} --follower-mode=serve", "--wal-sync=flush --replication-upstream=a:1"),
+        ("--follower-mode=serve --wal-sync=flush", "--replication-poll-interval-ms=5"),
+        (f"{MEMBER} --follower-mode=redirect", "--wal-sync=flush --replication-upstream=a:1"),
         ("--node-id=r --replication-role=follower --replication-upstream=127.0.0.1:1", ""),
         ("", "--wal-archive-retain-seconds=1d --backup-window-seconds=1d"),
         ("--wal-archive-dir=archive --wal-archive-retain-seconds=1d --audit-commands", ""),
@@ -139,7 +139,7 @@ async def test_a_member_is_recognized_by_its_directory(tmp_path):
     async with serve_in_memory(tmp_path, Settings(node_id="a", replication_role="leader")):
         await until((tmp_path / "data/cluster-state.json").exists)
     later = Settings(
-        follower_mode="serve", replication_group_id="other", replication_upstream="a:1"
+        follower_mode="redirect", replication_group_id="other", replication_upstream="a:1"
     )
     async with serve_in_memory(tmp_path, later) as server:
         names = re.findall(r"(\S+) has no effect", server.output.getvalue())

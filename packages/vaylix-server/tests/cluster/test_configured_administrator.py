@@ -55,7 +55,7 @@ async def settle(nodes):
 
     def is_settled(node):
         part = node.server.services.cluster
-        return part._store.state.administrator == part._administrator.credentials
+        return part._store.state.administrator == part._administrator._remembered
 
     async with asyncio.timeout(20):
         await until(lambda: all(map(is_settled, nodes)))

@@ -56,7 +56,7 @@ async def test_followers_and_read_replicas_answer_with_the_latest_write(tmp_path
 async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
     tmp_path, monkeypatch
 ) -> None:
-    async with LocalCluster(tmp_path) as cluster:
+    async with LocalCluster(tmp_path, follower_mode="redirect") as cluster:
         leader, follower, _ = await with_revisions(cluster)
         assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
         answers = []
@@ -79,7 +79,7 @@ async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
 async def test_a_follower_that_cannot_confirm_refuses_and_still_answers_get(
     tmp_path, monkeypatch, missing
 ) -> None:
-    async with LocalCluster(tmp_path) as cluster:
+    async with LocalCluster(tmp_path, follower_mode="redirect") as cluster:
         leader, follower, _ = await with_revisions(cluster)
         lose_messages(monkeypatch, follower, lambda message: isinstance(message, missing))
         assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
@@ -107,7 +107,7 @@ async def test_a_client_that_asked_for_leader_reads_is_refused_by_a_follower(tmp
 
 @pytest.mark.medium
 async def test_a_follower_checks_rights_against_the_confirmed_state(tmp_path, monkeypatch) -> None:
-    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+    async with LocalCluster(tmp_path, disable_auth=False, follower_mode="redirect") as cluster:
         leader, follower, _ = await with_revisions(cluster)
         grant = ("read", "k*", "readers")
         changes = [

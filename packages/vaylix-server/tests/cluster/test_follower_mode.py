@@ -505,7 +505,7 @@ async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
         _, follower, _ = nodes = await cluster.roles()
         await add_user(follower, "ann", "write")
         ann = await connect(follower, "ann", PASSWORD)
-        replies = await ann.ask_all([Set(b"k", b"1"), Incr(b"k"), Get(b"k")])
+        replies = await ann.ask_all([Set(b"k", b"1"), vtp.Persist(b"k"), Get(b"k")])
         assert [code(reply) for reply in replies[:2]] == [None, None]
         peer = "{}:{}".format(*ann.transport.get_extra_info("sockname"))
         paths = {node.name: node.server.services.audit.path for node in nodes}
@@ -519,7 +519,7 @@ async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
         for name, event in events
         if event["username"] == "ann" and event["event_type"] == "command"
     ]
-    statuses = {"AUTH": "ok", "GET": "error", "INCR": "ok", "SET": "ok"}
+    statuses = {"AUTH": "ok", "GET": "error", "PERSIST": "ok", "SET": "ok"}
     assert sorted(of_ann) == [(follower.name, op, peer, status) for op, status in statuses.items()]
     assert [name for name, event in events if event["event_type"] == "rbac_create_user"] == [
         follower.name

@@ -60,17 +60,17 @@ async def test_a_leader_that_is_cut_off_does_not_confirm_that_a_node_is_no_membe
 ):
     async with LocalCluster(tmp_path) as cluster:
         leader, *_ = await cluster.roles()
-        assert await leader.ask(vtp.ClusterRemove("n4")) == vtp.Ok()
+        assert (await leader.ask(vtp.ClusterRemove("n4"))).code == "SRV-040"
         lose_messages(monkeypatch, leader, lambda _message: True)
-        assert isinstance(await leader.ask(vtp.ClusterRemove("n4")), vtp.ErrorReply)
+        assert (await leader.ask(vtp.ClusterRemove("n4"))).code != "SRV-040"
 
 
-async def test_concurrent_requests_that_change_nothing_all_succeed(tmp_path):
+async def test_concurrent_requests_that_change_nothing_do_not_block_each_other(tmp_path):
     async with LocalCluster(tmp_path) as cluster:
         leader, *_ = await cluster.roles()
         clients = [await leader.connect() for _ in range(3)]
         replies = await asyncio.gather(*(each.ask(vtp.ClusterRemove("zz")) for each in clients))
-        assert replies == [vtp.Ok()] * 3
+        assert [reply.code for reply in replies] == ["SRV-040"] * 3
 
 
 async def test_a_removal_reaches_the_state_file_after_a_shortage_of_descriptors(

@@ -27,7 +27,7 @@ async def test_a_paused_voter_acknowledges_without_applying_until_it_resumes_or_
     tmp_path,
 ) -> None:
     # Of two voters, no write is committed without the paused one.
-    async with LocalCluster(tmp_path, count=2) as cluster:
+    async with LocalCluster(tmp_path, count=2, follower_mode="redirect") as cluster:
         leader, voter = await cluster.roles()
         assert await leader.ask(vtp.PauseReplication()) == Ok()
         assert (await leader.fields(vtp.ShowReplication()))["paused"] == "false"
@@ -100,7 +100,7 @@ async def test_a_node_serves_clients_between_slow_batches_while_it_catches_up(
     tmp_path, monkeypatch
 ) -> None:
     monkeypatch.setattr("vaylix_node.internal.raft.driver.APPLY_SECONDS", 0.0)
-    async with LocalCluster(tmp_path, count=2) as cluster:
+    async with LocalCluster(tmp_path, count=2, follower_mode="redirect") as cluster:
         leader, voter = await cluster.roles()
         assert await voter.ask(vtp.PauseReplication()) == Ok()
         for _ in range(30):

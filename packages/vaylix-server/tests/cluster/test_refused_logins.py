@@ -64,6 +64,6 @@ async def test_a_lockout_ends_when_the_node_learns_the_password(tmp_path, monkey
 
 async def test_a_lockout_by_a_current_node_ends_with_a_new_password(tmp_path, monkeypatch):
     async with with_outdated_node(tmp_path, monkeypatch, "paused") as ((*_, leader), _):
-        await lock_out(leader, "changed", "a guess")
-        assert await leader.ask(vtp.AlterUserPassword("changed", NEW + "3")) == vtp.Ok()
-        assert await log_in(leader, "changed", NEW + "3") == vtp.Ok()
+        await lock_out(leader, "new", NEW + "3")
+        assert await leader.ask(vtp.AlterUserPassword("new", NEW + "3")) == vtp.Ok()
+        assert await log_in(leader, "new", NEW + "3") == vtp.Ok()

@@ -101,7 +101,7 @@ async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
     tmp_path, monkeypatch
 ) -> None:
     monkeypatch.setattr(catch_up, "REQUESTS_MAX", 4)
-    async with LocalCluster(tmp_path) as cluster:
+    async with LocalCluster(tmp_path, follower_mode="redirect") as cluster:
         leader, behind, _ = await cluster.roles()
         await behind.stop()
         assert await leader.ask(Set(b"k", b"v")) == Ok()
@@ -149,7 +149,7 @@ async def test_a_follower_is_streaming_while_its_newest_entry_waits_for_the_comm
 
 @pytest.mark.medium
 async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> None:
-    async with LocalCluster(tmp_path, count=2) as cluster:
+    async with LocalCluster(tmp_path, count=2, follower_mode="redirect") as cluster:
         leader, alone = await cluster.roles()
         assert await leader.ask(Set(b"k", b"v")) == Ok()
         assert "warning" not in json.loads((await alone.ask(vtp.Backup())).data)
@@ -175,7 +175,9 @@ async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> No
 async def test_a_backup_says_that_it_may_be_old_as_soon_as_its_node_stops_following(
     tmp_path,
 ) -> None:
-    async with LocalCluster(tmp_path, count=1, replication_stale_after_seconds=600) as cluster:
+    async with LocalCluster(
+        tmp_path, count=1, replication_stale_after_seconds=600, follower_mode="redirect"
+    ) as cluster:
         (leader,) = await cluster.roles()
         upstream = f"127.0.0.1:{leader.settings.port}"
         replica = await cluster.add("replica", replication_upstream=upstream)

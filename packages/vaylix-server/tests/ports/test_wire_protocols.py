@@ -468,9 +468,10 @@ async def test_an_exception_in_the_callback_of_a_service_ends_its_connection(tmp
 @pytest.mark.medium
 async def test_a_follower_serves_the_latest_data_and_rights_or_refuses(tmp_path, monkeypatch):
     settings = {"listen": LISTEN, "disable_auth": False, "replication_ack_timeout_ms": 1000}
-    async with LocalCluster(tmp_path, plugins=[Lines()], **settings) as cluster:
+    async with LocalCluster(
+        tmp_path, plugins=[Lines()], follower_mode="redirect", **settings
+    ) as cluster:
         leader, follower, _ = await cluster.roles()
-        assert follower.settings.follower_mode == "redirect"
         address = follower.server.listener_of("lines").address.split(":")
         admin, writer, late = [LineClient(*await asyncio.open_connection(*address)) for _ in "123"]
         login = f"LOGIN vaylix {leader.settings.password}"

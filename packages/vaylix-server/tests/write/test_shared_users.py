@@ -81,14 +81,38 @@ async def test_the_next_request_at_another_server_is_refused(serve, engine, chan
     assert not engine.entries
 
 
-async def test_polling_brings_a_new_password_and_keeps_sessions(serve, monkeypatch):
+async def test_polling_brings_a_new_password_and_ends_the_logins_with_the_old_one(
+    serve, monkeypatch
+):
     monkeypatch.setattr(lifecycle, "POLL_SECONDS", 0.01)
     async with serve("a") as a, serve("b") as b:
         session = await b.login()
         await change(a, vtp.AlterUserPassword("vaylix", SECOND))
         while await log_in(b, "vaylix", FIRST) == OK:
             await asyncio.sleep(0.01)
-        assert await log_in(b, "vaylix", SECOND) == await session.ask(SET) == OK
+        assert await log_in(b, "vaylix", SECOND) == OK
+        assert (await session.ask(SET)).code == NO_LOGIN
+
+
+async def test_only_a_different_password_ends_logins_and_never_that_of_its_sender(serve):
+    async with serve("a") as a, serve("b") as b:
+        sender, other = await a.login(), await b.login()
+        assert await sender.ask(vtp.AlterUserPassword("vaylix", FIRST)) == OK
+        assert await other.ask(SET) == OK
+        assert await sender.ask_all([vtp.AlterUserPassword("vaylix", SECOND), SET]) == [OK, OK]
+        assert (await other.ask(GET)).code == NO_LOGIN
+    async with serve("a") as a:
+        session = await a.login("vaylix", SECOND)
+        # Its configuration follows the change.
+        async with serve("b", password=SECOND):
+            assert await session.ask(SET) == OK
+
+
+async def test_a_revoke_is_checked_against_the_grants_that_another_server_has_just_given(serve):
+    async with serve("a") as a, serve("b") as b:
+        client = await b.login()
+        await change(a, vtp.CreateRole("r"), vtp.GrantPermission("read", "a/*", "r"))
+        assert (await client.ask(vtp.RevokePermission("read", "*", "r"))).code == "SRV-040"
 
 
 async def test_cluster_maintenance_stops_the_writes_of_all_servers(serve):
@@ -141,7 +165,7 @@ async def test_only_changed_credentials_replace_those_of_the_administrator(serve
     ]:
         async with serve(name, password=configured) as server:
             assert await log_in(server, "vaylix", valid) == OK
-            assert ("ALTER USER" in server.output.getvalue()) == (configured != valid)
+            assert ("keeps the password" in server.output.getvalue()) == (configured != valid)
 
 
 async def test_a_password_altered_before_the_sharing_is_no_rotation(serve, tmp_path, monkeypatch):

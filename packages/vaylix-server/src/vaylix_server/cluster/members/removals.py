@@ -22,20 +22,21 @@ class Removals:
 
     def __init__(self, driver: DriverStatus) -> None:
         self._driver = driver
-        self._present: set[str] = set()
+        # Addresses by name.
+        self._present: dict[str, str] = {}
         self._former: deque[str] = deque(maxlen=_FORMER_NAMES_MAX)
 
     def note_members(self) -> None:
         """Follow the members of the log."""
         if (status := self._driver.raft) is not None:
-            names = {member.node_id for member in status.configuration.members}
-            self._former += self._present - names
-            self._present = names
+            present = {member.node_id: member.address for member in status.configuration.members}
+            self._former += self._present.keys() - present
+            self._present = present
 
     def refuse_unknown(self, name: str) -> ErrorReply | None:
         """Return the refusal of a name that this node has never seen among the members."""
         if name in self._present or name in self._former:
             return None
-        listed = ", ".join(sorted(self._present))
+        listed = ", ".join(f"{member} ({address})" for member, address in self._present.items())
         why = f"nothing was removed: no member has the ID {name}; name one of {listed}"
         return ErrorCode.NO_EFFECT.reply(why)
