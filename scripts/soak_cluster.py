@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 FLAGS = (
     "--listen=resp=127.0.0.1:0,consul=127.0.0.1:0",
     "--http-bind=127.0.0.1:0",
-    "--follower-mode=serve",
     "--memory-quotas=cache/*=50MiB",
     "--snapshot-interval-seconds=5",
     "--wal-retain-seconds=10",

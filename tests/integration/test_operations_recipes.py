@@ -475,6 +475,17 @@ def rotate_password(recipe: Recipe) -> None:
         assert (old.ask(write).code, new.ask(write)) == ("SRV-007", vtp.Ok())
 
 
+def end_leaked_password(recipe: Recipe) -> None:
+    write = vtp.Set(b"shop/a", b"1")
+    with recipe.run(ServerProcess(recipe.path(DATA))) as server, server.client() as client:
+        recipe.commands(recipe.text_of("Permissions"))
+        client.login("web", "change me 12345")
+        assert recipe.ask() == ["OK"]
+        assert client.ask(write).code == "SRV-007"
+        client.login("web", "change me 24680")
+        assert client.ask(write) == vtp.Ok()
+
+
 def log_in_by_certificate(recipe: Recipe) -> None:
     with recipe.run(ServerProcess(recipe.path(DATA))):
         recipe.commands(recipe.text_of("Permissions"))
@@ -742,6 +753,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "The password of the administrator": set_password,
     "Encryption on the wire": encrypt,
     "Rotate a password": rotate_password,
+    "After a leak": end_leaked_password,
     "Log in by certificate": log_in_by_certificate,
     "Log in by token": log_in_by_token,
     "Audit log": find_who_changed_a_key,
@@ -757,7 +769,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
 SHORT = (
     *("Install and run", "Settings", "Monitoring", "Permissions", "Audit log", "Log in by token"),
     *("The password of the administrator", "Rotate a password", "Encryption on the wire"),
-    *("Write a dump", "Check a dump without a server", "Dump"),
+    *("Write a dump", "Check a dump without a server", "Dump", "After a leak"),
 )
 
 

@@ -30,6 +30,7 @@ class Machines:
         self._stack = stack
         self.servers: dict[int, ServerProcess] = {}
         recipe.write_password()
+        recipe.path("/etc/vaylix/replication.key").write_text("only for nodes 7")
 
     def directory(self, number: int) -> Path:
         return self.recipe.path(f"/var/lib/vaylix-{number}")

@@ -58,7 +58,7 @@ class Vaylix:
         self._ports, self._resp_ports = ports[: len(NODES)], ports[len(NODES) :]
         self._names = [f"n{node + 1}" for node in NODES]
         by_name = dict(zip(self._names, self._ports, strict=True))
-        self._cluster = ClusterProcesses(directory, "--follower-mode=serve", *flags, ports=by_name)
+        self._cluster = ClusterProcesses(directory, *flags, ports=by_name)
         self.kinds = (
             ClientKind(ALL_NODES, self._connect_to_all, Placement.OWN_CHOICE),
             ClientKind(BALANCED, self._connect_to_balancer, Placement.FAILING_NODE),

@@ -31,7 +31,7 @@ ROWS = (
     *("set-1", "set-64", "set-1000", "set-64-spread"),
     *("get-1", "get-64", "get-1-spread", "get-64-spread"),
 )
-FLAGS = ("--max-connections=1100", "--follower-mode=serve")
+FLAGS = ("--max-connections=1100",)
 
 
 class Run(NamedTuple):

@@ -99,5 +99,5 @@ class ElectionLog:
         # A node that has just been added knows no members yet.
         needed = f"{count // 2 + 1} of {count} voters" if count else "most voters"
         self._events.warn(
-            f"no majority is in reach ({what}); writes need {needed}, and reads here may be stale"
+            f"no majority is in reach ({what}); writes and current reads need {needed}"
         )
