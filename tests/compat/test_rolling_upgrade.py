@@ -11,6 +11,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -175,7 +176,7 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
         sources = (release / f"{node.pid}.sources").read_text().splitlines()
         assert {Path(source).is_relative_to(release) for source in sources} == {True}
         if name in NAMES:
-            new.start(name, "--follower-mode=serve").wait_until_listening()
+            new.start(name).wait_until_listening()
         else:
             new.add(name, upstream=first)
         new.wait_until_current(name)
@@ -240,7 +241,7 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
 def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
     """Restart a node with the other release."""
     assert source.nodes.pop(name).stop() == 0
-    target.start(name, "--follower-mode=serve").wait_until_listening()
+    target.start(name).wait_until_listening()
 
     def is_ready() -> bool:
         with suppress(OSError):
@@ -248,6 +249,36 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
         return False
 
     wait_until(is_ready)
+
+
+@pytest.mark.long
+@pytest.mark.smoke
+@pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
+def test_a_cluster_with_default_flags_upgrades_without_an_error(release: Path, tmp_path: Path):
+    old, new, ports = old_and_new(release, tmp_path)
+    hosts = ",".join(f"127.0.0.1:{port}" for port in ports.values())
+    counts, stopping = [], threading.Event()
+
+    def count() -> None:
+        with connect(f"vaylix://vaylix:{old.password}@{hosts}") as client:
+            while not stopping.is_set():
+                counts.append(client.incr("count"))
+                assert client.get("count") == b"%d" % len(counts)
+
+    with old, ExitStack() as stack:
+        stack.push(new)
+        leader = old.wait_for_leader()
+        load = stack.enter_context(ThreadPoolExecutor(1)).submit(count)
+        stack.callback(stopping.set)
+        for name in sorted(NAMES, key=lambda name: name == leader):
+            move(name, old, new)
+            goal = len(counts) + WRITES_PER_STEP
+            wait_until(lambda goal=goal: len(counts) >= goal or load.done())
+        stopping.set()
+        load.result()
+        for name in NAMES:
+            with new.admin(name) as client:
+                assert client.ask(vtp.Get(b"count")) == vtp.Value(b"%d" % len(counts))
 
 
 @pytest.mark.long
