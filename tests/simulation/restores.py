@@ -154,7 +154,9 @@ async def directory_has(site, directory, checkpoint, origin):
     """Look at a directory with a server that uploads nothing."""
     node = site.new_node("restored")
     node.directory = directory
-    await node.start({"wal-segment-size-bytes": site.flags["wal-segment-size-bytes"]})
+    # The default password replaces no stored one.
+    segment_bytes = site.flags["wal-segment-size-bytes"]
+    await node.start({"wal-segment-size-bytes": segment_bytes, "password": "vaylix"})
     found = await node.contents()
     node.kill()
     # A standalone server adds its default administrator if that was renamed.

@@ -95,7 +95,8 @@ class Sample:
 
     async def verify_revocations(self, node):
         """The open connections of users that have lost their rights read and write nothing."""
-        folders = {"kept": "old", "demoted": "new", "dropped": "old", "replaced": "new"}
+        folders = {"kept": "old", "dropped": "old"}
+        folders |= dict.fromkeys(("demoted", "replaced", "altered"), "new")
         await asyncio.gather(
             self._writes_are_refused(node),
             *map(_gets_no_change, self._watchers.pop(node, ())),

@@ -170,7 +170,7 @@ async def _run_and_lose_leader(site, command, *, changes_members=False):
     if is_confirmed:
         used.add(f"failover after {type(vtp.parse_command(command)).__name__}")
     else:
-        await site.tell_leader(command, done_if=ALREADY_DONE)
+        await site.tell_leader(command, done_if=(*ALREADY_DONE, *["SRV-040"] * changes_members))
 
 
 def _lose(site, leader):

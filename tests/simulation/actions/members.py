@@ -83,8 +83,13 @@ async def remove(site, node):
     await remove_node(site, node)
 
 
+async def _remove_member(site, node):
+    # A leader that has restarted since an earlier try does not know the name.
+    await site.tell_leader(f"cluster remove {node}", done_if=("SRV-040",))
+
+
 async def remove_node(site, node):
-    await site.tell_leader(f"cluster remove {node}")
+    await _remove_member(site, node)
     del site.nodes[node.name]
     if node.process:
         await _stop_when_fenced(site, node)
@@ -105,7 +110,7 @@ async def start_removed_node(site, _node):
 async def replace_machine(site, node):
     skip_unless(site.can_spare(node))
     site.kill(node)
-    await site.tell_leader(f"cluster remove {node}")
+    await _remove_member(site, node)
     del site.nodes[node.name]
     await add_node(site, node.name, upstream=None if node.is_voter else site.leader)
 
@@ -123,7 +128,7 @@ async def lose_directory(site, node):
     await site.start(node)
     await asyncio.sleep(site.draw.choice((0, 4)))
     if node.is_voter:
-        await site.tell_leader(f"cluster remove {node}")
+        await _remove_member(site, node)
     await join(site, node)
 
 
