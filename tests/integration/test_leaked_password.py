@@ -2,20 +2,27 @@
 
 import asyncio
 import json
+import sys
 from dataclasses import replace
+from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
 import vaylix_protocol as vtp
+from support.client_kinds import call, opened
 from support.http_port import PASSWORD, serve_http, waiting
-from support.local_cluster import LocalCluster, lose_messages, until
+from support.local_cluster import QUICK, LocalCluster, lose_messages, until
 from support.outdated_node import log_in
 from support.resp import RespClient
 from vaylix_server.access.lockout import LockoutPolicy
 from vaylix_server.access.passwords import verify_password
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import open_console
 
 NEW = "the new password 2"
 OK = vtp.Ok()
+SHELL = Path(sys.executable).with_name("vaylix-client")
 PORTS = "consul=127.0.0.1:0,resp=127.0.0.1:0"
 CHANGE = vtp.AlterUserPassword("ann", NEW)
 
@@ -237,3 +244,72 @@ async def test_the_removal_of_a_mistyped_member_fails_and_a_repeat_does_not(tmp_
         assert f"{follower.name} (127.0.0.1:{follower.settings.port})" in refusal.message
         for _ in range(2):
             assert await leader.ask(vtp.ClusterRemove(follower.name)) == OK
+
+
+@pytest.mark.medium
+async def test_a_standalone_server_that_becomes_a_cluster_keeps_an_altered_password(tmp_path):
+    cluster = LocalCluster(tmp_path, 1, disable_auth=False)
+    (node,) = cluster.nodes
+    member, node.settings = node.settings, replace(node.settings, cluster_peers="")
+    await node.start()
+    assert await node.ask(vtp.AlterUserPassword("vaylix", NEW)) == OK
+    await node.stop()
+    node.settings = member
+    await node.start(logs_in=False)
+    try:
+        await node.wait_for_line("keeps the password that was set earlier")
+        assert (await log_in(node, "vaylix", member.password)).code == "SRV-008"
+        assert await log_in(node, "vaylix", NEW) == OK
+    finally:
+        await node.stop()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_client_takes_the_new_password_after_its_connection_has_ended(tmp_path, kind):
+    async with LocalCluster(tmp_path, 1, disable_auth=False) as cluster:
+        (node,) = await cluster.roles()
+        await add_ann(node)
+        url = f"vaylix://127.0.0.1:{node.settings.port}"
+        async with opened(kind, url, user="ann", password=PASSWORD) as client:
+            assert await node.ask(CHANGE) == OK
+            await node.stop()
+            await node.start()
+            await cluster.roles()
+            await call(client.auth, "ann", NEW)
+            assert await call(client.get, "k") is None
+
+
+@pytest.mark.medium
+async def test_the_shell_follows_a_failover_after_a_change_of_its_own_password(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        leader, *_ = await cluster.roles()
+        hosts = ",".join(f"127.0.0.1:{node.settings.port}" for node in cluster.nodes)
+        url = f"vaylix://vaylix:{leader.settings.password}@{hosts}"
+        shell = await asyncio.create_subprocess_exec(
+            SHELL, "--url", url, "--quiet", "--fail", stdin=PIPE, stdout=PIPE, stderr=PIPE
+        )
+        shell.stdin.write(f'alter user vaylix password "{NEW}"\n'.encode())
+        assert await shell.stdout.readline() == b"OK\n"
+        await leader.stop()
+        output, errors = await shell.communicate(b"set k v\n")
+        assert (shell.returncode, output) == (0, b"OK\n"), errors
+
+
+@pytest.mark.medium
+async def test_the_console_reaches_all_nodes_after_a_change_of_its_own_password(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False) as cluster:
+        nodes = await cluster.roles()
+        addresses = tuple(f"127.0.0.1:{node.settings.port}" for node in nodes)
+        settings = ConsoleSettings(name="c", addresses=addresses, password=QUICK.password)
+        async with open_console(settings, size=(300, 30)) as driver:
+            console = driver.console
+            await driver.see("n3")
+            for address in addresses:
+                await console.runner.run(address, vtp.ShowUsers())
+            console.operations.run_line(f'alter user vaylix password "{NEW}"')
+            await driver.see("to confirm")
+            await driver.press(*"vaylix", "enter")
+            await driver.see("these nodes stay members")
+            for address in addresses:
+                assert isinstance(await console.runner.run(address, vtp.ShowUsers()), vtp.Entries)

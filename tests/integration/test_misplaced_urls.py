@@ -9,6 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from support.http_port import serve_http
+from support.resp import serve_resp
 from vaylix_client import ClientError, blocking
 from vaylix_server import Settings, SettingsError
 from vaylix_server.cli.command import root_command
@@ -67,6 +69,23 @@ def test_no_command_repeats_the_url(tmp_path, line):
     assert "hunter" not in ended.stdout + ended.stderr
 
 
+async def test_the_audit_log_has_the_exact_pattern_of_a_grant(tmp_path):
+    pattern = "https://shop.example:8443/u/a@b.org/*"
+    async with serve_in_memory(tmp_path) as server:
+        grant = vtp.GrantPermission("read", pattern, "admin")
+        assert await (await server.login()).ask(grant) == vtp.Ok()
+    assert pattern in (tmp_path / "data/audit.log").read_text()
+
+
+async def test_the_errors_of_the_other_ports_omit_a_url(tmp_path):
+    async with serve_resp(tmp_path / "resp") as server:
+        replies = await (await server.login()).ask_all([URL], ["CLIENT", URL])
+        assert ["redis://..." in reply.text for reply in replies] == [True, True]
+    async with serve_http(tmp_path / "http") as server:
+        reply = await server.client.ask("PUT kv/k?acquire=redis://ada:hunter2@db")
+        assert b"redis://..." in reply.body
+
+
 async def test_replies_and_logs_omit_a_url_that_is_an_operand(tmp_path):
     settings = Settings(node_id="a", replication_role="leader", audit_commands=True)
     async with serve_in_memory(tmp_path, settings) as server:
@@ -79,14 +98,15 @@ async def test_replies_and_logs_omit_a_url_that_is_an_operand(tmp_path):
             vtp.ClusterRemove(URL),
             vtp.DropUser(URL),
             vtp.CreateUser(URL, "long-secret-42"),
+            vtp.CreateRole(URL),
+            vtp.UnlockUser(URL),
             vtp.ClusterMaintenanceOn(URL),
             vtp.Set(b"k", b"v"),
             vtp.Info(),
             vtp.Health(),
         ):
             replies.append(await admin.ask(command))  # noqa: PERF401
-        assert await other.ask(vtp.Auth(URL, "long-secret-42")) == vtp.Ok()
-        replies.append(await other.ask(vtp.Get(b"k")))
+        assert [replies[4].code, replies[5].code] == ["SRV-030", "SRV-030"]
     audit = (tmp_path / "data/audit.log").read_text()
     assert '"address":"redis://..."' in audit
     for text in (*map(repr, replies), *server.output.getvalue().split("\n"), *audit.split("\n")):

@@ -2,8 +2,7 @@
 
 import pytest
 
-from vaylix_protocol import ErrorCode
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol import ErrorCode, without_credentials
 
 
 @pytest.mark.parametrize(
@@ -32,6 +31,7 @@ def test_only_the_scheme_of_a_url_with_a_secret_stays(rest, form):
     [
         "vaylix://db1:9173,[::1]:9173?ssl=true&password_file=secret for ada@example.org",
         "syslog+tls://log:6514?ca=/ca.pem&cert=/own.pem&key=/own.key",
+        "page:/search?keyword=*&design=1&passenger=2",
         "file:///backups/a@1 s3://bucket/a@1 C:/a:b@c",
         "write vaylix://[USER@]HOST[:PORT] or postgresql://USER:PASSWORD@HOST:PORT/DATABASE",
     ],

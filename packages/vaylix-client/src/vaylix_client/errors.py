@@ -19,9 +19,8 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_client.hints import remedy_for
-from vaylix_protocol import ErrorCode, LocalProtocolError
+from vaylix_protocol import ErrorCode, LocalProtocolError, without_credentials
 from vaylix_protocol.error_text import describe_error
-from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

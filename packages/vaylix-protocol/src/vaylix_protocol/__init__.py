@@ -91,6 +91,7 @@ from vaylix_protocol._settings import (
     ConnectionSettings,
 )
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
+from vaylix_protocol._url_secrets import without_credentials
 from vaylix_protocol.commands import *  # noqa: F403 - so that a command is listed only there
 from vaylix_protocol.errors import (
     Aftermath,
@@ -201,5 +202,6 @@ __all__ = [
     "make_item",
     "parse_command",
     "usage_hint",
+    "without_credentials",
 ]
 __all__ += commands.__all__

@@ -20,7 +20,7 @@ import enum
 from typing import Final, Self
 
 from vaylix_protocol._replies import ErrorReply
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol._url_secrets import without_credentials
 
 __all__ = [
     "Aftermath",

@@ -45,8 +45,8 @@ UNKNOWN = "later changes of users are unknown"
 
 
 @asynccontextmanager
-async def serve(site):
-    async with site.server(disable_auth=False) as client:
+async def serve(site, name="a"):
+    async with site.server(name, disable_auth=False) as client:
         await client.ask(vtp.Auth("vaylix", "vaylix"))
         yield client
 
@@ -87,6 +87,17 @@ async def test_each_restore_names_the_access_that_it_gives_back(site, restarts) 
         assert "warning" not in restore("--to-time", after).stderr
     assert "warning" not in site.restore().stderr
     assert named(pitr(site, "--dry-run", "--to-time", before)) == NAMED
+
+
+async def test_a_second_restore_says_that_it_lacks_the_changes_since_the_first(site) -> None:
+    before, _ = await change_users(site)
+    (database,) = re.findall(r"database=(\S+)", site.restore().stdout)
+    assert UNKNOWN not in site.restore("--to-time", before, name="b").stderr
+    async with serve(site, "b") as client:
+        assert await client.ask(vtp.DropUser("same")) == vtp.Ok()
+        await site.write(client, b"4")
+    done = site.restore("--to-time", before, "--database", database)
+    assert (named(done), UNKNOWN in done.stderr) == (NAMED, True)
 
 
 async def test_a_restore_to_an_entry_names_only_the_changes_after_that_entry(site) -> None:

@@ -1,5 +1,6 @@
 """The default password serves only the default user, and only on loopback."""
 
+import pickle
 from dataclasses import replace
 
 import pytest
@@ -71,3 +72,8 @@ async def test_the_remedy_keeps_a_stored_password(tmp_path, given):
         async with serve_in_memory(tmp_path, Settings(password=password)) as server:
             client = await server.handshake()
             assert await client.ask(vtp.Auth("vaylix", "the stored one")) == vtp.Ok()
+
+
+def test_settings_from_another_process_still_lack_their_password():
+    with pytest.raises(SettingsError, match="only for loopback"):
+        pickle.loads(pickle.dumps(Settings(bind="192.0.2.1"))).check_password()

@@ -93,7 +93,12 @@ async def test_a_replica_without_its_role_does_not_start(tmp_path):
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [
-        ("TLS", "SSL"),
+        *((name, "SSL") for name in ("TLS", "USE_TLS", "SSL_ENABLED")),
+        ("SSL_CERT", "TLS_CERT"),
+        ("TLS_CLIENT_CA_FILE", "TLS_CLIENT_CA"),
+        ("PASSWD", "PASSWORD"),
+        ("BACKUP_URI", "BACKUP_URL"),
+        ("PEERS", "CLUSTER_PEERS"),
         ("CLUSTER_PEER", "CLUSTER_PEERS"),
         ("PASSWORDFILE", "PASSWORD_FILE"),
         ("PASSWROD", "PASSWORD"),
@@ -113,12 +118,22 @@ def test_a_misspelled_variable_is_refused_without_its_value(typed, meant):
 
 
 def test_a_foreign_or_harmless_variable_does_not_stop_a_start():
-    names = ("HOST", "PORT_A", "AUDIT_SINK_FILE", "RESP_MAX_REQUEST_PAYLOAD_BYTES", "PASWORD")
+    names = (
+        "HOST",
+        "PORT_A",
+        "CLUSTER",
+        "PATH",
+        "IMAGE_TAG",
+        "RESP_MAX_REQUEST_PAYLOAD_BYTES",
+        "PASWORD",
+    )
     variables = {f"VAYLIX_{name}": "1" for name in names} | {"VAYLIX_TLS": "false"}
     assert warned("--password=p --disable-plugins=resp", **variables) == []
 
 
-@pytest.mark.parametrize("form", ['["{}","{}"]', "[{}]", "[{} {}]", '"{}","{}"', "{},'{}'"])
+@pytest.mark.parametrize(
+    "form", ['["{}","{}"]', "[{}]", "[{} {}]", "{{{},{}}}", "({},{})", '"{}","{}"', "{},'{}'"]
+)
 @pytest.mark.parametrize(
     ("variable", "parts"),
     [
@@ -152,7 +167,8 @@ async def test_a_member_is_recognized_by_its_directory(tmp_path):
 def test_a_variable_of_the_image_does_not_overrule_the_file_in_silence(name, own, preset):
     variable, flags = f"VAYLIX_{name.upper().replace('-', '_')}", "--config=vaylix.toml"
     Path("vaylix.toml").write_text(f'{name} = "{own}"')
-    assert f"or set {variable}={own}" in refused(flags, **{variable: preset})
+    said = refused(flags, **{variable: preset})
+    assert (f"set {variable}={own}" in said, "move any data" in said) == (True, name == "data-dir")
     assert warned(flags, **{variable: own}) == []
     assert warned(f"{flags} --{name}={own}", **{variable: preset}) == []
     listed = CliRunner().invoke(root_command(), [flags, "plugins", "list"], env={variable: preset})

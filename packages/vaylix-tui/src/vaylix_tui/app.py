@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from textual.worker import Worker, WorkerState
 
 from vaylix_client.contexts import reads_only
+from vaylix_protocol import without_credentials
 from vaylix_protocol.grammar import COMMANDS
-from vaylix_protocol.internal import without_credentials
 from vaylix_tui.facts.advice import advice
 from vaylix_tui.facts.cluster import ClusterFacts
 from vaylix_tui.facts.danger import LOCAL

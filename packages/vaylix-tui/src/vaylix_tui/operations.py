@@ -16,6 +16,7 @@ from vaylix_client.internal import lockouts
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.internal.reach import name_warning
 from vaylix_client.tools import PrefixDeletion, run
+from vaylix_protocol import without_credentials
 from vaylix_protocol.grammar import (
     OutputMode,
     command_phrase,
@@ -24,7 +25,6 @@ from vaylix_protocol.grammar import (
     line_warnings,
     parse_typed_line,
 )
-from vaylix_protocol.internal import without_credentials
 from vaylix_tui.context import Live, present, subject
 from vaylix_tui.facts.danger import LOCAL, Consent, consent_for, typed_consent
 from vaylix_tui.facts.effects import effects
@@ -149,6 +149,7 @@ class Operations:
             failure = _with_remedy(error)
         else:
             if not isinstance(reply := checked.reply, vtp.ErrorReply):
+                self._follow_own_password(command)
                 if not reads_only(command):
                     console.ask_anew()
                 if checked.warning:
@@ -159,6 +160,14 @@ class Operations:
             failure = checked.with_remarks(without_credentials(failure))
         console.report(f"{title}: {failure}")
         raise InputError(failure)
+
+    def _follow_own_password(self, command: vtp.Command) -> None:
+        """Log in again if a command has ended the console's other connections."""
+        login = self._console.fleet.access.login
+        if login is None or not (login.is_accepted and isinstance(command, vtp.AlterUserPassword)):
+            return
+        if login.user == command.username:
+            self._console.log_in(command.username, command.password)
 
     def _goes_to_all(self, command: vtp.Command) -> bool:
         cluster = self._console.fleet.cluster

@@ -187,7 +187,7 @@ class AdminCommands:
         """Change the password of a user, or the login method as in `create_user`.
 
         A change logs out all other connections of the user. If that is this client's own user,
-        call `auth` next, so that its further connections use the new password.
+        call `auth` next, so that its further connections use the new password; replace a pool.
 
         Raise `NotFoundError` if the user does not exist, and `PasswordPolicyError` if the password
         is too weak.

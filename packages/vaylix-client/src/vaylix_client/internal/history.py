@@ -5,9 +5,8 @@ from __future__ import annotations
 from difflib import get_close_matches
 from typing import Final
 
-from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser
+from vaylix_protocol import AlterUserPassword, Auth, CommandError, CreateUser, without_credentials
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
-from vaylix_protocol.internal import without_credentials
 
 _PASSWORD_ROOTS: Final = frozenset(("auth", "create", "alter"))
 # Shell and console run these themselves, so the grammar does not know their operands.

@@ -21,8 +21,7 @@ from vaylix_client._connection.steps import Pause, send
 from vaylix_client._url_paths import scheme_of
 from vaylix_client.errors import ClientError, RateLimitedError, server_error
 from vaylix_client.reports import DumpRow, NodeReply, dump_rows
-from vaylix_protocol import reasons
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol import reasons, without_credentials
 from vaylix_protocol.reach import describe_reach
 
 if TYPE_CHECKING:

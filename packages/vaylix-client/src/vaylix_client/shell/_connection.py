@@ -34,6 +34,7 @@ from vaylix_client.errors import (
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
 from vaylix_protocol import (
     EXTENSION_OPCODE_MIN,
+    AlterUserPassword,
     Auth,
     CountReply,
     DbSize,
@@ -255,6 +256,11 @@ class ShellConnection:
                 reply = self._exchange(command)
         if isinstance(command, Auth) and isinstance(reply, Ok):
             self._note_login((command.username, command.password), command)
+        elif isinstance(command, AlterUserPassword) and isinstance(reply, Ok):
+            user, password = command.username, command.password
+            if self._has_logged_in and self._login is not None and self._login[0] == user:
+                # Further connections need the new password.
+                self._note_login((user, password), Auth(user, password))
         return reply
 
     def _exchange(self, command: Command) -> Reply:

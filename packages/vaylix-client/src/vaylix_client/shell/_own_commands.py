@@ -16,9 +16,8 @@ from click.shell_completion import CompletionItem, get_completion_class
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import KINDS
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
-from vaylix_protocol import KEY_BYTES_MAX
+from vaylix_protocol import KEY_BYTES_MAX, without_credentials
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
-from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,10 +17,9 @@ from vaylix_client.internal.preflight import (
     preflight,
     unchecked_warning,
 )
-from vaylix_protocol import AlterUserPassword, Auth, Ok
+from vaylix_protocol import Auth, Ok
 
 if TYPE_CHECKING:
-    from vaylix_client._base.settings import Settings
     from vaylix_client._connection.steps import Poll, Send, Steps
     from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._connection import ShellConnection
@@ -39,8 +38,6 @@ class Preflight:
         self._connection = connection
         self._suspended_until = 0.0
         self._last_failure: ClientError | None = None
-        # The password that the user has set for itself since the login.
-        self._new_password: str | None = None
 
     def warning(self, command: Command) -> str:
         """Before a command is sent, return the warning for its OK; empty if there is none."""
@@ -82,13 +79,8 @@ class Preflight:
             if link is not None:
                 link.abort(Cause.io_error("the check has ended"))
 
-    def settings(self) -> Settings:
-        """Return the settings for a further connection of the session's user."""
-        settings = self._connection.client_settings()
-        return replace(settings, password=self._new_password or settings.password)
-
     def _dial(self, seconds: float) -> SocketLink:
-        settings = self.settings()
+        settings = self._connection.client_settings()
         seconds = min(seconds, settings.connect_timeout_seconds)
         return dial(replace(settings, connect_timeout_seconds=seconds), settings.login)
 
@@ -101,11 +93,6 @@ class Preflight:
             self._suspended_until = time.monotonic() + _BACKOFF_SECONDS
 
     def on_reply(self, command: Command, reply: Reply) -> None:
-        """Follow the changes of the session's login."""
-        match command, reply:
-            case Auth(), Ok():
-                self._suspended_until, self._new_password = 0.0, None
-            case AlterUserPassword(user, password), Ok():
-                login = self._connection.client_settings().login
-                if login is not None and login[0] == user:
-                    self._new_password = password
+        """Resume the checks after a new login."""
+        if isinstance(command, Auth) and isinstance(reply, Ok):
+            self._suspended_until = 0.0

@@ -19,9 +19,8 @@ from vaylix_client.shell._streams import (
     unwritable_output,
     whole_output,
 )
-from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value
+from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value, without_credentials
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
-from vaylix_protocol.internal import without_credentials
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

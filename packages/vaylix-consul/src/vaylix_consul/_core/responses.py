@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply, without_credentials
 
 JSON: Final = b"application/json"
 TEXT: Final = b"text/plain; charset=utf-8"
@@ -74,6 +74,7 @@ class HttpError(Exception):
     """Ends a request. `refusal` is what the server records for it."""
 
     def __init__(self, status: int, text: str, refusal: ErrorReply | None = None) -> None:
+        text = without_credentials(text)
         super().__init__(text)
         self.response = Response(status, text.encode(errors="replace"), 0, TEXT)
         self.refusal = refusal or _CODES.get(status, ErrorCode.INVALID_ARGUMENTS).reply(text)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
+from vaylix_protocol import without_credentials
 from vaylix_resp._wire.values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ def pre_encoded(value: Value) -> Encoded:
 
 def quoted(word: bytes) -> str:
     """Return the beginning of a client's word, for an error."""
-    return f"'{word[:_QUOTED_BYTES_MAX].decode(errors='replace')}'"
+    return without_credentials(f"'{word[:_QUOTED_BYTES_MAX].decode(errors='replace')}'")
 
 
 def unknown_subcommand(arguments: list[bytes], offered: str) -> Error:

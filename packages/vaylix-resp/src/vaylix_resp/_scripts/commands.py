@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from vaylix_protocol import without_credentials
 from vaylix_resp._commands import DataCommand, Entries, find_command
 from vaylix_resp._commands.databases import database_of, with_stored_keys
 from vaylix_resp._scripts.entries import name_of
@@ -95,4 +96,4 @@ def time_reply(now_ms: int) -> list[bytes]:
 
 
 def _quoted(name: bytes) -> str:
-    return name[:128].decode(errors="replace")
+    return without_credentials(name[:128].decode(errors="replace"))

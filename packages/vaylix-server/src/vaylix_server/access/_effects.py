@@ -29,8 +29,10 @@ def refuse_ineffective(change: object, state: AccessState) -> ErrorReply | None:
     match change:
         case c.GrantPermission(_, permission, pattern, role) if role in state.roles:
             if not _allows_anything(Grant(permission, pattern)):
-                why = f"nothing was granted: {permission} on {pattern} allows nothing; omit `on`"
-                return ErrorCode.NO_EFFECT.reply(why)
+                return ErrorCode.NO_EFFECT.reply(
+                    f"nothing was granted: {permission} is a right on the whole server, and allows "
+                    f"nothing on {pattern}; for some keys, grant read or write"
+                )
         case c.RevokeRole(_, role, username) if role not in state.roles:
             user = state.user(username)
             if user is not None and user.roles:

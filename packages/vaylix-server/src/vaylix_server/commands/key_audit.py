@@ -18,7 +18,6 @@ import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, port_commands
-from vaylix_protocol.internal import without_credentials
 from vaylix_server.audit.key_text import RECORDED_KEY_BYTES_MAX, recorded_key
 from vaylix_server.commands.actions import Action, Retry, Submit
 from vaylix_server.commands.audited import UNWRITABLE, name_of
@@ -184,7 +183,7 @@ class KeyAudit:
             error_code=code,
             connection_id=caller.number,
             peer=caller.peer,
-            username=user and without_credentials(user),
+            username=user,
         )
         occurrence = EventTemplate(event), wall_ms(), request_id, latency_ms
         self._trail.add(occurrence, is_admitted=result is not Result.NOT_APPLIED)

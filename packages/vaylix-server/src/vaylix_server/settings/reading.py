@@ -242,10 +242,11 @@ def _overruled(
             )
             normalized = os.path.realpath if name == "data_dir" else str
             if normalized(own) != normalized(preset):
+                move = f"move any data from there to {own} and " if name == "data_dir" else ""
                 yield (
-                    f"{flag_of(name)[2:]} in {path} is {own}, but {variable} overrules it with "
-                    f"{preset}, as under the image or the systemd unit; remove that line to keep "
-                    f"{preset}, or set {variable}={own}"
+                    f"{flag_of(name)[2:]} in {path} is {own}, but {variable} overrules it, as "
+                    f"under the image or the systemd unit; remove that line to keep {preset}, or "
+                    f"{move}set {variable}={own}"
                 )
 
 

@@ -33,17 +33,18 @@ _OTHER_PREFIXES: Final = (f"{_PREFIX}BENCH_", f"{_PREFIX}HEALTHCHECK_")
 _OF_KUBERNETES: Final = re.compile(
     r".*_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)"
 )
-# Habits from other servers, which no spelling distance finds.
-_SYNONYMS: Final = {"tls": "ssl", "host": "bind", "dir": "data_dir"}
-# The same for variables. `host` is missing, since it is likely meant for a client.
-_MISNOMERS: Final = {
-    "tls": "ssl",
-    "tlsenabled": "ssl",
-    "sslenabled": "ssl",
-    "configfile": "config",
-    "peers": "cluster_peers",
+# Habits from other servers. Such a variable may be meant for another program, so it gets a hint.
+_HINTS: Final = {"host": "bind", "dir": "data_dir"}
+# Words that people write for another one, or add or leave out.
+_WORDS: Final = {
+    "ssl": "tls",
+    "certificate": "cert",
+    "directory": "dir",
+    "uri": "url",
+    "cluster": "",
+    **dict.fromkeys(("pass", "passwd", "pwd"), "password"),
+    **dict.fromkeys(("use", "enable", "enabled", "path", "bytes", "seconds", "ms"), ""),
 }
-_UNIT: Final = re.compile(r"_(bytes|seconds|ms)$")
 
 
 def is_kubernetes_port(text: str) -> bool:
@@ -54,24 +55,32 @@ def is_kubernetes_port(text: str) -> bool:
 def nearest_name(name: str, names: Collection[str]) -> str | None:
     """Return the field that `name` most resembles, if any does."""
     name = name.lower().replace("-", "_")
-    return _SYNONYMS.get(name) or next(iter(difflib.get_close_matches(name, names, n=1)), None)
+    close = difflib.get_close_matches(name, names, n=1)
+    return mistyped_name(name, names) or _HINTS.get(name) or next(iter(close), None)
 
 
 def mistyped_name(variable: str, names: Collection[str]) -> str | None:
     """Return the field that an unknown variable surely means; None if it may be a foreign one.
 
-    The two may differ in underscores, the unit, the order of the letters, or one letter in ten.
+    The two may differ in underscores, `_WORDS`, a final `file`, the order of the letters, or one
+    letter in ten.
     """
-    typed = variable.removeprefix(_PREFIX).lower().replace("_", "")
-    alike = {}
-    for name in names:
-        letters = name.replace("_", "")
-        if sorted(typed) == sorted(letters) or typed == _UNIT.sub("", name).replace("_", ""):
-            return name
-        if abs(len(typed) - len(letters)) <= 1:
-            alike[letters] = name
-    close = difflib.get_close_matches(typed, alike, n=1, cutoff=0.9)
-    return alike[close[0]] if close else _MISNOMERS.get(typed)
+    typed = variable.removeprefix(_PREFIX).lower()
+    for form in (_letters, _stem):
+        letters, forms = form(typed), {form(name): name for name in reversed(tuple(names))}
+        alike = [each for each in forms if abs(len(each) - len(letters)) <= 1]
+        close = [each for each in alike if sorted(each) == sorted(letters)]
+        if close := close or difflib.get_close_matches(letters, alike, n=1, cutoff=0.9):
+            return forms[close[0]]
+    return None
+
+
+def _letters(name: str) -> str:
+    return name.replace("_", "")
+
+
+def _stem(name: str) -> str:
+    return "".join(_WORDS.get(word, word) for word in name.removesuffix("_file").split("_"))
 
 
 def unknown_variables(environ: Mapping[str, str], fields: Collection[str]) -> dict[str, str]:

@@ -28,7 +28,8 @@ _UNDONE: Final = (
     "warning: the restore undoes these later changes; repeat them before clients connect"
 )
 _UNKNOWN: Final = (
-    "warning: later changes of users are unknown, since not all later files could be read; "
+    "warning: later changes of users are unknown, since later files could not be read, or belong "
+    "to a database that was restored from this one; "
     "before clients connect, repeat each drop, change of a password and revoke since that point"
 )
 

@@ -18,7 +18,7 @@ import traceback
 from datetime import UTC, datetime
 from typing import TextIO
 
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol import without_credentials
 from vaylix_server.telemetry.sampling import Sampler
 
 # Buffer for a slow reader; lines beyond it are dropped.

@@ -21,7 +21,7 @@ from vaylix_client.internal.preflight import (
 from vaylix_client.internal.reach import DumpCheck, name_warning
 from vaylix_client.reports import NodeReply
 from vaylix_client.tools import run
-from vaylix_protocol import AlterUserPassword, ErrorReply, Ok, Wait
+from vaylix_protocol import ErrorReply, Ok, Wait
 from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
@@ -111,9 +111,6 @@ class Runner:
         check, self._known_dump = DumpCheck(command, self._known_dump), None
         await self._run_check(address, check.before())
         reply = await self.run(address, command)
-        login = self._access().login
-        if isinstance(command, AlterUserPassword) and isinstance(reply, Ok) and login is not None:
-            login.on_password_change(command.username, command.password)
         await self._run_check(address, check.after(reply, address))
         self._known_dump = check.known
         warnings = (name_warning(command), warning if isinstance(reply, Ok) else "", check.warning)

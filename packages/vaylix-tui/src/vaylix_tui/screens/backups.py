@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_client.reports import DumpRow, backups_report, dump_rows
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol import without_credentials
 from vaylix_tui.context import subject
 from vaylix_tui.facts.effects import shared_effects
 from vaylix_tui.facts.text import Grade, counted, number, size

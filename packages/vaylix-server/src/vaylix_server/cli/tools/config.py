@@ -7,7 +7,7 @@ import json
 
 import click
 
-from vaylix_protocol.internal import without_credentials
+from vaylix_protocol import without_credentials
 from vaylix_server.app.process import check_settings
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration

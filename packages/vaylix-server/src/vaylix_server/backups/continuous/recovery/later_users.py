@@ -11,7 +11,12 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from vaylix_server.backups.continuous.names import is_cluster
-from vaylix_server.backups.continuous.recovery.restore import needed_files, read_batches
+from vaylix_server.backups.continuous.recovery.choice import lifetimes
+from vaylix_server.backups.continuous.recovery.restore import (
+    needed_files,
+    read_batches,
+    read_databases,
+)
 from vaylix_server.state.user_replay import UNREADABLE, UserReplay, undone_changes
 
 if TYPE_CHECKING:
@@ -32,7 +37,12 @@ def undone_in_backup(
     files.deadline = time.monotonic() + seconds_max
     with suppress(*UNREADABLE):
         if (route := newest.route_to(None, 0)) is not None:
-            is_complete = _follow(files, restored, newest, route, replay) >= last_index
+            has_all = _follow(files, restored, newest, route, replay) >= last_index
+            # A database from an earlier restore has changes of its own.
+            is_complete = has_all and not any(
+                name != newest.name and newest.name in life.ancestry
+                for name, life in lifetimes(read_databases(files)).items()
+            )
     files.deadline = math.inf
     return undone_changes(restored.machine.access, replay.machine.access, is_complete=is_complete)
 

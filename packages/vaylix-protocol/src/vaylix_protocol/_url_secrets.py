@@ -1,0 +1,36 @@
+"""Keeps the secrets of URLs out of messages and records."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+# What follows a scheme; a single letter is a drive of Windows. As a path, a URL has lost a slash.
+# The exceptions are the forms that usage messages show.
+_REST: Final = re.compile(r"(?<=[\w+.-]{2}):/(?!/\[(?i:user)|/USER:PASSWORD@)(\S+)")
+# The name of a parameter, unless its value is a path: `key` also names the file of a TLS key.
+_PARAMETER: Final = re.compile(r"[?&;#](?!key=(?:[/.~]|FILE))([\w.-]++)=")
+_SECRET_NAME: Final = re.compile(
+    r"passw|secret|(pass|pwd|token|sig|signature|credentials?|key)$", re.IGNORECASE
+)
+_PUNCTUATION: Final = re.compile(r"[\"'`]?[:;,]?$")
+
+
+def without_credentials(text: str) -> str:
+    """Return the text with `SCHEME://...` for each URL that has a user or a secret parameter.
+
+    A URL reaches up to the next whitespace, since a password may contain any other character.
+    The time is linear in the length of the text.
+    """
+    return _REST.sub(_shown, text) if ":/" in text else text
+
+
+def _shown(url: re.Match[str]) -> str:
+    rest = url[1].removeprefix("/")
+    login = rest.rpartition("@")[0]
+    # Without a colon, an `@` behind a slash belongs to the path.
+    has_login = ":" in login or (bool(login) and "/" not in login.partition("@")[0])
+    names = (name for name in _PARAMETER.findall(rest) if not name.endswith("_file"))
+    if has_login or any(map(_SECRET_NAME.search, names)):
+        return f"://...{_PUNCTUATION.findall(rest[-2:])[0]}"
+    return url[0]
