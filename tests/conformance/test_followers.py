@@ -11,6 +11,8 @@ from vaylix_server.testing import free_ports
 pytestmark = pytest.mark.long
 
 FLAGS = (
+    # The followers of 0.9 behave so.
+    "--follower-mode=redirect",
     "--replication-password=secret",
     "--replication-heartbeat-interval-ms=100",
     "--replication-election-timeout-min-ms=500",

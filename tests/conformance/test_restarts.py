@@ -55,7 +55,7 @@ def test_credentials_move_the_administrator_and_leave_all_else(start):
     assert node.accepts("root", "three")
 
 
-def test_each_start_gives_the_configured_user_its_password_and_all_rights(start):
+def test_only_new_credentials_give_the_configured_user_its_password_and_all_rights(start):
     node = start("--user=root", "--password=x")
     with node.connect() as client:
         client.login("root", "x")
@@ -73,18 +73,18 @@ def test_each_start_gives_the_configured_user_its_password_and_all_rights(start)
         assert client.say("revoke role admin from root") == "OK"
     # The predecessor stays, since it is no administrator any more; `vaylix` is one, and goes.
     users = {"ann": "roles=admin,crew disabled=false", "root": "roles= disabled=false"}
-    for undone in (
-        [f'alter user ann password "{PASSWORD}"'],
-        ["revoke permission write on * from admin"],
-        [],
+    for configured, valid, changes in (
+        ("y", "y", [f'alter user ann password "{PASSWORD}"']),
+        ("y", PASSWORD, ["revoke permission write on * from admin"]),
+        ("z", "z", []),
     ):
         assert node.process.stop() == 0
-        node = start("--user=ann", "--password=y", data=node.data)
+        node = start("--user=ann", f"--password={configured}", data=node.data)
         with node.connect() as client:
-            client.login("ann", "y")
+            client.login("ann", valid)
             assert (client.entries("show users"), client.entries("show roles")) == (users, roles)
             assert client.entries("info")["replication.node_id"] == identity
-            assert all(client.say(line) == "OK" for line in undone)
+            assert all(client.say(line) == "OK" for line in changes)
 
 
 def store_of_version_1(data, disabled):

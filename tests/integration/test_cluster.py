@@ -56,6 +56,7 @@ def test_nodes_work_over_mutual_tls_and_an_operator_chooses_the_leader(tmp_path:
         f"--tls-cert={tmp_path}/cert.pem",
         f"--tls-key={tmp_path}/key.pem",
         f"--tls-client-ca={tmp_path}/ca.pem",
+        "--follower-mode=redirect",
     )
     with ClusterProcesses(tmp_path, *TIMES, *flags, tls=context) as cluster:
         leader = cluster.wait_for_leader()

@@ -40,7 +40,8 @@ def test_time_slews_towards_clocks_that_were_set_and_goes_on_without_a_leader(
     tmp_path: Path,
 ) -> None:
     clocks = Clocks(tmp_path)
-    with ClusterProcesses(tmp_path, *TIMES, wrapper=clocks.wrapper) as cluster:
+    flags = (*TIMES, "--follower-mode=redirect")
+    with ClusterProcesses(tmp_path, *flags, wrapper=clocks.wrapper) as cluster:
         first = cluster.wait_for_leader()
         others = [name for name in cluster.nodes if name != first]
         for name in others:

@@ -234,7 +234,7 @@ def test_no_fault_of_a_leader_loses_a_write_or_shows_an_old_value(
 def linked(tmp_path: Path) -> Iterator[tuple[ClusterProcesses, Links]]:
     """A new cluster for each cut: after one, late messages may depose a leader at any moment."""
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    flags = (*CALM, "--replication-ack-timeout-ms=60000")
+    flags = (*CALM, "--replication-ack-timeout-ms=60000", "--follower-mode=redirect")
     with (
         closing(Links(ports)) as links,
         ClusterProcesses(tmp_path, *flags, ports=ports, addresses=links.addresses) as cluster,

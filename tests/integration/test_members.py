@@ -227,7 +227,7 @@ def test_an_installed_snapshot_ends_an_iteration_and_no_session(
     (tmp_path / "sitecustomize.py").write_text(SLOW_DISK.format(write=write))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     keys, pipe = {b"%d" % number for number in range(50)}, tmp_path / "pipe"
-    flags = (*TIMES, "--wal-retain-segments=0", "--snapshot-retain=1")
+    flags = (*TIMES, "--follower-mode=redirect", "--wal-retain-segments=0", "--snapshot-retain=1")
     with (
         ClusterProcesses(tmp_path, *flags, count=1) as cluster,
         cluster.admin(cluster.wait_for_leader()) as writer,

@@ -93,8 +93,9 @@ def parse(command, words, parent=None):
     elif command.name == "vaylix":
         texts = {name: _text_of(value) for name, value in given.items() if value}
         # The files of the page do not exist here.
-        if texts.pop("password_file", None):
-            texts["password"] = "from the file"
+        for secret in ("password", "replication_password"):
+            if texts.pop(f"{secret}_file", None):
+                texts[secret] = "from the file"
         if not texts.keys() & {"config", "data_engine_url_file"}:
             read_configuration(texts, {}, declared=declared_choices)
     if isinstance(command, click.Group) and (rest := [*context._protected_args, *context.args]):

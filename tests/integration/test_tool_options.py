@@ -174,6 +174,7 @@ def test_a_key_in_a_variable_can_be_changed_for_another_one(
     back = run("keys", "rewrap", f"--data-dir={data}", "--key-provider=env")
     assert back.code == 0, back.err
     assert str(data / "storage.key") in back.err
+    monkeypatch.delenv(OLD_KEY)
     assert value_of(data) == vtp.Value(b"value")
 
 

@@ -101,8 +101,7 @@ async def test_a_paused_follower_admits_no_node_with_the_password_that_it_still_
         assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
         upstream = f"127.0.0.1:{follower.settings.port}"
         outdated = await cluster.add("outdated", replication_upstream=upstream)
-        await follower.wait_for_line("calls itself outdated")
-        assert "is paused or catching up" in follower.output.getvalue()
+        await follower.wait_for_line("is paused or catching up")
         await outdated.stop()
         assert "member.outdated.voter" not in await leader.fields(vtp.ShowCluster())
 

@@ -219,9 +219,12 @@ async def test_the_check_is_overruled_by_deleting_its_file(tmp_path):
 async def replace_lost(cluster, node, text):
     """Follow a remedy that names the commands, and a recovery if there is no majority."""
     others = [each for each in cluster.nodes if each is not node]
+    lines = printed(text)
     if len(others) == 1:
         await recover(others[0], text)
-    await run_at_leader(cluster, node, printed(text))
+        if "instead of the removal" in text:
+            lines = [line for line in lines if "REMOVE" not in line]
+    await run_at_leader(cluster, node, lines)
     await check_data(cluster, voters=len(cluster.nodes))
 
 

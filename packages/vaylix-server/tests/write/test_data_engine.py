@@ -396,7 +396,7 @@ class Strict(MemoryEngine):
         ({"data_engine_url": None}, "need each other"),
         ({"data_engine_url": "secret"}, "--data-engine-url: this is no address"),
         ({"max_key_bytes": 2001}, "set --max-key-bytes to that or less"),
-        ({"replication_role": "leader", "node_id": "n", "user": "u"}, "without a cluster"),
+        ({"replication_role": "leader", "node_id": "n"}, "without a cluster"),
     ],
 )
 async def test_settings_that_cannot_work_stop_the_start(
