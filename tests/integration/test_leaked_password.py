@@ -15,6 +15,7 @@ from support.http_port import PASSWORD, serve_http, waiting
 from support.local_cluster import QUICK, LocalCluster, lose_messages, until
 from support.outdated_node import log_in
 from support.resp import RespClient
+from vaylix_client.errors import AuthenticationError
 from vaylix_server.access.lockout import LockoutPolicy
 from vaylix_server.access.passwords import verify_password
 from vaylix_tui.settings import ConsoleSettings
@@ -276,6 +277,11 @@ async def test_a_client_takes_the_new_password_after_its_connection_has_ended(tm
             await node.stop()
             await node.start()
             await cluster.roles()
+            with pytest.raises(AuthenticationError):
+                await call(client.auth, "later", NEW)
+            assert await node.ask(vtp.CreateUser("later", NEW)) == OK
+            with pytest.raises(AuthenticationError):
+                await call(client.whoami)
             await call(client.auth, "ann", NEW)
             assert await call(client.get, "k") is None
 

@@ -136,3 +136,16 @@ async def test_copy_users_gives_a_stopped_server_exactly_the_shared_ones(sharing
     (tmp_path / "data/data-engine").unlink()
     async with serve_in_memory(tmp_path) as server:
         assert await (await server.login("app", PASSWORD)).ask_all(LISTINGS) == shared
+
+
+@pytest.mark.medium
+async def test_a_server_that_leaves_the_engine_keeps_an_altered_password(sharing, tmp_path):
+    async with serve_in_memory(tmp_path, replace(sharing, password="leaked")) as server:
+        await change(await server.login(), vtp.AlterUserPassword("vaylix", PASSWORD))
+    flags = ["--data-engine=postgres", f"--data-engine-url={sharing.data_engine_url}"]
+    words = [f"--data-dir={tmp_path}/data", *flags, "engine", "copy-users"]
+    assert (await asyncio.to_thread(CliRunner().invoke, root_command(), words)).exit_code == 0
+    (tmp_path / "data/data-engine").unlink()
+    async with serve_in_memory(tmp_path, Settings(password="leaked")) as server:
+        await server.login("vaylix", PASSWORD)
+        assert (await (await server.handshake()).ask(vtp.Auth("vaylix", "leaked"))) != vtp.Ok()

@@ -97,6 +97,7 @@ async def test_a_replica_without_its_role_does_not_start(tmp_path):
         ("SSL_CERT", "TLS_CERT"),
         ("TLS_CLIENT_CA_FILE", "TLS_CLIENT_CA"),
         ("PASSWD", "PASSWORD"),
+        *((name, "PASSWORD_FILE") for name in ("PASSWORD_PATH", "PASS_FILE")),
         ("BACKUP_URI", "BACKUP_URL"),
         ("PEERS", "CLUSTER_PEERS"),
         ("CLUSTER_PEER", "CLUSTER_PEERS"),
@@ -127,6 +128,7 @@ def test_a_foreign_or_harmless_variable_does_not_stop_a_start():
         "RESP_MAX_REQUEST_PAYLOAD_BYTES",
         "PASWORD",
     )
+    names += ("USER_FILE", "KEY", "CLUSTER_PORT", "AUDIT_SINK_FILE")
     variables = {f"VAYLIX_{name}": "1" for name in names} | {"VAYLIX_TLS": "false"}
     assert warned("--password=p --disable-plugins=resp", **variables) == []
 

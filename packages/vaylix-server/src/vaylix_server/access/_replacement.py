@@ -18,10 +18,14 @@ def replacement_commands(present: AccessState, wanted: AccessState) -> list[c.Ac
     admin = wanted.managed_admin
     if admin is None:
         return []
+    # The directory keeps its last configured credentials, so that they replace no newer password.
+    known = (*wanted.configured_admins, *present.configured_admins)
+    configured = [each for each in known if each.username == admin][-1]
     # The last administrator cannot be dropped, so the managed one exists throughout.
     user = wanted.users.get(admin)
     commands: list[c.AccessCommand] = [
-        c.ReconcileAdmin(admin, DUMMY_HASH if user is None else user.password_hash),
+        configured,
+        c.SetPassword("", admin, DUMMY_HASH if user is None else user.password_hash),
         *(c.DropUser("", name) for name in present.users if name != admin),
         *(c.DropRole("", name) for name in present.roles),
     ]

@@ -41,9 +41,17 @@ _WORDS: Final = {
     "certificate": "cert",
     "directory": "dir",
     "uri": "url",
-    "cluster": "",
+    "path": "file",
     **dict.fromkeys(("pass", "passwd", "pwd"), "password"),
-    **dict.fromkeys(("use", "enable", "enabled", "path", "bytes", "seconds", "ms"), ""),
+    **dict.fromkeys(("use", "enable", "enabled", "bytes", "seconds", "ms"), ""),
+}
+# Only a setting that takes a path may get `file`: the path must not become a password or a name.
+_ALIASES: Final = {
+    "peers": "cluster_peers",
+    **{
+        f"{name}_file": name
+        for name in ("config", "tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca")
+    },
 }
 
 
@@ -62,12 +70,12 @@ def nearest_name(name: str, names: Collection[str]) -> str | None:
 def mistyped_name(variable: str, names: Collection[str]) -> str | None:
     """Return the field that an unknown variable surely means; None if it may be a foreign one.
 
-    The two may differ in underscores, `_WORDS`, a final `file`, the order of the letters, or one
-    letter in ten.
+    The two may differ in underscores, `_WORDS`, the order of the letters, or one letter in ten.
     """
     typed = variable.removeprefix(_PREFIX).lower()
+    spellings = _ALIASES | {name: name for name in names}
     for form in (_letters, _stem):
-        letters, forms = form(typed), {form(name): name for name in reversed(tuple(names))}
+        letters, forms = form(typed), {form(text): name for text, name in spellings.items()}
         alike = [each for each in forms if abs(len(each) - len(letters)) <= 1]
         close = [each for each in alike if sorted(each) == sorted(letters)]
         if close := close or difflib.get_close_matches(letters, alike, n=1, cutoff=0.9):
@@ -80,7 +88,7 @@ def _letters(name: str) -> str:
 
 
 def _stem(name: str) -> str:
-    return "".join(_WORDS.get(word, word) for word in name.removesuffix("_file").split("_"))
+    return "".join(_WORDS.get(word, word) for word in name.split("_"))
 
 
 def unknown_variables(environ: Mapping[str, str], fields: Collection[str]) -> dict[str, str]:
