@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from subprocess import PIPE
@@ -15,6 +16,7 @@ from support.http_port import PASSWORD, serve_http, waiting
 from support.local_cluster import QUICK, LocalCluster, lose_messages, until
 from support.outdated_node import log_in
 from support.resp import RespClient
+from vaylix_client import aio
 from vaylix_client.errors import AuthenticationError
 from vaylix_server.access.lockout import LockoutPolicy
 from vaylix_server.access.passwords import verify_password
@@ -265,10 +267,9 @@ async def test_a_standalone_server_that_becomes_a_cluster_keeps_an_altered_passw
         await node.stop()
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
-async def test_a_client_takes_the_new_password_after_its_connection_has_ended(tmp_path, kind):
-    async with LocalCluster(tmp_path, 1, disable_auth=False) as cluster:
+@asynccontextmanager
+async def client_with_an_ended_login(directory, kind):
+    async with LocalCluster(directory, 1, disable_auth=False) as cluster:
         (node,) = await cluster.roles()
         await add_ann(node)
         url = f"vaylix://127.0.0.1:{node.settings.port}"
@@ -277,13 +278,69 @@ async def test_a_client_takes_the_new_password_after_its_connection_has_ended(tm
             await node.stop()
             await node.start()
             await cluster.roles()
-            with pytest.raises(AuthenticationError):
-                await call(client.auth, "later", NEW)
-            assert await node.ask(vtp.CreateUser("later", NEW)) == OK
-            with pytest.raises(AuthenticationError):
-                await call(client.whoami)
-            await call(client.auth, "ann", NEW)
-            assert await call(client.get, "k") is None
+            yield node, client
+
+
+def hold_dials(monkeypatch):
+    """Return a queue that gets an event for each dial of the asyncio client, which waits for it."""
+    held, dial = asyncio.Queue(), aio.dial_leader
+
+    async def held_dial(*arguments):
+        held.put_nowait(release := asyncio.Event())
+        await release.wait()
+        return await dial(*arguments)
+
+    monkeypatch.setattr(aio, "dial_leader", held_dial)
+    return held
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_client_takes_the_new_password_after_its_connection_has_ended(tmp_path, kind):
+    async with client_with_an_ended_login(tmp_path, kind) as (node, client):
+        attempts = (call(client.auth, "later", NEW) for _ in range(2))
+        refusals = await asyncio.gather(*attempts, return_exceptions=True)
+        assert [type(each) for each in refusals] == [AuthenticationError] * 2
+        assert await node.ask(vtp.CreateUser("later", NEW)) == OK
+        with pytest.raises(AuthenticationError):
+            await call(client.whoami)
+        await call(client.auth, "ann", NEW)
+        assert await call(client.get, "k") is None
+
+
+@pytest.mark.medium
+async def test_no_call_uses_the_login_of_a_cancelled_auth(tmp_path, monkeypatch):
+    async with client_with_an_ended_login(tmp_path, "asyncio") as (_, client):
+        held = hold_dials(monkeypatch)
+        login = asyncio.create_task(client.auth("ann", NEW))
+        (await held.get()).set()
+        await held.get()
+        read = asyncio.create_task(client.get("k"))
+        dial_of_read = await asyncio.wait_for(held.get(), 10)
+        login.cancel()
+        dial_of_read.set()
+        with pytest.raises(AuthenticationError):
+            await read
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_valid_again", [False, True])
+async def test_a_dial_that_an_auth_overtakes_uses_its_login(tmp_path, monkeypatch, is_valid_again):
+    async with client_with_an_ended_login(tmp_path, "asyncio") as (node, client):
+        assert await node.ask(vtp.CreateUser("bob", NEW)) == OK
+        held = hold_dials(monkeypatch)
+        login = asyncio.create_task(client.auth("bob", NEW))
+        (await held.get()).set()
+        dial_of_auth = await held.get()
+        asked = asyncio.create_task(client.whoami())
+        overtaken = await asyncio.wait_for(held.get(), 10)
+        monkeypatch.undo()
+        dial_of_auth.set()
+        await login
+        if is_valid_again:
+            assert await node.ask(vtp.AlterUserPassword("ann", PASSWORD)) == OK
+        overtaken.set()
+        assert (await asked)["username"] == "bob"
 
 
 @pytest.mark.medium
