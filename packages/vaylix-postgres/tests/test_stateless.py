@@ -139,13 +139,17 @@ async def test_copy_users_gives_a_stopped_server_exactly_the_shared_ones(sharing
 
 
 @pytest.mark.medium
-async def test_a_server_that_leaves_the_engine_keeps_an_altered_password(sharing, tmp_path):
+@pytest.mark.parametrize("admin", ["vaylix", "root"])
+async def test_a_server_that_leaves_the_engine_keeps_an_altered_password(sharing, tmp_path, admin):
+    first = replace(sharing, user=admin, password="leaked")
+    async with serve_in_memory(tmp_path / "first", first) as server:
+        await change(await server.login(admin, "leaked"), vtp.AlterUserPassword(admin, PASSWORD))
     async with serve_in_memory(tmp_path, replace(sharing, password="leaked")) as server:
-        await change(await server.login(), vtp.AlterUserPassword("vaylix", PASSWORD))
+        await server.login(admin, PASSWORD)
     flags = ["--data-engine=postgres", f"--data-engine-url={sharing.data_engine_url}"]
     words = [f"--data-dir={tmp_path}/data", *flags, "engine", "copy-users"]
     assert (await asyncio.to_thread(CliRunner().invoke, root_command(), words)).exit_code == 0
     (tmp_path / "data/data-engine").unlink()
     async with serve_in_memory(tmp_path, Settings(password="leaked")) as server:
-        await server.login("vaylix", PASSWORD)
+        await server.login(admin, PASSWORD)
         assert (await (await server.handshake()).ask(vtp.Auth("vaylix", "leaked"))) != vtp.Ok()

@@ -15,12 +15,11 @@ if TYPE_CHECKING:
 
 def replacement_commands(present: AccessState, wanted: AccessState) -> list[c.AccessCommand]:
     """Return the commands; some are refused as needless. Disabled users are left out."""
-    admin = wanted.managed_admin
-    if admin is None:
+    if wanted.managed_admin is None:
         return []
-    # The directory keeps its last configured credentials, so that they replace no newer password.
-    known = (*wanted.configured_admins, *present.configured_admins)
-    configured = [each for each in known if each.username == admin][-1]
+    # The directory keeps its last configured credentials, so that a start does not apply them anew.
+    configured = (present.configured_admins or wanted.configured_admins)[-1]
+    admin = configured.username
     # The last administrator cannot be dropped, so the managed one exists throughout.
     user = wanted.users.get(admin)
     commands: list[c.AccessCommand] = [
