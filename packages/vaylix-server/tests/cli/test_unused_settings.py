@@ -105,7 +105,12 @@ async def test_a_replica_without_its_role_does_not_start(tmp_path):
         ("PASSWROD", "PASSWORD"),
         ("MAX_MEMORY", "MAX_MEMORY_BYTES"),
         ("CONFIG_FILE", "CONFIG"),
-        ("DATADIR", "DATA_DIR"),
+        *((name, "DATA_DIR") for name in ("DATADIR", "DATA_DIR_PATH")),
+        ("AUDIT_LOG", "AUDIT_LOG_PATH"),
+        ("DATA_ENGINE_KEY", "DATA_ENGINE_KEY_FILE"),
+        ("STORAGE_KEY_FILE", "KEY_FILE"),
+        ("CLUSTER_PASSWORD", "REPLICATION_PASSWORD"),
+        ("IDLE_TIMEOUT_MS", "IDLE_TIMEOUT_SECONDS"),
         ("RESP_SCRIPT", "RESP_SCRIPTS"),
     ],
 )
@@ -113,9 +118,16 @@ def test_a_misspelled_variable_is_refused_without_its_value(typed, meant):
     # The image sets the second variable.
     variables = {f"VAYLIX_{typed}": "hunter2", "VAYLIX_DATA_DIR": "data"}
     said = refused("", **variables)
-    assert f"rename it to VAYLIX_{meant}," in said
+    assert f"replace it by VAYLIX_{meant}, with a value in the form" in said
     assert "hunter2" not in said
     assert CliRunner().invoke(root_command(), ["--user=a"], env=variables).stderr == said
+
+
+@pytest.mark.parametrize("typed", ["VAYLIX_ENABLE_AUTH", "VAYLIX_ENABLE_AUDIT"])
+def test_no_hint_points_to_the_opposite(typed):
+    shown = CliRunner().invoke(root_command(), ["config", "show"], env={typed: "true"})
+    assert f"{typed} is not a setting" in shown.output
+    assert "VAYLIX_DISABLE" not in shown.output
 
 
 def test_a_foreign_or_harmless_variable_does_not_stop_a_start():

@@ -222,9 +222,10 @@ def _typos(
         name = mistyped_name(variable, names)
         asks_for_something = bool(text) and switch_value(unwrapped(text)) is not False
         if name and name.removesuffix("_file") not in settled and asks_for_something:
+            # The value may have another unit, or be a secret where the setting takes a path.
             yield (
-                f"the variable {variable} is not a setting of the server; rename it to "
-                f"{variable_of(name)}, or unset it"
+                f"the variable {variable} is not a setting of the server; unset it, or replace it "
+                f"by {variable_of(name)}, with a value in the form that `vaylix --help` shows"
             )
 
 

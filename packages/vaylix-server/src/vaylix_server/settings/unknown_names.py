@@ -46,12 +46,18 @@ _WORDS: Final = {
     **dict.fromkeys(("use", "enable", "enabled", "bytes", "seconds", "ms"), ""),
 }
 # Only a setting that takes a path may get `file`: the path must not become a password or a name.
+_PATHS: Final = (
+    *("config", "data_dir", "backup_dir", "wal_archive_dir", "local_socket"),
+    *("tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca"),
+)
 _ALIASES: Final = {
+    "audit_log": "audit_log_path",
+    "backup_key": "backup_key_file",
+    "cluster_password": "replication_password",
+    "data_engine_key": "data_engine_key_file",
     "peers": "cluster_peers",
-    **{
-        f"{name}_file": name
-        for name in ("config", "tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca")
-    },
+    "storage_key_file": "key_file",
+    **{f"{name}_file": name for name in _PATHS},
 }
 
 
@@ -63,7 +69,9 @@ def is_kubernetes_port(text: str) -> bool:
 def nearest_name(name: str, names: Collection[str]) -> str | None:
     """Return the field that `name` most resembles, if any does."""
     name = name.lower().replace("-", "_")
-    close = difflib.get_close_matches(name, names, n=1)
+    # `enable_auth` must not point to its opposite.
+    candidates = [each for each in names if "enable" not in name or "disable" not in each]
+    close = difflib.get_close_matches(name, candidates, n=1)
     return mistyped_name(name, names) or _HINTS.get(name) or next(iter(close), None)
 
 
