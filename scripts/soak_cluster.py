@@ -62,6 +62,7 @@ class ProductionCluster:
         key = directory / "backup.key"
         key.touch(0o600)
         key.write_text(os.urandom(32).hex())
+        (directory / "backup").mkdir()
         self._backup = (f"--backup-url={directory}/backup", f"--backup-key-file={key}")
         self._cluster = ClusterProcesses(
             directory,

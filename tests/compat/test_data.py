@@ -46,6 +46,9 @@ from vaylix_storage import Store, StoreDict
 SLOW_PARTS = ("cluster", "ports", "nodes", "export", "backups")
 NEWEST_RECORDS = ("1053a8b", "9fa322c1")
 
+# The recorded backups are over a day old.
+OLD = "--no-strict"
+
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:
     cases = []
@@ -367,7 +370,7 @@ def test_a_backup_avoids_the_snapshots_of_a_node_that_has_diverged(
     archive: Path, tmp_path: Path
 ) -> None:
     def exported() -> dict[str, object]:
-        command = [sys.executable, "-m", "vaylix_server", "backup", "export", *flags]
+        command = [sys.executable, "-m", "vaylix_server", "backup", "export", OLD, *flags]
         lines = map(json.loads, subprocess.check_output(command).splitlines())
         return {line["key"]: line.get("value") or line["hash"] for line in lines}
 
@@ -453,7 +456,7 @@ async def test_a_continuous_backup_restores_keys_and_users(archive, source, tmp_
     unpack(archive, tmp_path)
     contents = Contents(archive, f"{source}/revisions.json")
     flags = (f"--backup-url={tmp_path}/{source}/store", f"--backup-key-file={tmp_path}/backup.key")
-    run_tool("backup", "restore", *flags, f"--target-dir={tmp_path / 'data'}")
+    run_tool("backup", "restore", OLD, *flags, f"--target-dir={tmp_path / 'data'}")
     async with serve_in_memory(tmp_path, Settings(password=contents.admin_password)) as server:
         client = await admin_of(server)
         await contents.check_no_other_keys(client)
@@ -486,7 +489,7 @@ async def test_a_backup_restores_to_times_that_only_backfills_cover(archive, sou
     done = site.tool("verify")
     assert done.exit_code == 0 or "the backup is intact, but" in done.stderr, done.output
     assert site.exported("--to-time", times["early"]) == {"gone": "early"}
-    assert site.exported("--deleted-since", times["whole"]) == {"last": "write"}
+    assert site.exported(OLD, "--deleted-since", times["whole"]) == {"last": "write"}
     done = site.restore("--to-time", times["whole"])
     assert done.exit_code == 0, done.output
     async with serve_in_memory(site.path / "restored", Settings(password=ADMIN_PASSWORD)) as server:
@@ -539,8 +542,8 @@ async def test_evictions_are_replayed_and_differ_from_deletes_in_a_backup(archiv
     async with serve_in_memory(site.path, Settings(password=ADMIN_PASSWORD)) as server:
         pairs = (await (await admin_of(server)).ask(vtp.List())).pairs
     assert {key.decode(): value.decode() for key, value in pairs} == noted["kept"]
-    assert site.exported() == noted["kept"]
-    assert site.exported("--deleted-since", noted["since"]) == noted["deleted"]
+    assert site.exported(OLD) == noted["kept"]
+    assert site.exported(OLD, "--deleted-since", noted["since"]) == noted["deleted"]
     assert " evicted" in site.tool("history", min(noted["evicted"])).stdout
 
 
@@ -550,10 +553,10 @@ async def test_a_backup_with_a_restored_database_restores_again(archive: Path, t
     unpack(archive, tmp_path)
     contents = Contents(archive)
     flags = (f"--backup-url={tmp_path}/store", f"--backup-key-file={tmp_path}/backup.key")
-    run_tool("backup", "restore", *flags, f"--target-dir={tmp_path}/new/data")
+    run_tool("backup", "restore", OLD, *flags, f"--target-dir={tmp_path}/new/data")
     if (tmp_path / "pitr/data/ancestry.json").exists():
         url = f"--backup-url={tmp_path}/pitr/store"
-        run_tool("backup", "restore", url, flags[1], f"--target-dir={tmp_path}/pitr/new")
+        run_tool("backup", "restore", OLD, url, flags[1], f"--target-dir={tmp_path}/pitr/new")
     settings = Settings(password=contents.admin_password)
     async with serve_in_memory(tmp_path / "new", settings) as server:
         client = await admin_of(server)

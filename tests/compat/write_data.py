@@ -560,6 +560,11 @@ def new_backup_key(root: Path) -> Path:
     return key
 
 
+def new_store(root: Path) -> Path:
+    (store := root / "store").mkdir(parents=True, exist_ok=True)
+    return store
+
+
 def wait_for_chains(store: Path, count: int) -> None:
     while len({path.parent for path in store.rglob("*.log")}) < count:
         time.sleep(0.05)
@@ -577,8 +582,7 @@ def continuous(root: Path) -> None:
     key = new_backup_key(root)
 
     def flags(name: str) -> tuple[str, ...]:
-        (root / name).mkdir(exist_ok=True)
-        return f"--backup-url={root / name / 'store'}", f"--backup-key-file={key}"
+        return f"--backup-url={new_store(root / name)}", f"--backup-key-file={key}"
 
     with tempfile.TemporaryDirectory() as data:
         with ServerProcess(Path(data), *FLAGS, *flags("server")) as server:
@@ -633,7 +637,7 @@ def wait_for_first_upload_time(store: Path, key: Path) -> None:
 
 def backfill_server(root: Path, key: Path) -> dict[str, str]:
     """Leave three chains, and a data directory with writes that the backup still lacks."""
-    data, store = root / "data", root / "store"
+    data, store = root / "data", new_store(root)
     backup = (f"--backup-url={store}", f"--backup-key-file={key}")
     with ServerProcess(data, *FLAGS, *backup):
         wait_for_chains(store, 1)
@@ -659,7 +663,7 @@ def backfill_server(root: Path, key: Path) -> dict[str, str]:
 
 def backfill_cluster(root: Path, key: Path) -> dict[str, str]:
     """Leave two chains of each node. The backfills of the later ones overlap."""
-    store, ports = root / "store", dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    store, ports = new_store(root), dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
     backup = (f"--backup-url={store}", f"--backup-key-file={key}")
     with tempfile.TemporaryDirectory() as home:
         start = partial(ClusterProcesses, Path(home), "--write-ack-mode=all", LISTEN, ports=ports)
@@ -683,7 +687,7 @@ def backfilled(root: Path) -> None:
 
 def evicted(root: Path) -> None:
     """Kill a server whose log and backup have evictions, and a client's delete beside them."""
-    store, keys = root / "store", {f"cache/{number}".encode() for number in range(10)}
+    store, keys = new_store(root), {f"cache/{number}".encode() for number in range(10)}
     flags = (f"--backup-url={store}", f"--backup-key-file={new_backup_key(root)}")
     flags += ("--backup-interval-seconds=1", "--memory-quotas=cache/*=1000:evict")
     with ServerProcess(root / "data", *FLAGS, *flags) as server, admin_of(server) as client:
@@ -707,7 +711,7 @@ def evicted(root: Path) -> None:
 
 def write_to_backup(root: Path) -> tuple[str, ...]:
     """Leave only the continuous backup of a server, and return the flags that name it."""
-    flags = (f"--backup-url={root / 'store'}", f"--backup-key-file={new_backup_key(root)}")
+    flags = (f"--backup-url={new_store(root)}", f"--backup-key-file={new_backup_key(root)}")
     with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data), *FLAGS, *flags) as server:
         wait_for_chains(root / "store", 1)
         write(server, root, has_snapshot=False)
@@ -745,7 +749,7 @@ def restored(root: Path) -> None:
     last = run_tool("pitr", "inspect", f"--data-dir={root / 'data'}")["latest_sequence"]
     directories = f"--source-dir={root / 'data'}", f"--target-dir={root / 'pitr' / 'data'}"
     run_tool("pitr", "restore", *directories, f"--to-sequence={last}")
-    url = f"--backup-url={root / 'pitr' / 'store'}"
+    url = f"--backup-url={new_store(root / 'pitr')}"
     with ServerProcess(root / "pitr" / "data", *FLAGS, url, flags[1]):
         wait_for_chains(root / "pitr" / "store", 3)
 
@@ -756,7 +760,7 @@ async def let_a_node_diverge(root: Path) -> None:
         root, data_check_interval_seconds=1, disable_auth=False, password=ADMIN_PASSWORD
     )
     bad, good, _ = cluster.nodes
-    backup = {"backup_url": str(root / "store"), "backup_key_file": new_backup_key(root)}
+    backup = {"backup_url": str(new_store(root)), "backup_key_file": new_backup_key(root)}
     bad.settings = replace(bad.settings, **backup, backup_interval_seconds=1)
     good.settings = replace(good.settings, replication_role="leader")
 

@@ -243,7 +243,7 @@ def test_the_job_restores_a_cluster_that_has_lost_all_volumes(pods):
         return pods.exec(name, "vaylix-client", *login, *tls, *command)
 
     turn_on_tls(pods)
-    store = pods.home / "store"
+    (store := pods.home / "store").mkdir()
     pods.secrets["vaylix-backup-key"] = {"backup.key": secrets.token_hex(32).encode() + b"\n"}
     pods.config_maps["vaylix-continuous-backup"] = {
         **OBJECTS["ConfigMap vaylix-continuous-backup"]["data"],

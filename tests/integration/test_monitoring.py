@@ -57,6 +57,7 @@ def scraped(tmp_path_factory):
     authority.cert_pem.write_to_path(directory / "ca.pem")
     context = ssl.create_default_context(cafile=str(directory / "ca.pem"))
     own = directory / "own.pem"
+    (directory / "store").mkdir()
     (directory / "backup.key").write_text("5a" * 32)
     flags = (
         f"--backup-url={directory}/store",

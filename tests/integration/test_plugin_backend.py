@@ -138,6 +138,7 @@ async def test_a_dump_moves_the_keys_between_backends(tmp_path):
 async def test_the_continuous_backup_is_restored(tmp_path, run, count):
     store, key = tmp_path / "store", tmp_path / "backup.key"
     key.write_text("ab" * 32)
+    store.mkdir()
     backup = {"backup_url": str(store), "backup_key_file": key}
     flags = (f"--backup-url={store}", f"--backup-key-file={key}")
 

@@ -72,6 +72,7 @@ class Site:
         self.plugins = [sqlite, Plugin(path / "outside")]
         store, key = path / "store", path / "backup.key"
         key.write_text("ab" * 32)
+        store.mkdir()
         self.backup = {"backup_url": str(store), "backup_key_file": key}
         self.flags = (f"--backup-url={store}", f"--backup-key-file={key}")
 

@@ -172,6 +172,7 @@ def test_the_nightly_check_passes_only_if_there_is_a_backup(tmp_path: Path) -> N
     command = shlex.split(line.replace("/etc/vaylix", str(tmp_path)))
     (tmp_path / "key").write_text("5a" * 32)
     config = tmp_path / "vaylix.toml"
+    (tmp_path / "store").mkdir()
     config.write_text(f'backup-url = "{tmp_path}/store"\nbackup-key-file = "{tmp_path}/key"\n')
     assert subprocess.run(command, capture_output=True, check=False).returncode != 0
     with ServerProcess(tmp_path / "data", f"--config={config}"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import vaylix_protocol as vtp
-from support.backup_site import find_files
+from support.backup_site import find_files, lines_in
 from support.local_cluster import LocalCluster, until
 from vaylix_node.internal.members.state import read_state
 from vaylix_storage import RealVfs
@@ -50,6 +50,14 @@ async def assert_taken(site, value: bytes) -> None:
     verified = site.tool("verify")
     assert verified.exit_code == 0, verified.output
     assert await site.restored_value() == value
+
+
+async def assert_asks(site, *values: bytes) -> None:
+    """Check that `verify` passes, and that a restore offers a line for each of these values."""
+    verified = site.tool("verify")
+    assert (verified.exit_code, "needs --database" in verified.stderr) == (0, True), verified.output
+    lines = lines_in(site.restore())
+    assert {await site.restored_value(*line) for line in lines} == set(values)
 
 
 async def replace_first_node(site, cluster) -> None:

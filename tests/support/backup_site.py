@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import glob
 import json
+import shlex
 import shutil
 from contextlib import asynccontextmanager
 from itertools import groupby
 from pathlib import Path
 
+import click
 import msgspec
 import pytest
 from click.testing import CliRunner
@@ -17,9 +19,10 @@ import vaylix_protocol as vtp
 from support.local_cluster import until
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
+from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.recovery import waiting
+from vaylix_server.backups.continuous.recovery import shortfalls
 from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.upload import writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
@@ -30,6 +33,8 @@ from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Batch, BatchKind
 from vaylix_storage import commands as c
+
+_TOOLS = click.Group("vaylix", [backup_tool])
 
 
 def find_files(store: Path, pattern: str) -> list[Path]:
@@ -47,6 +52,7 @@ class Site:
     def __init__(self, path) -> None:
         self.path, self.store, self.key = path, path / "store", path / "backup.key"
         self.key.write_text("ab" * 32 + "\n")
+        self.store.mkdir(exist_ok=True)
         self.settings = {
             "backup_url": str(self.store),
             "backup_key_file": self.key,
@@ -92,12 +98,16 @@ class Site:
     def tool(self, *arguments):
         variables = {"VAYLIX_BACKUP_URL": str(self.store), "VAYLIX_BACKUP_KEY_FILE": str(self.key)}
         runner = CliRunner(env=variables)
-        return runner.invoke(backup_tool, list(map(str, arguments)), catch_exceptions=False)
+        return runner.invoke(_TOOLS, ["backup", *map(str, arguments)], catch_exceptions=False)
 
     def exported(self, *flags) -> dict[str, str]:
         done = self.tool("export", *flags)
         assert done.exit_code == 0, done.output
         return {line["key"]: line["value"] for line in map(json.loads, done.stdout.splitlines())}
+
+    def removed(self, since_ms: int, *flags) -> dict[str, str]:
+        """Export the removed keys of a backup whose servers have stopped."""
+        return self.exported(f"--deleted-since={time_text(since_ms)}", "--no-strict", *flags)
 
     def restore(self, *flags, name="restored"):
         shutil.rmtree(self.path / name, ignore_errors=True)
@@ -118,9 +128,16 @@ class Site:
 def site(tmp_path, monkeypatch) -> Site:
     monkeypatch.setattr(writer, "_PERIOD_SHARE", 0.03)
     monkeypatch.setattr(writer, "SILENCE_SECONDS", 0.5)
-    monkeypatch.setattr(waiting, "GRACE_MS", 0)
+    monkeypatch.setattr(shortfalls, "GRACE_MS", 0)
     monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
     return Site(tmp_path)
+
+
+def lines_in(done) -> list[list[str]]:
+    """Return the flags of each command line that a failed command proposes."""
+    assert (done.exit_code != 0, done.stdout) == (True, ""), done.output
+    lines = (line for line in done.stderr.splitlines() if line.startswith("  vaylix "))
+    return [shlex.split(line)[3:] for line in lines]
 
 
 async def health(client) -> dict[str, str]:

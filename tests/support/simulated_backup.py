@@ -10,8 +10,9 @@ import errno
 import math
 import random
 import selectors
-from contextlib import suppress
+from dataclasses import replace
 from functools import lru_cache
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,7 +21,9 @@ from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import BackupKey
 from vaylix_server.backups.continuous.recovery.choice import candidates
 from vaylix_server.backups.continuous.recovery.fetching import RetryingFiles
-from vaylix_server.backups.continuous.recovery.restore import read_heads, rebuild
+from vaylix_server.backups.continuous.recovery.request import Request, UnmetError
+from vaylix_server.backups.continuous.recovery.restore import read_databases, read_heads, rebuild
+from vaylix_server.backups.continuous.undo.removed_keys import RemovedKeys
 from vaylix_server.backups.continuous.upload.source import NodeSource
 from vaylix_server.backups.continuous.upload.writer import BackupWriter
 from vaylix_server.interfaces import StoredFile
@@ -180,11 +183,23 @@ class History:
             )
         )
 
+    def write(self, command) -> None:
+        self.commit(BatchKind.KEYSPACE, join_payload(0, [("", 1)], 1, [encode_items([command])]))
+
     def _apply(self, batch: Batch) -> None:
         self.machine.replay(batch)
         self.batches.append(batch)
         self.states.append(state_of(self.machine))
         self.committed_at.append(self._world.loop.time())
+
+    def removed_between(self, first_ms: int, last_ms: int) -> dict:
+        """Return the last values of the keys that a period has removed for good."""
+        removed = {}
+        for batch, (before, after) in zip(self.batches, pairwise(self.states), strict=True):
+            if first_ms <= batch.timestamp_ms <= last_ms:
+                removed |= {key: entry.value for key, entry in before.items()}
+                removed = {key: value for key, value in removed.items() if key not in after}
+        return removed
 
     def state_at(self, time_ms: int) -> dict:
         return self.states[sum(batch.timestamp_ms <= time_ms for batch in self.batches)]
@@ -237,6 +252,10 @@ class Node:
         if self.cut_off_at is None:
             for batch in self._history.batches[self.machine.last_applied :]:
                 self.machine.replay(batch)
+
+    def write(self, command) -> None:
+        self._history.write(command)
+        self.follow()
 
     def _run(self, work):
         """Do a call after a while; that of a killed process may still arrive."""
@@ -332,6 +351,7 @@ class World:
             self.check_retention()
             if step % 8 == 7:
                 self.check_restores()
+                self.check_requests()
         self._end_faults()
         self._write(c.RestoreCommit(bytes(16), 1))
         await self._live(5 * WINDOW)
@@ -345,6 +365,8 @@ class World:
             await incident()
             self.check_retention()
             self.check_restores()
+        self.check_requests()
+        await self._leave_a_trial_running()
 
     def _end_faults(self) -> None:
         self.store.failure_rate = self.store.damage_rate = self.hang_rate = 0
@@ -462,36 +484,51 @@ class World:
         """Run a restored copy with the URL of its original, then stop or kill it."""
 
         def offered() -> list[str]:
-            found = databases_in(self.files.list(), KEY)
-            return candidates({name: read_heads(self.files, each) for name, each in found.items()})
+            return candidates(read_databases(self.files))
 
-        original = self.database(self.store.files)
-        sequence = len(self.history.batches)
-        report = RestoreReport(
-            backup_version=original.version, chain="", sequence=sequence, time=""
-        )
-        copy = Node(self, "copy", report)
+        original, copy = self.database(self.store.files), self._start_copy("copy")
         await self._live(2 * INTERVAL)
         beside = offered()
         await copy.end(self.rng.choice((0, 3)))
         await self._live(3 * INTERVAL)
         assert original.name in set(beside) & set(offered()), "a copy replaces its original"
         if -1 not in self._signs:
-            assert len(beside) == 2, "a restore guesses between two living databases"
-            assert offered() == [original.name], "a copy that has ended is in the way"
+            assert offered() == [original.name], "a copy without a write is in the way"
+
+    async def _leave_a_trial_running(self) -> None:
+        """A restored trial takes one write, and outlives its original."""
+        trial = self._start_copy("trial")
+        await asyncio.sleep(INTERVAL)
+        trial.write(c.Set(KEYS[0], b"probe"))
+        await self._live(self.rng.choice((0, INTERVAL)))
+        await asyncio.sleep(2 * INTERVAL)
+        await self._kill_all()
+        await asyncio.sleep(WINDOW)
+        try:
+            found = [self._rebuild(Request())]
+        except UnmetError as unmet:
+            found = map(self._rebuild, unmet.alternatives)
+        states = [state_of(restored.machine) for restored in found]
+        assert self.history.states[-1] in states, "a trial replaces its original"
+        await trial.end(0)
+
+    def _start_copy(self, name: str) -> Node:
+        version, sequence = self.database(self.store.files).version, len(self.history.batches)
+        report = RestoreReport(backup_version=version, chain="", sequence=sequence, time="")
+        return Node(self, name, report)
 
     async def _live(self, seconds: float) -> None:
         end, is_idle = self.loop.time() + seconds, self.rng.random() < 0.2
         while self.loop.time() < end:
             await asyncio.sleep(self.rng.uniform(0, min(seconds, 20)))
             for _ in range(0 if is_idle else self.rng.choice((1, 1, 4))):
-                self._write(c.Set(self.rng.choice(KEYS), self.rng.randbytes(4)))
+                key, value = self.rng.choice(KEYS), self.rng.randbytes(4)
+                self._write(c.Set(key, value) if value[0] > 50 else c.Del((key,)))
                 await asyncio.sleep(self.rng.choice((0, 0.002)))
             self.history.moments.append((self.loop.time(), self.history.now_ms()))
 
     def _write(self, command) -> None:
-        payload = join_payload(0, [("", 1)], 1, [encode_items([command])])
-        self.history.commit(BatchKind.KEYSPACE, payload)
+        self.history.write(command)
         for node in self.nodes:
             node.follow()
 
@@ -582,29 +619,49 @@ class World:
     def _can_restore(self, names) -> bool:
         return self.database(names).route_to(None, 0) is not None
 
-    def _restore(self, time_ms: int | None):
-        """Restore on a machine whose clock is right; None where a damaged base may prevent it."""
+    def _rebuild(self, request: Request, apply=None, *, later_ms: int = 0):
+        """Restore on a machine whose clock is right. No upload comes while it waits."""
         store = self.store
         rate, store.failure_rate = store.failure_rate, 0
         files = RetryingFiles(Overloaded(store) if rate else store, KEY, lambda _note: None)
         try:
-            with suppress(StorageError if store.damaged & store.files.keys() else ()):
-                return rebuild(
-                    files,
-                    read_heads(files, self.database(store.files)),
-                    time_ms=time_ms,
-                    chain=None,
-                    wall_ms=self.real_ms,
-                    progress=no_progress,
-                )
-            return None
+            return rebuild(
+                files,
+                read_databases(files),
+                request,
+                wall_ms=lambda: self.real_ms() + later_ms,
+                progress=no_progress,
+                apply=apply,
+            )
         finally:
             store.failure_rate = rate
+
+    def _may_be_damaged(self) -> bool:
+        return bool(self.store.damaged & self.store.files.keys())
+
+    def _restore(self, time_ms: int | None):
+        """Return the state of the original database; None where a damaged base may prevent it."""
+        name = self.database(self.store.files).name
+        try:
+            return self._rebuild(Request(database=name, time_ms=time_ms, is_strict=False))
+        except UnmetError:
+            if not self._may_be_damaged():
+                raise
+            return None
+
+    def _histories_at(self, restored, time_ms: int) -> list[History]:
+        """A server's log time can go back at a start, and then a time occurs twice."""
+        return [
+            each
+            for each in self.histories
+            if each.first_ms - 1000 * STALE <= time_ms <= each.last_ms
+            or each is self._backfilled_history(restored, time_ms)
+        ]
 
     def _backfilled_history(self, restored, time_ms: int) -> History | None:
         """Return the history whose backfill has a time. It may be that of a copy, begun later."""
         database = restored.database
-        route = database.serving(time_ms).route_to(time_ms, 0)
+        route = database.serving(time_ms).route_to(time_ms, database.last_index)
         if route is None or time_ms <= database.chains[route.base.chain].last_piece.time_ms:
             return None
         return self.store.histories[KEY.path(route.last)]
@@ -618,12 +675,8 @@ class World:
             edge_ms = self.rng.choice(inside)
             for time_ms in {first_ms, last_ms, edge_ms, max(first_ms, edge_ms - 1)}:
                 if (restored := self._restore(time_ms)) is not None:
-                    # A server's log time can go back at a start, and then a time occurs twice.
                     then = [
-                        each.state_at(time_ms)
-                        for each in self.histories
-                        if each.first_ms - 1000 * STALE <= time_ms <= each.last_ms
-                        or each is self._backfilled_history(restored, time_ms)
+                        each.state_at(time_ms) for each in self._histories_at(restored, time_ms)
                     ]
                     assert state_of(restored.machine) in then, "a restore differs from the model"
         uploading = [
@@ -633,6 +686,61 @@ class World:
             lag = min(node.writer.lag_seconds() for node in uploading) + 1 + STALE * self.is_cluster
             safe = sum(at < self.loop.time() - lag for at in self.history.committed_at[1:])
             assert state_of(restored.machine) in self.history.states[safe:], "the newest differs"
+
+    def check_requests(self) -> None:
+        """Each request is met exactly, or fails with alternatives that are."""
+        if not (database := self.database(self.store.files)).chains:
+            return
+        request, end_ms = Request(database=database.name), database.end_ms
+        times = [ms for each in self.histories for _, ms in each.moments[-40:]] or [end_ms]
+        since_ms, time_ms = sorted(self.rng.choices(times, k=2))
+        for time, since in ((time_ms, None), (time_ms, since_ms), (None, since_ms)):
+            self._check_request(replace(request, time_ms=time, since_ms=since))
+        if (newest := self._restore(None)) is None:
+            return
+        # Neither a backup of long ago nor one that ends too early may pass, or lose its last write.
+        uploaded_ms = max(head.created_at_ms for head in newest.database.heads.values())
+        for short, later_ms in (
+            (request, uploaded_ms + DAY_MS - self.real_ms()),
+            (replace(request, time_ms=max(end_ms, self.history.now_ms()) + DAY_MS), 0),
+        ):
+            found = self._check_request(short, later_ms)
+            assert short not in found, "a restore falls short without an error"
+            indexes = {restored.machine.last_applied for restored in found.values()}
+            has_all = newest.machine.last_applied in indexes
+            assert has_all or self._may_be_damaged(), "no line gives all that exists"
+
+    def _check_request(self, request: Request, later_ms: int = 0) -> dict:
+        """Return the results of the request, or else those of its alternatives."""
+        try:
+            return {request: self._deliver(request, later_ms)}
+        except UnmetError as unmet:
+            alternatives = unmet.alternatives
+        found = {}
+        for other in alternatives:
+            try:
+                found[other] = self._deliver(other, later_ms)
+            except UnmetError:
+                assert self._may_be_damaged(), "a printed line fails"
+        return found
+
+    def _deliver(self, request: Request, later_ms: int):
+        since_ms = request.since_ms
+        removed = RemovedKeys(b"", since_ms or 0)
+        restored = self._rebuild(request, since_ms and removed.apply, later_ms=later_ms)
+        time_ms, state = request.time_ms, state_of(restored.machine)
+        if time_ms is None:
+            assert since_ms is None, "an undo has not seen the end of its period"
+            return restored
+        histories = self._histories_at(restored, time_ms) or self._histories_at(
+            restored, time_ms - 1
+        )
+        assert state in [each.state_at(time_ms) for each in histories], "a line differs"
+        if since_ms is not None:
+            found = {key: entry.value for key, (_, entry, _) in removed.of(restored.machine)}
+            expected = [each.removed_between(since_ms, time_ms) for each in histories]
+            assert found in expected, "an undo differs from the model"
+        return restored
 
     def check_calm(self) -> None:
         """After a while without faults, the backup is current, small, and keeps tokens growing."""

@@ -50,6 +50,7 @@ class Setup:
         (home / "key").write_text(secrets.token_hex(32))
         self.home, self.binary = home, binary
         self.data, self.store, self.restored = home / "data", home / "store", home / "restored"
+        self.store.mkdir()
         self.flags = (f"--backup-url={self.store}", f"--backup-key-file={home / 'key'}")
 
     def load(self, server: ServerProcess, keys: int, seconds: float = 0) -> float:
@@ -200,7 +201,7 @@ def undo(home: Path, binary: Path, options: argparse.Namespace) -> Iterator[str]
             else:
                 assert client.ask(Clear()) == Ok()
         command = [sys.executable, "-m", "vaylix_server", "backup", "export", *setup.flags]
-        command.append(f"--deleted-since={since}")
+        command += f"--deleted-since={since}", "--no-strict"
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as export:
             assert sum(1 for _ in export.stdout or ()) == keys
             usage = os.wait4(export.pid, 0)[2]

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.backup_origins import (
+    assert_asks,
     assert_taken,
     chains,
     cluster_of_one,
@@ -17,6 +18,7 @@ from support.backup_origins import (
     replace_first_node,
     write,
 )
+from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.recovery import choice
 from vaylix_server.cli import tools
@@ -56,7 +58,9 @@ async def serve_as_cluster(site, name: str, value: bytes) -> None:
         await write(site, cluster, value)
 
 
-async def test_an_earlier_state_is_verified_at_once_and_restored_after_a_write(site) -> None:
+async def test_an_earlier_state_is_verified_at_once_and_restored_once_its_source_is_gone(
+    site,
+) -> None:
     await serve(site, "a", b"mistake")
     (old,) = (path.parent.name for path in chains(site))
     pitr(site, "a", "b")
@@ -65,6 +69,8 @@ async def test_an_earlier_state_is_verified_at_once_and_restored_after_a_write(s
     assert site.tool("verify").exit_code == 0
     assert "--database" in site.restore().stderr
     await serve(site, "b", b"new")
+    await assert_asks(site, b"mistake", b"new")
+    (site.store / old).rename(site.path / "moved")
     await assert_taken(site, b"new")
 
 
@@ -78,9 +84,19 @@ async def test_a_restore_of_all_entries_is_taken_without_a_write(site) -> None:
 async def test_a_look_at_an_earlier_state_does_not_replace_its_source(site) -> None:
     await serve(site, "a", b"old")
     pitr(site, "a", "b")
-    await serve(site, "b", b"look")
+    await serve(site, "b")
     await serve(site, "a", b"production")
     await assert_taken(site, b"production")
+
+
+async def test_a_trial_with_one_write_is_not_taken_instead_of_production(site) -> None:
+    await serve(site, "a", b"old")
+    for name in ("trial", "production"):
+        assert site.restore(name=name).exit_code == 0
+    await serve(site, "trial", b"probe")
+    await serve(site, "production", b"order")
+    await serve(site, "trial")
+    await assert_asks(site, b"probe", b"order")
 
 
 @pytest.mark.parametrize("way", ["pitr", "backup", "writes in a base", "first upload pruned"])
@@ -109,10 +125,9 @@ async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site
     assert refused.exit_code == 1
     for label in ("restorable from", "nodes:", "last write:", "size:"):
         assert refused.stderr.count(f"\n  {label}") >= 2
-    # The applications may have moved to the copy, so scheduled jobs go on.
-    for done in (site.tool("verify"), site.tool("export"), site.tool("history", "k")):
-        assert done.exit_code == 0
-        assert re.search(f"warning: .*{first_chain.parent.name}.*--database", done.stderr)
+    for done in (site.tool("export"), site.tool("history", "k")):
+        assert len(lines_in(done)) == 2
+    await assert_asks(site, b"order", b"health check")
     assert await site.restored_value("--database", first_chain.parent.name) == b"order"
 
 
@@ -120,7 +135,7 @@ async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site
 async def test_a_directory_that_has_never_uploaded_passes_its_origin_on(site, first) -> None:
     await serve(site, "a", b"old")
     if first == "pitr":
-        pitr(site, "a", "b")
+        pitr(site, "a", "b", lost=0)
     else:
         assert site.restore(name="b").exit_code == 0
     pitr(site, "b", "c", lost=0)
@@ -128,7 +143,7 @@ async def test_a_directory_that_has_never_uploaded_passes_its_origin_on(site, fi
     await assert_taken(site, b"new")
 
 
-async def test_a_cluster_from_the_copy_of_a_replaced_node_is_taken(site) -> None:
+async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_origin(site) -> None:
     await serve_as_cluster(site, "a", b"old")
     (site.path / "copy").mkdir()
     run(
@@ -144,7 +159,8 @@ async def test_a_cluster_from_the_copy_of_a_replaced_node_is_taken(site) -> None
         await replace_first_node(site, cluster)
     pitr(site, "copy", "b", lost=0)
     await serve_as_cluster(site, "b", b"restored")
-    await assert_taken(site, b"restored")
+    assert "origin: restored from cluster-" in site.tool("list").stdout
+    await assert_asks(site, b"new", b"restored")
 
 
 async def test_each_database_of_a_sequence_of_recipes_is_taken(site, monkeypatch) -> None:
@@ -163,7 +179,7 @@ async def test_each_database_of_a_sequence_of_recipes_is_taken(site, monkeypatch
     recover(site, "a")
     await serve_as_cluster(site, "a", b"5")
     await assert_taken(site, b"5")
-    pitr(site, "a", "b")
+    pitr(site, "a", "b", lost=0)
     await serve(site, "b", b"6")
     await assert_taken(site, b"6")
 

@@ -82,7 +82,7 @@ async def miss_entries(site) -> str:
 
 def assert_no_gap(site, time: str) -> None:
     assert periods(site) == 1
-    assert site.exported("--deleted-since", time) == {"gone": "v"}
+    assert site.exported("--deleted-since", time, "--no-strict") == {"gone": "v"}
     assert site.exported("--to-time", time)["gone"] == "v"
     assert "gone" not in site.exported()
     assert " deleted" in site.tool("history", "gone").stdout
@@ -316,7 +316,7 @@ async def test_a_bad_backfill_costs_only_its_times(site, is_lost) -> None:
         first.write_bytes(first.read_bytes()[:-9] + bytes(9))
         assert first.name in site.tool("verify").stderr
     assert site.tool("export", "--to-time", time).exit_code != 0
-    assert site.tool("export", "--deleted-since", time).exit_code != 0
+    assert site.tool("export", "--deleted-since", time, "--no-strict").exit_code != 0
     assert site.exported() == {"k": "v"}
 
 

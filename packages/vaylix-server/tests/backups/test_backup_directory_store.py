@@ -24,11 +24,11 @@ def open_store(url: str) -> BackupStore:
 
 @pytest.mark.parametrize("check", BACKUP_STORE_CHECKS)
 def test_a_directory_keeps_the_rules(check: Callable[[BackupStore], None], tmp_path: Path) -> None:
-    check(open_store(str(tmp_path / "store")))
+    check(open_store(str(tmp_path)))
 
 
 def test_nothing_is_written_while_the_directory_is_not_mounted(tmp_path, monkeypatch) -> None:
-    mounts, store = {tmp_path.parent, tmp_path}, open_store(str(tmp_path / "store"))
+    mounts, store = {tmp_path.parent, tmp_path}, open_store(str(tmp_path))
     monkeypatch.setattr(os.path, "ismount", mounts.__contains__)
     store.put("first", [b"x"])
     mounts.remove(tmp_path)
@@ -39,7 +39,16 @@ def test_nothing_is_written_while_the_directory_is_not_mounted(tmp_path, monkeyp
     assert sorted(file.name for file in store.list("")) == ["first", "third"]
 
 
+def test_a_missing_directory_is_never_created(tmp_path: Path) -> None:
+    store = open_store(str(tmp_path / "store"))
+    for call in (lambda: store.put("file", [b"x"]), lambda: [*store.list("")]):
+        with pytest.raises(OSError, match="store does not exist; mount its volume"):
+            call()
+    assert not [*tmp_path.iterdir()]
+
+
 def test_a_file_url_names_a_directory(tmp_path: Path) -> None:
+    (tmp_path / "a b").mkdir()
     open_store((tmp_path / "a b").as_uri()).put("file", [b"x"])
     assert (tmp_path / "a b" / "file").read_bytes() == b"x"
 

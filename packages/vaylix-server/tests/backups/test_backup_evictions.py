@@ -6,7 +6,6 @@ import vaylix_protocol as vtp
 from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import until
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.state.evictions import eviction_of
 from vaylix_storage import commands as c
 
@@ -30,7 +29,7 @@ async def test_history_names_an_eviction_and_an_undo_leaves_it_out(site):
         await site.write(client, b"v")
         await client.ask(vtp.Del(tuple(map(str.encode, keys))))
         await site.write(client, b"v")
-    (deleted,) = site.exported(f"--deleted-since={time_text(began_ms)}")
+    (deleted,) = site.removed(began_ms)
     keys.remove(deleted)
     assert (last_event(site, deleted), last_event(site, keys[0])) == ("deleted;", "evicted")
     assert "part of a deletion" not in site.tool("history", deleted).output
@@ -38,5 +37,5 @@ async def test_history_names_an_eviction_and_an_undo_leaves_it_out(site):
 
 async def test_a_delete_just_before_an_eviction_counts_as_a_delete(site):
     zero_ms = await back_up(site, [b"a"], (10, c.Del((b"a",))), (10, eviction_of(b"a", 1)))
-    assert site.exported(f"--deleted-since={time_text(zero_ms)}") == {"a": "v"}
+    assert site.removed(zero_ms) == {"a": "v"}
     assert last_event(site, "a") == "deleted;"

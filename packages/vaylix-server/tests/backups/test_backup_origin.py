@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from support.backup_origins import (
+    assert_asks,
     assert_taken,
     chains,
     cluster_of_one,
@@ -34,7 +35,7 @@ async def test_a_cluster_keeps_its_origin_when_its_first_node_is_replaced(site, 
     assert ("origin: restored from server-" in site.tool("list").stdout) == (way == "restored")
 
 
-async def test_a_restored_server_stays_the_default_when_its_last_write_is_pruned(site) -> None:
+async def test_a_restored_server_keeps_its_write_when_its_last_write_is_pruned(site) -> None:
     async with site.server() as client:
         await site.uploaded(0)
         time = time_text(await site.write(client, b"early"))
@@ -47,7 +48,7 @@ async def test_a_restored_server_stays_the_default_when_its_last_write_is_pruned
     with_write = chains(site) - old
     async with site.server("b", backup_window_seconds=1):
         await pruned(site, with_write)
-    await assert_taken(site, b"new")
+    await assert_asks(site, b"mistake", b"new")
 
 
 async def test_a_chain_that_cannot_be_read_is_no_failure_of_the_backup(site) -> None:

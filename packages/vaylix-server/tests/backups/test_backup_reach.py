@@ -1,17 +1,13 @@
-"""`backup restore` and `export` say how far they reach, and warn of signs of missing writes."""
+"""`backup restore` and `export` say how far they reach, and fail if writes may be missing."""
 
 from __future__ import annotations
 
-import re
-
-import msgspec
 import pytest
 
 import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
-from support.backup_site import back_up
+from support.backup_site import back_up, lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from support.local_cluster import LocalCluster, until
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.backups.continuous import files
 from vaylix_server.backups.continuous.catalog import time_text
@@ -43,27 +39,28 @@ async def lose_server(site) -> None:
 
 
 def assert_passes(site, *flags) -> None:
-    for done in (site.restore("--strict", *flags), site.tool("export", *flags)):
+    for done in (site.restore(*flags), site.tool("export", *flags)):
         assert (done.exit_code, "warning" in done.stderr) == (0, False), done.stderr
 
 
-def assert_warns(site, text: str, *flags) -> str:
-    """Check the warnings, and that `--strict` leaves the target alone; return its error."""
-    for done in (site.tool("export", *flags), site.restore(*flags)):
-        assert done.exit_code == 0
-        assert re.search(f"^warning: .*{text}", done.stderr, re.MULTILINE), done.stderr
+def assert_fails(site, text: str, *flags) -> list[str]:
+    """Check that the commands fail, and leave the target alone; return a line that restores."""
+    assert site.restore("--no-strict", *flags).exit_code == 0
+    done = site.tool("export", *flags)
+    assert (done.exit_code, text in done.stderr) == (1, True), done.stderr
+    assert site.exported(*lines_in(done)[-1]) == site.exported("--no-strict", *flags)
     parent = site.path / "restored"
     before = sorted(parent.rglob("*"))
-    for target in ("data", "new"):
-        done = site.tool("restore", "--target-dir", parent / target, "--force", "--strict", *flags)
-        assert (done.exit_code, done.stdout, text in done.stderr) == (1, "", True)
+    for target in ("new", "data"):
+        done = site.tool("restore", "--target-dir", parent / target, "--force", *flags)
+        assert (done.exit_code, text in done.stderr) == (1, True)
     assert sorted(parent.rglob("*")) == before
-    return done.stderr
+    return lines_in(done)[-1]
 
 
 async def test_each_restore_and_export_has_one_line_with_the_time_that_it_reaches(site) -> None:
     zero_ms = await back_up(site, [b"a"], (10, c.Del((b"a",))))
-    since = "--deleted-since", time_text(zero_ms)
+    since = "--deleted-since", time_text(zero_ms), "--no-strict"
     for flags, time_ms in (
         ((), zero_ms + 10**7),
         (("--to-time", time_text(zero_ms + 20)), zero_ms + 20),
@@ -74,78 +71,42 @@ async def test_each_restore_and_export_has_one_line_with_the_time_that_it_reache
             assert "reaches" not in done.stdout
 
 
-async def test_a_recovery_hours_after_the_loss_of_a_server_gets_no_warning(
-    site, monkeypatch
-) -> None:
+async def test_a_recovery_hours_after_the_loss_of_a_server_succeeds(site, monkeypatch) -> None:
     await lose_server(site)
     pass_time(monkeypatch, 23)
     assert_passes(site)
 
 
-async def test_a_server_that_was_stopped_long_ago_gets_no_warning(site, monkeypatch) -> None:
-    async with site.server() as client:
-        await site.write(client, b"1")
-    pass_time(monkeypatch, 1000)
-    assert_passes(site)
-
-
-async def test_a_backup_that_broke_off_days_ago_warns_and_names_a_time_that_passes(
+async def test_a_backup_that_ended_with_a_stop_days_ago_fails_and_prints_a_line_that_works(
     site, monkeypatch
 ) -> None:
-    await lose_server(site)
+    async with site.server() as client:
+        await site.write(client, b"1")
     pass_time(monkeypatch, 25)
-    point = re.search(r"--to-time [^\s;]+", assert_warns(site, "over a day old"))[0].split()
-    assert_passes(site, *point)
-    assert await site.restored_value("--strict", *point) == b"1"
+    assert await site.restored_value(*assert_fails(site, "over a day old")) == b"1"
 
 
-async def test_no_remedy_leaves_out_writes_that_are_later_than_the_last_restorable_time(
+async def test_the_line_for_a_backup_that_broke_off_has_the_writes_of_its_last_millisecond(
     site, monkeypatch
 ) -> None:
     last_ms = 10**7 + 1
     last_ms += await back_up(site, [b"a"], (last_ms, c.MSet(((b"k", b"last"),))), is_lost=True)
     pass_time(monkeypatch, 25)
-    refusal = assert_warns(site, "over a day old")
-    assert "--to-time" not in refusal
-    assert "without --strict" in refusal
-    assert "give no time for the newest" in site.restore("--to-time", time_text(last_ms)).stderr
-    assert await site.restored_value() == b"last"
+    line = assert_fails(site, "over a day old")
+    assert time_text(last_ms) in line
+    assert await site.restored_value(*line) == b"last"
+    (line,) = lines_in(site.restore("--to-time", time_text(last_ms + 1)))
+    assert await site.restored_value(*line) == b"last"
 
 
-async def test_a_cluster_whose_last_node_stopped_without_a_majority_gets_no_warning(
-    site, monkeypatch
-) -> None:
-    async with LocalCluster(site.path / "cluster", 3, **site.settings) as cluster:
-        await write(site, cluster, b"1")
-        leader, *followers = await cluster.roles()
-        for node in followers:
-            await node.stop()
-
-        async def has_stepped_down() -> bool:
-            return (await leader.health())["role"] != "leader"
-
-        await until(has_stepped_down)
+async def test_the_line_for_an_export_of_the_newest_state_keeps_its_locks(site, monkeypatch):
+    await back_up(site, [b"a"], (10, c.SetTyped(b"lock", b"0" * 32 + b":", 0, 2**60)))
     pass_time(monkeypatch, 25)
-    assert_passes(site)
+    (line,) = lines_in(site.tool("export"))
+    assert site.exported(*line).keys() == {"a", "lock"}
 
 
-async def test_a_stop_long_before_the_last_upload_does_not_end_the_warning(
-    site, monkeypatch
-) -> None:
-    async with cluster_of_one(site, "a") as cluster:
-        await write(site, cluster, b"1")
-    store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
-    (database,) = read_databases(store).values()
-    ((chain, head),) = database.heads.items()
-    piece = database.chains[chain].last_piece._replace(chain=f"000002-{'0' * 16}")
-    origin = msgspec.structs.replace(head.origin, node_id="another")
-    later = files.PieceHead(origin, head.created_at_ms + HOUR_MS, head.source_revision, 1000)
-    store.put(piece, store.seal_piece(piece, later, []))
-    pass_time(monkeypatch, 26)
-    assert_warns(site, "over a day old")
-
-
-async def test_a_newer_snapshot_that_cannot_be_restored_warns_until_its_node_uploads(site) -> None:
+async def test_a_newer_snapshot_that_cannot_be_restored_fails_until_its_node_uploads(site) -> None:
     async with site.server() as client:
         await site.write(client, b"old")
     (first,) = site.store.glob("*/*")
@@ -156,21 +117,23 @@ async def test_a_newer_snapshot_that_cannot_be_restored_warns_until_its_node_upl
     for piece in site.store.glob("*/*/*.log"):
         if piece.parent != first:
             piece.unlink()
-    assert_warns(site, "the store has a newer snapshot")
+    assert_fails(site, "the store has a newer snapshot")
     assert_passes(site, "--chain", first.name)
     async with site.server():
         await site.uploaded(0, chains=2)
-    assert await site.restored_value("--strict") == b"new"
+    assert await site.restored_value() == b"new"
 
 
-async def test_a_node_that_was_lost_while_it_uploaded_old_writes_warns(site, monkeypatch) -> None:
+async def test_a_node_that_was_lost_while_it_uploaded_old_writes_fails_a_restore(
+    site, monkeypatch
+) -> None:
     later_ms = source.wall_ms() + HOUR_MS
     monkeypatch.setattr(source, "wall_ms", lambda: later_ms)
     await lose_server(site)
-    assert_warns(site, "still uploaded much older ones")
+    assert_fails(site, "still uploaded much older ones")
 
 
-async def test_the_snapshot_of_a_diverged_node_warns(site) -> None:
+async def test_the_name_of_a_chain_does_not_accept_the_snapshot_of_a_diverged_node(site) -> None:
     async with cluster_of_one(site, "a") as cluster:
         await write(site, cluster, b"1")
         cluster_id = cluster.nodes[0].server.services.cluster.cluster_id
@@ -179,7 +142,7 @@ async def test_the_snapshot_of_a_diverged_node_warns(site) -> None:
     (database,) = read_databases(store).values()
     ((chain, head),) = database.heads.items()
     mark_suspects(store, (head.origin.node_id, cluster_id), range(10**6))
-    assert_warns(site, "had diverged", "--chain", chain)
+    assert_fails(site, "whose data differed", "--chain", chain)
 
 
 async def test_a_restore_and_an_export_list_the_store_once(site, monkeypatch) -> None:

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 import vaylix_protocol as vtp
-from support.backup_site import health, wait_for_reason
+from support.backup_site import health, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_server.backups.continuous import files
@@ -23,12 +23,6 @@ from vaylix_server.errors import SettingsError
 from vaylix_server.interfaces import PermanentStoreError
 
 pytestmark = pytest.mark.medium
-
-
-def flag_in(done, name: str) -> str:
-    """Return the first value of a flag that a failed command proposes, as one argument."""
-    assert done.exit_code != 0, done.output
-    return re.search(rf"--{name} [\w.:-]*\d[\w.:-]*", done.stderr)[0].replace(" ", "=")
 
 
 def listed_database(site, text: str) -> str:
@@ -54,11 +48,12 @@ async def test_every_command_asks_rather_than_take_an_older_staging_server(site,
                 pass
         site.running = running
         await site.write(staging, b"staging")
-    assert "--database" in site.tool("verify").stderr
+    verified = site.tool("verify")
+    assert (verified.exit_code, "needs --database" in verified.stderr) == (0, True)
     for done in (site.restore(), site.tool("export"), site.tool("history", "k")):
-        assert (done.exit_code, done.stdout) == (1, "")
-        assert "`vaylix backup list` shows their origins, nodes" in done.stderr
-        assert done.stderr.endswith("name one of them with --database\n")
+        assert (done.exit_code, len(lines_in(done))) == (1, 2)
+        assert "none has all writes of the others" in done.stderr
+    assert site.tool("history", *lines_in(done)[0]).exit_code == 0
     assert "the default" not in site.tool("list").stdout
     name = listed_database(site, str(site.path / node))
     assert await site.restored_value("--database", name) == b"production"
@@ -86,8 +81,8 @@ async def test_a_second_restore_names_the_database_that_has_the_time(site) -> No
         await site.write(client, b"3")
     again = "--to-time", times[1]
     for done in (site.restore(*again), site.tool("export", *again)):
-        assert await site.restored_value(*again, flag_in(done, "database")) == b"1"
-    assert "has that time" not in site.restore("--to-time", "2001-01-01T00:00Z").stderr
+        assert await site.restored_value(*lines_in(done)[0]) == b"1"
+    assert "--database" not in lines_in(site.restore("--to-time", "2001-01-01T00:00Z"))[0]
 
 
 async def test_the_first_time_that_a_refusal_names_restores(site) -> None:
@@ -96,17 +91,17 @@ async def test_the_first_time_that_a_refusal_names_restores(site) -> None:
     async with site.server() as client:
         await site.uploaded(0)
         await site.write(client, b"", b"other")
-    first = flag_in(site.restore("--to-time", "2001-01-01T00:00Z"), "to-time")
-    assert await site.restored_value(first) == b"first"
+    (first,) = lines_in(site.restore("--to-time", "2001-01-01T00:00Z"))
+    assert await site.restored_value(*first) == b"first"
 
 
 async def test_an_unknown_database_or_chain_leads_to_the_right_name(site) -> None:
     async with site.server() as client:
         await site.write(client, b"1")
-    database = site.restore("--database=x").stderr.split("name one of ")[1].strip()
+    (line,) = lines_in(site.restore("--database=x"))
     assert "`vaylix backup list` shows the chains" in site.restore("--chain=x").stderr
     chain = re.search(r"chain (\S+):", site.tool("list").stdout)[1]
-    assert await site.restored_value("--database", database, "--chain", chain) == b"1"
+    assert await site.restored_value(*line, "--chain", chain) == b"1"
 
 
 async def test_both_ways_around_the_snapshots_of_a_diverged_node_restore(site) -> None:
@@ -134,9 +129,9 @@ async def test_both_ways_around_the_snapshots_of_a_diverged_node_restore(site) -
     (database,) = read_databases(store).values()
     _, head, _ = (database.heads[name] for name in database.chains)
     mark_suspects(store, (head.origin.node_id, cluster_id), range(head.origin.first_index, 10**6))
-    refusal = site.restore()
-    assert await site.restored_value(flag_in(refusal, "chain")) == b"2"
-    assert await site.restored_value(flag_in(refusal, "to-time")) == b"0"
+    sound, suspect = lines_in(site.restore())
+    assert await site.restored_value(*suspect) == b"2"
+    assert await site.restored_value(*sound) == b"0"
 
 
 @pytest.mark.parametrize("way", ["put them back", "restart the node to accept the loss"])
@@ -188,6 +183,22 @@ async def test_the_command_that_a_start_names_makes_a_key_that_restores(site) ->
     assert await site.restored_value() == b"1"
 
 
+async def test_a_start_without_the_volume_reports_it_and_uploads_once_it_is_back(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+    volume = site.store.rename(site.path / "unmounted")
+    async with site.server() as client:
+        assert await client.ask(vtp.Set(b"k", b"2")) == vtp.Ok()
+        await wait_for_reason(client, "does not exist; mount its volume")
+        verified = site.tool("verify")
+        assert (verified.exit_code, "does not exist" in verified.stderr) == (1, True)
+        assert not site.store.exists()
+        volume.rename(site.store)
+        await site.uploaded(0, chains=2)
+        await wait_for_reason(client, "none")
+    assert await site.restored_value() == b"2"
+
+
 async def test_the_next_start_uploads_what_a_stop_could_not(site) -> None:
     def fail() -> None:
         raise PermissionError("denied")
@@ -227,5 +238,5 @@ async def test_the_backup_does_without_a_has_file_that_a_proxy_spoils(
         assert uploads_at_call[1] - uploads_at_call[0] >= 3
         assert (await health(client))["reason"] == "none"
         assert await site.restored_value() == b"1"
-        site.store.rename(site.path / "unmounted")
+        next(site.store.glob("server-*")).rename(site.path / "lost")
         await wait_for_reason(client, "backup_history_lost")

@@ -8,7 +8,8 @@ import pytest
 
 from support.simulated_backup import World
 from vaylix_server.backups.continuous import catalog
-from vaylix_server.backups.continuous.recovery import fetching, restore
+from vaylix_server.backups.continuous.recovery import choice, fetching, planning, restore
+from vaylix_server.backups.continuous.recovery.request import Request
 from vaylix_server.backups.continuous.upload import (
     full_store,
     gaps,
@@ -58,8 +59,16 @@ def _fixed_salt(*arguments, create=SnapshotWriter.create, **keywords):
     return create(*arguments, **keywords, random_bytes=bytes)
 
 
-def _ignoring_the_time(files, needed, _time_ms, progress, replay=restore._replay):
-    return replay(files, needed, None, progress)
+def _ignoring_the_time(files, needed, _time_ms, *rest, replay=restore._replay):
+    return replay(files, needed, None, *rest)
+
+
+def _unchecked(_planner, requests, _seen):
+    return requests
+
+
+def _ending_too_early(request, time_ms, ending_at=Request.ending_at):
+    return ending_at(request, time_ms - 60_000)
 
 
 # What is replaced, by what, the first seed to try, and the rule that it breaks.
@@ -72,6 +81,10 @@ BUGS = {
     "all chains": (catalog.Database, "serving", lambda database, _: database, 11, "differs"),
     "no advance": (restore, "revision_advance", lambda *_, **__: None, 1, "token repeats"),
     "fixed salt": (SnapshotWriter, "create", _fixed_salt, 1, "share a key"),
+    "no doubt": (planning, "newest_shortfall", lambda *_: None, 1, "falls short"),
+    "no wait": (planning.Planner, "_require_last_writes", lambda *_: None, 1, "not seen the end"),
+    "unchecked lines": (planning.Planner, "working", _unchecked, 1, "printed line fails"),
+    "early line": (Request, "ending_at", _ending_too_early, 1, "gives all that exists"),
 }
 
 
@@ -92,6 +105,7 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
         (writer, "REPLACEMENTS_MAX", 0, "pile up"),
         (gaps, "GAPS_MAX", 1, "not resumed"),
         (full_store, "_by_chain", lambda _: (), "delays new writes"),
+        (choice.Lifetime, "continues", choice.Lifetime.outlives, "trial replaces"),
     ],
 )
 def test_an_incident_finds_a_planted_bug(owner, name, replacement, rule, monkeypatch) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import shutil
 
 import pytest
@@ -10,6 +9,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
+from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.cli import tools
@@ -33,23 +33,18 @@ async def serve(site, name: str, removed: bytes | None = None) -> None:
             await remove(site, client, removed)
 
 
-def keys_of_each_line(site) -> list[list[str]]:
+def keys_of_each_line(site, *flags) -> list[list[str]]:
     """Run each export that the failed undo recommends; return the keys of each."""
-    refused = site.tool("export", "--deleted-since=1h ago", "--prefix=app/")
-    assert (refused.exit_code, refused.stdout) == (1, "")
-    lines = [line for line in refused.stderr.splitlines() if "  vaylix backup export" in line]
-    exports = [shlex.split(line)[3:] for line in lines]
-    for flags in exports:
-        if "--database" in flags:
-            assert "warning" not in site.tool("export", *flags).stderr
-    return [list(site.exported(*flags)) for flags in exports]
+    # The servers have stopped, so a strict export would also miss the time since then.
+    refused = site.tool("export", "--deleted-since=1h ago", "--prefix=app/", "--no-strict", *flags)
+    return [list(site.exported(*line)) for line in lines_in(refused) if "--deleted-since" in line]
 
 
-async def test_the_only_line_after_a_restore_has_the_keys_that_were_deleted_before(site) -> None:
+async def test_the_last_line_after_a_restore_has_the_keys_that_were_deleted_before(site) -> None:
     await serve(site, "a", b"app/old")
     assert site.restore(name="b").exit_code == 0
     await serve(site, "b")
-    assert keys_of_each_line(site) == [["app/old"]]
+    assert keys_of_each_line(site) == [[], ["app/old"]]
 
 
 async def test_each_database_with_writes_gets_a_line_and_the_latest_comes_first(site) -> None:
@@ -66,8 +61,10 @@ async def test_the_line_leaves_out_what_followed_the_restored_time(site) -> None
         await remove(site, client, b"app/abandoned")
         await site.write(client, b"abandoned", b"app/old")
     assert site.restore("--to-time", time, name="b").exit_code == 0
+    (old,) = site.store.glob("server-*")
     await serve(site, "b", b"app/new")
-    assert keys_of_each_line(site) == [["app/new"], ["app/old"]]
+    (new,) = set(site.store.glob("server-*")) - {old}
+    assert keys_of_each_line(site, f"--database={new.name}") == [["app/new"], ["app/old"]]
 
 
 async def test_a_cluster_names_the_server_that_it_has_grown_from(site) -> None:
@@ -81,7 +78,9 @@ async def test_a_point_in_time_recovery_names_the_database_of_its_source(site) -
     await serve(site, "a", b"app/old")
     (site.path / "b").mkdir()
     directories = f"--source-dir={site.path / 'a/data'}", f"--target-dir={site.path / 'b/data'}"
-    done = CliRunner().invoke(tools.pitr, ["restore", *directories, "--to-time=2999-01-01T00:00Z"])
+    done = CliRunner().invoke(
+        tools.pitr, ["restore", *directories, "--to-time=2999-01-01T00:00Z", "--no-strict"]
+    )
     assert done.exit_code == 0, done.output
     await serve(site, "b", b"app/new")
     assert keys_of_each_line(site) == [["app/new"], ["app/old"]]
@@ -95,16 +94,13 @@ async def test_the_error_for_a_gap_also_names_the_earlier_database(site) -> None
     async with site.server("b", **off) as client:
         await client.ask_all([vtp.Set(b"k", b"in the gap"), vtp.Save()])
     await serve(site, "b", b"app/second")
-    assert "removed in the gap" in site.tool("export", "--deleted-since=1h ago").stderr
-    assert keys_of_each_line(site) == [["app/old"]]
+    assert keys_of_each_line(site) == [["app/second"], ["app/first"], ["app/old"]]
 
 
-async def test_without_the_earlier_database_the_error_says_that_no_export_helps(site) -> None:
+async def test_without_the_earlier_database_only_the_later_part_is_offered(site) -> None:
     await serve(site, "a", b"app/old")
     (old,) = site.store.glob("server-*")
     assert site.restore(name="b").exit_code == 0
     await serve(site, "b", b"app/new")
     shutil.rmtree(old)
-    said = site.tool("export", "--deleted-since=1h ago").stderr
-    assert "no export brings back the keys that were removed before" in said
     assert keys_of_each_line(site) == [["app/new"]]

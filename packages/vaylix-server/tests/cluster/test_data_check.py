@@ -241,6 +241,7 @@ async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
     cluster.nodes[1].settings = replace(cluster.nodes[1].settings, replication_role="leader")
     # The only node with a backup, so a restore needs its base from before the agreement.
     bad = cluster.nodes[0]
+    store.mkdir()
     backup = {"backup_url": str(store), "backup_key_file": key, "backup_interval_seconds": 1}
     bad.settings = replace(bad.settings, **backup)
 
@@ -298,9 +299,11 @@ async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
     for command in (["export"], ["history", "k", "--values"]):
         printed = CliRunner().invoke(tools.backup, [*command, *places]).stdout
         assert ('"good"' in printed, '"bad"' in printed) == (True, False)
-    exported = CliRunner().invoke(tools.backup, ["export", f"--chain={chain}", *places])
+    exported = CliRunner().invoke(
+        tools.backup, ["export", f"--chain={chain}", "--no-strict", *places]
+    )
     assert "may be wrong" in exported.stderr
-    data, output = await restore(f"--chain={chain}")
+    data, output = await restore(f"--chain={chain}", "--no-strict")
     assert (data[b"k"], "may be wrong" in output) == (b"bad", True)
     shutil.rmtree(await uploaded("*/000001-*"))
     data, output = await restore()
@@ -313,6 +316,7 @@ async def test_a_node_that_has_diverged_uploads_pieces_but_no_base(tmp_path):
     # A base is due once in each window.
     backup = {"backup_key_file": key, "backup_interval_seconds": 1, "backup_window_seconds": 2}
     for node in cluster.nodes:
+        (tmp_path / f"to-{node.name}").mkdir()
         node.settings = replace(node.settings, backup_url=f"{tmp_path}/to-{node.name}", **backup)
 
     def newest(node, kind):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
 from vaylix_server.hookspecs import hookimpl
-from vaylix_server.interfaces import BackupScheme, StoredFile
+from vaylix_server.interfaces import BackupScheme, PermanentStoreError, StoredFile
 from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ _ABANDONED_SECONDS: Final = 86_400
 
 
 class DirectoryStore:
-    """A `BackupStore` in a directory, which the first `put` creates."""
+    """A `BackupStore` in a directory. It never creates that: a volume may be missing there."""
 
     def __init__(self, root: Path) -> None:
         self._root = root.absolute()
@@ -41,6 +41,7 @@ class DirectoryStore:
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write a file under a temporary name, sync it, and rename it."""
         self._check_mount()
+        self._check_root(OSError)
         path, staged = self._root / name, self._root / _STAGING / f"{os.urandom(16).hex()}.tmp"
         self._vfs.make_directory(staged.parent)
         file = self._vfs.create(staged)
@@ -79,6 +80,7 @@ class DirectoryStore:
 
     def list(self, prefix: str) -> Iterator[StoredFile]:
         """Yield the files in a folder and below it."""
+        self._check_root(PermanentStoreError)
         files = self._walk(prefix)
         while page := tuple(islice(files, _LISTED_FILES)):
             yield from page
@@ -107,6 +109,10 @@ class DirectoryStore:
             except OSError as error:
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST, errno.ENOENT):
                     raise
+
+    def _check_root(self, error: type[OSError]) -> None:
+        if not self._root.exists():
+            raise error(f"{self._root} does not exist; mount its volume, or create it there")
 
     def _check_mount(self) -> None:
         """Keep the backup off the node's own disk while its file system is not mounted."""

@@ -195,6 +195,17 @@ class Database:
     # All bases of the listing, also those of chains without a piece.
     listed_bases: tuple[FileName, ...] = ()
 
+    @property
+    def last_index(self) -> int:
+        """The highest entry of any chain."""
+        return max((chain.last_piece.last_index for chain in self.chains.values()), default=0)
+
+    @property
+    def end_ms(self) -> int:
+        """The time up to which the newest state has all entries."""
+        chains = self.serving(None).chains.values()
+        return max((chain.last_piece.time_ms for chain in chains), default=0)
+
     def files(self) -> Iterator[tuple[FileName, int]]:
         """Yield name and size of all files."""
         for chain in self.chains.values():
@@ -276,18 +287,20 @@ class Database:
         return merged
 
     def route_to(self, time_ms: int | None, newest_index: int) -> Route | None:
-        """Return the best route to a time, or else to the newest entry; None if there is none."""
-        routes = [
-            route
-            for chain in self.chains.values()
-            for route in chain.routes(with_backfills=time_ms is not None)
-            if (
-                route.last.last_index >= newest_index
-                if time_ms is None
-                else route.span.first_ms <= time_ms <= route.span.last_ms
-            )
-        ]
-        return max(routes, key=_merit, default=None)
+        """Return the best route to a time, or else to the newest entry; None if there is none.
+
+        The newest entries can be a millisecond after their span, so that time is accepted, too.
+        """
+
+        def arrives(route: Route) -> bool:
+            is_newest = route.last.last_index >= newest_index
+            if time_ms is None:
+                return is_newest
+            return route.span.first_ms <= time_ms <= route.span.last_ms + is_newest
+
+        chains, with_backfills = self.chains.values(), time_ms is not None
+        routes = (each for chain in chains for each in chain.routes(with_backfills=with_backfills))
+        return max(filter(arrives, routes), key=_merit, default=None)
 
     def routes_since(
         self, since_ms: int, legs: list[Route], suspects: Container[FileName]
@@ -377,6 +390,28 @@ def _sorted(chains: Mapping[str, Chain]) -> dict[str, Chain]:
         chain.sort()
     order = sorted(chains, key=lambda name: (chain_number(name), name))
     return {name: chains[name] for name in order if chains[name].piece_count}
+
+
+def fork_of(database: Database, chosen: str, time_ms: int | None) -> str | None:
+    """Return a chain that may hold another history up to a time than the chosen one."""
+    heads = database.heads
+    if chosen not in heads:
+        return None
+    own, own_previous_ms = heads[chosen].origin, heads[chosen].previous_uptime_ms
+    for name, head in heads.items():
+        if name == chosen or head.origin.node_id != own.node_id:
+            continue
+        if database.continues(chosen, name) or database.continues(name, chosen):
+            continue
+        other = database.chains[name]
+        # On a single server, a later chain that was begun by then would be the chosen one.
+        competes = is_cluster(database.name) and (time_ms is None or other.begun_ms <= time_ms)
+        if is_fork(other.last_piece, chosen, own, head.previous_uptime_ms) or (
+            competes
+            and is_fork(database.chains[chosen].last_piece, name, head.origin, own_previous_ms)
+        ):
+            return name
+    return None
 
 
 def is_fork(earlier: FileName, later: str, origin: Origin, previous_uptime_ms: int = 0) -> bool:

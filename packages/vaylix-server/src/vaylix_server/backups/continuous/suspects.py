@@ -9,14 +9,12 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from vaylix_server.backups.continuous.catalog import Route, time_text
 from vaylix_server.backups.continuous.names import FileName, is_cluster
-from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.catalog import Database, Route
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import BackupKey
 
@@ -49,17 +47,12 @@ def find_suspects(files: BackupFiles, database: Database) -> set[FileName]:
 
 
 def avoid_suspects(
-    route: Route,
-    usable: Database,
-    suspects: Container[FileName],
-    time_ms: int | None,
-    *,
-    is_forced: bool,
-) -> list[Route]:
+    route: Route, usable: Database, suspects: Container[FileName], time_ms: int | None
+) -> list[Route] | None:
     """Return overlapping routes that begin at a base that is not suspect, and end with this one.
 
     All chains of a cluster hold one history, so the pieces of one can continue those of another.
-    Without such a base, raises `RestorePointError` unless the operator has forced the chain.
+    Returns None without such a base.
     """
     if route.base not in suspects:
         return [route]
@@ -71,17 +64,15 @@ def avoid_suspects(
             if each.base not in suspects and (time_ms is None or each.base.time_ms <= time_ms):
                 return [each, *legs]
         if reaching[-1].base.last_index >= legs[0].base.last_index:
-            break
+            return None
         legs.insert(0, reaching[-1])
-    if is_forced:
-        return [route]
-    ends = [each.last.time_ms for each in routes if each.base not in suspects]
-    last_ms = max((end_ms for end_ms in ends if end_ms < route.base.time_ms), default=None)
-    earlier = "" if last_ms is None else f"choose --to-time {time_text(last_ms)} or earlier, or "
-    raise RestorePointError(
-        "this point needs a snapshot of a node whose data differed from those of its cluster",
-        remedy=f"{earlier}accept data that may be wrong with --chain {route.base.chain}",
-    )
+
+
+def last_sound_ms(route: Route, usable: Database, suspects: Container[FileName]) -> int | None:
+    """Return the last time before a route that a base reaches which is not suspect."""
+    routes = (each for chain in usable.chains.values() for each in chain.routes())
+    ends = (each.last.time_ms for each in routes if each.base not in suspects)
+    return max((end_ms for end_ms in ends if end_ms < route.base.time_ms), default=None)
 
 
 def _marker_path(key: BackupKey, database: str, node_id: str, first: int, last: int) -> str:

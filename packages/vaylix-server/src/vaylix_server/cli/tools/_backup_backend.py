@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from vaylix_server.app.backend_restore import BackendRestore
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.backups.continuous.recovery.restore import install
-from vaylix_server.cli.tools._backup_output import note, say
+from vaylix_server.cli.tools._backup_output import note
 from vaylix_server.cli.tools._common import provider_for
 from vaylix_server.cli.tools._config_file import (
     configured_text,
@@ -34,12 +33,16 @@ if TYPE_CHECKING:
     from vaylix_storage.offline import Progress
 
 
-# Neither a variable nor the file gives it: scripts that restore with them expect `wal`.
+_NO_ENGINE: Final = (
+    ", and a restore cannot fill an engine; restore without one, or move the keys with "
+    "`vaylix backup export` and `vaylix-client import`"
+)
+
 backend_option = click.option(
     "--storage-backend",
     metavar="NAME",
-    help="Fill this storage backend, which must support --backup-url. The default is `wal`, "
-    "whatever the configuration names.",
+    help="Fill this storage backend, which must support --backup-url. The default is the "
+    "configured one, or else `wal`.",
 )
 
 
@@ -65,9 +68,11 @@ class WalRestore:
 def choose_destination(
     name: str | None, path: Path, key_provider: str, key_file: Path | None, *, force: bool
 ) -> WalRestore | BackendRestore:
-    """Return the restore into the backend of the flag; raises UsageError and `SettingsError`."""
+    """Return the restore into the named or configured backend; raises UsageError, SettingsError."""
     provider = provider_for(key_provider, key_file, flag="--target-key-file")
-    if name is not None:
+    if engine := configured_text("data_engine"):
+        raise SettingsError(f"the configuration names the data engine {engine}{_NO_ENGINE}")
+    if name := name or configured_text("storage_backend"):
         plugins = load_plugins(disabled=disabled_plugins())
         if (backend := _choose_backend(plugins, unwrapped(name))).name != "wal":
             key_source = plugins.key_source(key_provider)
@@ -81,37 +86,13 @@ def choose_destination(
             return BackendRestore(
                 backend=backend, settings=settings, key_source=key_source, force=force, note=note
             )
-    target = RestoreTarget(path, RealVfs(), replaces_plugins=name is not None)
+    target = RestoreTarget(path, RealVfs(), replaces_plugins=bool(name))
     return WalRestore(target=target, provider=provider, force=force)
-
-
-def warn_if_other_backend(name: str | None) -> None:
-    """Warn if a server with the present configuration would not see the restored data."""
-    filled, configured = unwrapped(name or "wal"), ""
-    # A setting that the restore does not use must not fail it.
-    with suppress(SettingsError):
-        configured = unwrapped(configured_text("storage_backend"))
-    if configured.lower() in {"", filled.lower()}:
-        return
-    remedy = f"start the server with --storage-backend {filled}"
-    if name is None and configured.lower() != "memory":
-        remedy += f", or restore into an empty target with --storage-backend {configured}"
-    say(
-        f"warning: the result is for the storage backend {filled}, but the configuration names "
-        f"{configured}, which will not see the data; {remedy}"
-    )
 
 
 def _choose_backend(plugins: Plugins, name: str) -> StorageBackend:
     engines = {each.lower() for each in plugins.data_engines}
     backends = {each.lower() for each in plugins.storage_backends}
     if name.lower() in engines - backends:
-        cause = f"{name} is a data engine, not a storage backend"
-    elif engine := configured_text("data_engine"):
-        cause = f"the configuration names the data engine {engine}, which would keep the keys"
-    else:
-        return plugins.storage_backend(name)
-    raise SettingsError(
-        f"{cause}, and a restore cannot fill an engine; restore without one, or move the keys "
-        "with `vaylix backup export` and `vaylix-client import`"
-    )
+        raise SettingsError(f"{name} is a data engine, not a storage backend{_NO_ENGINE}")
+    return plugins.storage_backend(name)

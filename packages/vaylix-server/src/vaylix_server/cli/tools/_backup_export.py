@@ -13,8 +13,8 @@ import msgspec
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.recovery.choice import survivors
-from vaylix_server.backups.continuous.recovery.waiting import end_ms
+from vaylix_server.backups.continuous.recovery.choice import choose
+from vaylix_server.backups.continuous.recovery.request import Request
 from vaylix_server.backups.continuous.undo.deletions import Deletions
 from vaylix_server.backups.continuous.undo.exported_keys import belongs_to_holder, entries
 from vaylix_server.backups.continuous.undo.key_history import KeyHistory, Kind
@@ -30,14 +30,16 @@ from vaylix_server.cli.tools._backup_output import (
     state_before,
     warn_if_within,
 )
+from vaylix_server.cli.tools._backup_remedy import alternatives_as_lines
 from vaylix_server.cli.tools._backup_source import (
+    announce_choice,
     chain_option,
-    choose_database,
     database_option,
     list_databases,
     open_backup,
     read_state,
     store_options,
+    strict_option,
     time_option,
 )
 from vaylix_server.cli.tools._common import (
@@ -47,7 +49,6 @@ from vaylix_server.cli.tools._common import (
     parse_time,
     progress,
 )
-from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -77,8 +78,7 @@ _NAMED_KEYS: Final = 5
     "--deleted-since",
     metavar="TIME",
     help="Print the keys that commands have removed since this time, and that are still absent at "
-    "--to-time, each with its last value. Without --to-time, the export first waits for the next "
-    "upload.",
+    "--to-time or now, each with its last value.",
 )
 @click.option("--prefix", default="", help="Only the keys that begin with this literal text.")
 @click.option(
@@ -89,7 +89,8 @@ _NAMED_KEYS: Final = 5
 )
 @database_option
 @chain_option
-def export_command(
+@strict_option
+def export_command(  # noqa: PLR0913 - one for each flag
     *,
     backup_url: str | None,
     backup_key_file: Path | None,
@@ -99,6 +100,7 @@ def export_command(
     with_holders: bool,
     database: str | None,
     chain: str | None,
+    strict: bool,
 ) -> None:
     """Print keys as JSON lines, for `vaylix-client import -`.
 
@@ -106,17 +108,18 @@ def export_command(
     """
     time_ms = None if to_time is None else parse_time(to_time)
     since_ms = None if deleted_since is None else parse_time(deleted_since, "--deleted-since")
+    request = Request(
+        database=database, chain=chain, time_ms=time_ms, since_ms=since_ms, is_strict=strict
+    )
     with errors_reported():
         files = open_backup(backup_url, backup_key_file)
         if since_ms is not None:
             removed = RemovedKeys(os.fsencode(prefix), since_ms)
-            restored = read_state(
-                files, database, survivors, chain, time_ms, removed.apply, since_ms
-            )
+            restored = read_state(files, request, removed.apply)
             _export_removed(removed, restored, since_ms, with_holders=with_holders)
             return
         deletions = Deletions(os.fsencode(prefix), until_ms=time_ms)
-        restored = read_state(files, database, survivors, chain, time_ms, deletions.apply)
+        restored = read_state(files, request, deletions.apply)
     note_damage(restored)
     show_reach(restored)
     keyspace, at_ms = restored.machine.keyspace, restored.time_ms
@@ -133,11 +136,6 @@ def _export_removed(
     removed: RemovedKeys, restored: Restored, since_ms: int, *, with_holders: bool
 ) -> None:
     end = time_text(restored.time_ms)
-    if since_ms > restored.time_ms:
-        raise RestorePointError(
-            f"--deleted-since {time_text(since_ms)} is after the end of the period, {end}",
-            remedy="choose an earlier time, or a later --to-time, or wait for the next upload",
-        )
     note_damage(restored)
     show_reach(restored)
     first_ms, last_ms = restored.time_ms, since_ms
@@ -218,13 +216,16 @@ def history_command(
 
     Replays the whole backup, and needs as much memory as the server.
     """
-    with errors_reported():
+    request = Request(database=database)
+    with errors_reported(), alternatives_as_lines(request):
         files = open_backup(backup_url, backup_key_file)
-        chosen = choose_database(files, list_databases(files), database, survivors)
-        note(f"the backup ends at {time_text(end_ms(chosen.only(chain)))}")
+        databases = list_databases(files)
+        announce_choice(files, databases, database)
+        chosen = choose(databases, request).only(chain)
+        note(f"the backup ends at {time_text(chosen.end_ms)}")
         history = KeyHistory(files, os.fsencode(key), progress())
         has_hinted = False
-        for change in history.changes(chosen.only(chain)):
+        for change in history.changes(chosen, request):
             erase_progress()
             emit_lines(_change_line(change, has_value=values))
             if change.kind in {Kind.DELETED, Kind.CLEARED} and not has_hinted:

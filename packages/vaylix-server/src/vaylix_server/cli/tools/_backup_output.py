@@ -10,7 +10,6 @@ import click
 from vaylix_protocol.grammar import escape_controls
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.recovery.shortfalls import DIVERGED
 from vaylix_server.cli.tools._common import (
     emit,
     now_ms,
@@ -18,7 +17,6 @@ from vaylix_server.cli.tools._common import (
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.recovery.restore import Restored
-    from vaylix_server.backups.continuous.recovery.shortfalls import Shortfall
     from vaylix_server.backups.continuous.undo.deletions import Deletion
 
 
@@ -67,12 +65,7 @@ def show_reach(restored: Restored) -> None:
     """Say up to which time a state reaches, and warn if its node had diverged."""
     say(describe_reach(restored.time_ms))
     if restored.is_suspect:
-        warn_of(DIVERGED)
-
-
-def warn_of(shortfall: Shortfall) -> None:
-    """Warn that a state may not be the requested one."""
-    say(f"warning: {shortfall.reason}; {shortfall.remedy}")
+        say("warning: the node of this chain had diverged; the data may be wrong")
 
 
 def warn_if_within(deletion: Deletion | None) -> None:

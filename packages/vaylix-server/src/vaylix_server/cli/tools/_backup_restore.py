@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING
 import click
 
 from vaylix_server.backups.continuous.catalog import time_text
-from vaylix_server.backups.continuous.recovery.choice import candidates
 from vaylix_server.backups.continuous.recovery.later_users import undone_in_backup
+from vaylix_server.backups.continuous.recovery.request import Request
 from vaylix_server.backups.continuous.undo.deletions import Deletions
 from vaylix_server.cli.tools._backup_backend import (
     backend_option,
     choose_destination,
-    warn_if_other_backend,
 )
 from vaylix_server.cli.tools._backup_output import (
     note_damage,
@@ -40,7 +39,6 @@ from vaylix_server.cli.tools._common import (
     parse_time,
     progress,
 )
-from vaylix_server.cli.tools._moved_wal import warn_if_wal_moved
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -100,15 +98,12 @@ def restore_command(  # noqa: PLR0913 - one for each flag
         files = open_backup(backup_url, backup_key_file)
         target.check()
         deletions = Deletions(b"", until_ms=time_ms)
-        restored = read_state(
-            files, database, candidates, chain, time_ms, deletions.apply, strict=strict
-        )
+        request = Request(database=database, chain=chain, time_ms=time_ms, is_strict=strict)
+        restored = read_state(files, request, deletions.apply)
         replaced = target.install(restored, now_ms=now_ms(), progress=progress())
     note_damage(restored)
-    warn_if_other_backend(storage_backend)
     if replaced is not None:
         say(f"the old target is kept in {replaced}")
-        warn_if_wal_moved(replaced, target_dir)
     show_state(restored)
     if time_ms is not None:
         seconds_max = max(LATER_USERS_SECONDS, time.monotonic() - began)

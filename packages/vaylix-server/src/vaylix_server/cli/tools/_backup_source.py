@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from vaylix_server.app.plugins import load_plugins
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.names import read_key
-from vaylix_server.backups.continuous.recovery.choice import candidates, choose
+from vaylix_server.backups.continuous.recovery.choice import candidates
 from vaylix_server.backups.continuous.recovery.fetching import RetryingFiles
 from vaylix_server.backups.continuous.recovery.overview import describe
-from vaylix_server.backups.continuous.recovery.periods import MissingChangesError
-from vaylix_server.backups.continuous.recovery.predecessors import is_continued
 from vaylix_server.backups.continuous.recovery.restore import read_databases, rebuild
-from vaylix_server.backups.continuous.recovery.shortfalls import DIVERGED, newest_shortfall
 from vaylix_server.backups.continuous.recovery.waiting import await_upload
-from vaylix_server.cli.tools._backup_output import (
-    note,
-    say,
-    warn_of,
-)
-from vaylix_server.cli.tools._backup_undo import remedy_with_exports
+from vaylix_server.cli.tools._backup_output import note, say
+from vaylix_server.cli.tools._backup_remedy import alternatives_as_lines
 from vaylix_server.cli.tools._common import (
     TIME_FORMS,
     PathOption,
@@ -39,9 +32,8 @@ if TYPE_CHECKING:
 
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.files import BackupFiles
-    from vaylix_server.backups.continuous.recovery.choice import Selector
+    from vaylix_server.backups.continuous.recovery.request import Request
     from vaylix_server.backups.continuous.recovery.restore import Restored
-    from vaylix_server.backups.continuous.recovery.shortfalls import Shortfall
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage import Batch
 
@@ -68,8 +60,8 @@ database_option = click.option(
     "--database",
     metavar="NAME",
     help="Read this database, as named by `vaylix backup list`. A URL gets a further database "
-    "with each restore, and with each unrelated server. The default is the one that went on "
-    "uploading after the others had ended; if that is in doubt, the command asks for this flag.",
+    "with each restore, and with each unrelated server. The default is the one that has all writes "
+    "of the others.",
 )
 time_option = click.option(
     "--to-time", help=f"Take the state at this time, {TIME_FORMS}; the newest when unset."
@@ -81,10 +73,10 @@ chain_option = click.option(
     "a copy of its data directory have both uploaded to this URL.",
 )
 strict_option = click.option(
-    "--strict",
-    is_flag=True,
-    help="Fail instead of warning if there are signs that the backup lacks later writes, or if the "
-    "state comes from a node that had diverged.",
+    "--strict/--no-strict",
+    default=True,
+    help="With --no-strict, take the newest state even if later writes may be missing, and take a "
+    "--chain even if its node had diverged.",
 )
 
 
@@ -102,11 +94,12 @@ def list_databases(files: BackupFiles) -> dict[str, Database]:
     """Return the databases at a URL by name; raises StorageError if the key opens none."""
     if not (databases := read_databases(files)):
         raise RestorePointError("there is no backup at this URL", remedy="check --backup-url")
-    _check_key(files, *databases)
+    check_key(files, *databases)
     return databases
 
 
-def _check_key(files: BackupFiles, *databases: str) -> None:
+def check_key(files: BackupFiles, *databases: str) -> None:
+    """Raise KeyringError unless the key opens one of these databases."""
     if not any(map(files.key.opens, databases)):
         raise KeyringError(
             "the backup was written with another key",
@@ -114,85 +107,34 @@ def _check_key(files: BackupFiles, *databases: str) -> None:
         )
 
 
-def choose_database(
-    files: BackupFiles, databases: Mapping[str, Database], name: str | None, select: Selector
-) -> Database:
-    """Return the named database, or the default; raises StorageError."""
-    try:
-        chosen = choose(databases, name, select)
-    except RestorePointError:
+def announce_choice(
+    files: BackupFiles, databases: Mapping[str, Database], name: str | None
+) -> None:
+    """Name the default database, or describe all if there is none; raises KeyringError."""
+    names = [name] if name else candidates(databases)
+    if len(names) > 1 or names[0] not in databases:
         for line in describe(databases, files.key, with_chains=False):
             say(line)
-        raise
-    _check_key(files, chosen.name)
-    if name is None and (others := ", ".join(sorted(databases.keys() - {chosen.name}))):
-        if len(candidates(databases)) == 1:
-            note(f"took {chosen.name}, which has outlived {others}; --database takes another")
-        else:
-            say(
-                f"warning: took {chosen.name}, and not {others}; a restore would need --database "
-                "now. `vaylix backup list` shows their nodes. Give a drill its own --backup-url, "
-                "and move away the folder of a database that you no longer need"
-            )
-    return chosen
+        return
+    check_key(files, *names)
+    if name is None and (others := ", ".join(sorted(databases.keys() - names))):
+        note(f"took {names[0]}, which has all writes of {others}; --database takes another")
 
 
 def read_state(
-    files: BackupFiles,
-    name: str | None,
-    select: Selector,
-    chain: str | None,
-    time_ms: int | None,
-    apply: Callable[[StateMachine, Batch], None],
-    since_ms: int | None = None,
-    *,
-    strict: bool = False,
+    files: BackupFiles, request: Request, apply: Callable[[StateMachine, Batch], None]
 ) -> Restored:
-    """Return the state at a time, or the newest; raises StorageError.
-
-    If the state may lack requested writes, this warns, or with `strict` raises RestorePointError.
-    """
+    """Return the requested state; raises StorageError, whose remedy has the lines that work."""
     begun_ms, databases = now_ms(), list_databases(files)
-    chosen, is_complete = choose_database(files, databases, name, select), False
-    waits = since_ms is not None and time_ms is None
-    if waits:
-        chosen, is_complete = await_upload(files, chosen, chain, begun_ms, note)
-    is_newest = time_ms is None and since_ms is None
-    try:
-        restored = rebuild(
+    announce_choice(files, databases, request.database)
+    is_newest = request.time_ms is None and request.since_ms is None
+    with alternatives_as_lines(request):
+        return rebuild(
             files,
-            chosen,
-            time_ms=time_ms,
-            chain=chain,
+            databases,
+            request,
             wall_ms=now_ms,
             progress=progress(),
-            others=[other for other in databases.values() if other.name != chosen.name],
+            wait=partial(await_upload, files, request.chain, begun_ms, note),
             apply=None if is_newest else apply,
-            since_ms=since_ms,
         )
-    except MissingChangesError as error:
-        assert since_ms is not None
-        databases[chosen.name] = chosen
-        error.remedy = remedy_with_exports(error, files, databases, chosen.name, since_ms)
-        raise
-    if strict and restored.is_suspect:
-        raise _refusal(DIVERGED)
-    if is_newest and (shortfall := newest_shortfall(restored, chain, begun_ms)):
-        if strict:
-            raise _refusal(shortfall)
-        warn_of(shortfall)
-    if is_complete:
-        # The chain that was read has all entries, but its node may have uploaded earlier.
-        restored.time_ms = max(restored.time_ms, begun_ms)
-    elif waits and not is_continued(databases, chosen.name):
-        say(
-            f"warning: the backup ends at {time_text(restored.time_ms)}, and no further upload has "
-            "come, so later deletions are missing; if a node runs, see its HEALTH and its clock, "
-            "and repeat the export"
-        )
-    return restored
-
-
-def _refusal(shortfall: Shortfall) -> RestorePointError:
-    remedy = f"{shortfall.remedy}; without --strict, the command accepts this state"
-    return RestorePointError(shortfall.reason, remedy=remedy)

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from vaylix_server.backups.continuous.recovery.choice import likeliest
+from vaylix_server.backups.continuous.recovery.choice import candidates, in_use
 from vaylix_server.backups.continuous.recovery.overview import describe
+from vaylix_server.backups.continuous.recovery.request import Request, UnmetError
 from vaylix_server.backups.continuous.recovery.restore import install, rebuild
 from vaylix_server.backups.continuous.recovery.verify import find_damage
 from vaylix_server.cli.tools._backup_export import export_command, history_command
@@ -21,8 +22,8 @@ from vaylix_server.cli.tools._backup_output import (
 )
 from vaylix_server.cli.tools._backup_restore import restore_command
 from vaylix_server.cli.tools._backup_source import (
+    announce_choice,
     chain_option,
-    choose_database,
     database_option,
     list_databases,
     open_backup,
@@ -41,7 +42,10 @@ from vaylix_storage.errors import RestorePointError
 from vaylix_storage.offline.internal import RestoreTarget
 
 if TYPE_CHECKING:
-    from vaylix_server.backups.continuous.recovery.restore import Restored
+    from collections.abc import Mapping
+
+    from vaylix_server.backups.continuous.catalog import Database
+    from vaylix_server.backups.continuous.files import BackupFiles
 
 
 _FRESH_SECONDS: Final = 600
@@ -98,35 +102,52 @@ def verify_command(
 
     Restores the newest state into a temporary directory, and checks all other files for damage.
     Fails also if the newest file is ten minutes old. Needs as much memory as the server, and space
-    for a snapshot in TMPDIR.
+    for a snapshot in TMPDIR. Without --database, checks each database that may be in use.
     """
     with errors_reported():
         files = open_backup(backup_url, backup_key_file)
-        listed_ms = now_ms()
-        chosen = choose_database(files, list_databases(files), database, likeliest)
-        restored = rebuild(
-            files, chosen, time_ms=None, chain=chain, wall_ms=now_ms, progress=progress()
-        )
-        with tempfile.TemporaryDirectory(prefix="vaylix-verify-") as directory:
-            target = RestoreTarget(Path(directory) / "data", RealVfs())
-            provider = provider_for("file", None)
-            install(restored, target, provider, now_ms=now_ms(), force=False, progress=progress())
-        damage = find_damage(files, chosen, restored, progress())
-        show_state(restored)
-        for line in damage:
-            say(f"unusable: {line}")
-        if damage:
-            click.echo("the newest state can be restored, but some earlier times may not", err=True)
-            sys.exit(EXIT_CORRUPT)
-        _check_age(restored, listed_ms)
-    count = sum(1 for _ in chosen.files())
+        listed_ms, databases = now_ms(), list_databases(files)
+        names = [database] if database else in_use(databases)
+        if database is None and len(rivals := candidates(databases)) > 1:
+            say(
+                f"warning: none of {', '.join(rivals)} has all writes of the others, so a restore "
+                "needs --database; move the folders that you no longer need out of the store"
+            )
+        for name in names:
+            _verify(
+                files, databases, Request(database=name, chain=chain, is_strict=False), listed_ms
+            )
+
+
+def _verify(
+    files: BackupFiles, databases: Mapping[str, Database], request: Request, listed_ms: int
+) -> None:
+    announce_choice(files, databases, request.database)
+    try:
+        restored = rebuild(files, databases, request, wall_ms=now_ms, progress=progress())
+    except UnmetError as unmet:
+        raise unmet.cause from None
+    with tempfile.TemporaryDirectory(prefix="vaylix-verify-") as directory:
+        target = RestoreTarget(Path(directory) / "data", RealVfs())
+        provider = provider_for("file", None)
+        install(restored, target, provider, now_ms=now_ms(), force=False, progress=progress())
+    damage = find_damage(files, restored.database, restored, progress())
+    show_state(restored)
+    for line in damage:
+        say(f"unusable: {line}")
+    if damage:
+        click.echo("the newest state can be restored, but some earlier times may not", err=True)
+        sys.exit(EXIT_CORRUPT)
+    _check_age(restored.database, listed_ms)
+    count = sum(1 for _ in restored.database.files())
     click.echo(f"the backup restores, and its {count} files are intact", err=True)
 
 
-def _check_age(restored: Restored, listed_ms: int) -> None:
+def _check_age(database: Database, listed_ms: int) -> None:
     # A file that is dated in the future would pass for recent until then.
     latest_ms = now_ms() + 1000 * _FRESH_SECONDS
-    plausible = [at_ms for at_ms in restored.uploaded_at_ms if at_ms < latest_ms]
+    uploads = (head.created_at_ms for head in database.heads.values())
+    plausible = [at_ms for at_ms in uploads if at_ms < latest_ms]
     if not plausible:
         raise RestorePointError(
             "the backup is intact, but of unknown age: its newest files are dated in the future",
@@ -135,5 +156,5 @@ def _check_age(restored: Restored, listed_ms: int) -> None:
     if (age_seconds := (listed_ms - max(plausible)) // 1000) >= _FRESH_SECONDS:
         raise RestorePointError(
             f"the backup is intact, but its newest file is {age_seconds} s old",
-            remedy="see HEALTH of the servers for why they upload nothing",
+            remedy=f"see HEALTH of the servers for why they upload nothing to {database.name}",
         )

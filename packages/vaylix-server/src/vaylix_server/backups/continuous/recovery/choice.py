@@ -1,44 +1,32 @@
 """Which database of a URL the commands take. Reads no file and no clock.
 
-A database *outlives* another if it has uploaded after the other stopped or missed an upload, by the
-clocks of both the nodes and the store. It then *supersedes* the other:
+Nothing in the store shows which of two databases the applications have used. So a command takes a
+database unasked only if it has all writes of all others, and else asks for `--database`.
 
-1. if it is the older one, as production is beside a copy that ran for a while;
-2. if it was restored or grown from earlier data, and has taken writes since the other ended;
-3. if it was restored from all entries of the other.
-
-If the other was in use beside it for over an hour, it must also outlive the other by that long.
-Unless the other is empty, the two must be related: the winner is an ancestor of the other, or is
-younger and shares an ancestor with it, or both were restored from the same last upload.
-
-A copy *conflicts* with a related database that took writes after the copy's first upload. Nothing
-in the store shows which of the two the applications used, so a restore takes neither. A copy that
-has never been written, such as a trial that was left running, conflicts with any related database
-whose writes it lacks.
-
-So the loss of production does not make an empty replacement, a forgotten copy or a staging server
-the default.
+A database *continues* another if it began with all its entries, after the other had ended. A copy
+without a write of its own needs no such successor, and neither does a server that never held data.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import reduce
 from itertools import combinations, takewhile
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_server.backups.continuous.files import Origin
+from vaylix_server.backups.continuous.recovery.request import UnmetError
 from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Collection, Mapping
 
     from vaylix_server.backups.continuous.catalog import Chain, Database
+    from vaylix_server.backups.continuous.recovery.request import Request
 
 
-# Names the databases that a command may take without `--database`.
-Selector: TypeAlias = "Callable[[Mapping[str, Database]], list[str]]"
 # The resolution of the timestamps of S3.
 _STORE_TICK_MS: Final = 1000
 # A look at a copy, or the move of applications to it, takes at most this long.
@@ -77,7 +65,8 @@ class Lifetime:
             self.begun_ms = max(self.begun_ms, self.origin.ancestry.made_ms)
             first_upload_ms = max(first_upload_ms, self.origin.ancestry.made_ms)
         self.first_upload_ms = first_upload_ms
-        self.last_index = max(chain.last_piece.last_index for chain in chains.values())
+        self.first_index = min(origin.first_index for origin in origins)
+        self.last_index = database.last_index
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
             max(head.origin.written_ms, _written_ms(chains[name], head.origin.first_index))
@@ -93,6 +82,11 @@ class Lifetime:
         self.is_empty = not (has_data or self.source or self.written_ms)
         # Itself, and the databases that its data come from; `lifetimes` adds the indirect ones.
         self.ancestry = {database.name, self.source} - {""}
+
+    @property
+    def has_own_entries(self) -> bool:
+        """Whether it has entries beyond those that it was restored from."""
+        return not self.is_empty and self.last_index != self.origin.restored_index
 
     def find_source(self, lives: Collection[Lifetime]) -> None:
         """Count as restored from the nearest of these that `Ancestry` names, if there is one."""
@@ -129,65 +123,35 @@ class Lifetime:
         by_store_ms = self.database.modified_ms - other.database.modified_ms + _STORE_TICK_MS
         return min(self.uploaded_ms, other.uploaded_ms + by_store_ms) > other.due_ms + by_ms
 
-    def supersedes(self, other: Lifetime) -> bool:
-        """Return whether a restore prefers it to the other."""
-        may_replace = (
-            other.is_empty
-            or self.source == other.database.name
-            or self.database.name in other.ancestry
-            or (self.is_related(other) and self.begun_ms >= other.begun_ms)
-            or (bool(self.source) and self.origin.restored_from == other.origin.restored_from)
-        )
-        return may_replace and self.survives(other)
-
-    def survives(self, other: Lifetime) -> bool:
-        """Return whether it would supersede the other if the two were related."""
-        is_original = other.source == self.database.name
-        is_copy = self.source == other.database.name
-        if is_original and other.is_stopped and not other.written_ms:
-            # The copy has nothing of its own, so the next upload of the original is not awaited.
-            return self.due_ms > other.due_ms
-        is_derived = bool(self.source or self.directories & other.directories)
-        # An unrelated database has data of its own, even if it takes no writes.
-        used_ms = other.written_ms if is_original or is_copy else other.uploaded_ms
-        overlap_ms = used_ms - max(self.begun_ms, other.begun_ms)
-        return self.outlives(other, overlap_ms if overlap_ms > _BRIEF_OVERLAP_MS else 0) and (
-            is_original
-            or (not is_copy and self.begun_ms < other.begun_ms)
-            or (is_derived and self.written_ms > other.uploaded_ms)
-            or (is_copy and self.origin.restored_index >= other.last_index)
-        )
-
-    def conflicts_with(self, other: Lifetime, lives: Mapping[str, Lifetime]) -> bool:
-        """Return whether it, or a copy that it descends from, lacks later writes of the other."""
-        if self.source and not self.written_ms and self.is_related(other):
-            others_only = lives.keys() & other.ancestry - self.ancestry
-            if any(lives[name].written_ms for name in others_only):
-                return True
-        is_descendant = other.database.name in self.ancestry
-        is_older = self.first_upload_ms < other.first_upload_ms
-        if not self.is_related(other) or (is_older and not is_descendant):
-            return False
-        copies = lives.keys() & self.ancestry - other.ancestry
-        return any(lives[name].lacks_later_writes(other) for name in copies)
-
-    def lacks_later_writes(self, other: Lifetime) -> bool:
-        """Return whether the other may have taken writes after the first upload of this one."""
-        # A copy of the last upload or the last entry lacks none, even if its clock is behind.
-        if self.origin.restored_from == other.database.version or (
-            self.source == other.database.name and self.origin.restored_index == other.last_index
-        ):
-            return False
-        return max(other.written_ms, other.last_entry_ms) >= self.first_upload_for(other)
-
-    def resumes(self, other: Lifetime) -> bool:
-        """Return whether it was restored from the other, which has uploaded nothing since."""
-        return self.origin.restored_from == other.database.version and not other.supersedes(self)
-
     def follows(self, other: Lifetime) -> bool:
-        """Return whether it resumes the other, or began in its directory after its last upload."""
-        has_grown = bool(self.directories & other.directories) and other.uploaded_ms < self.begun_ms
-        return self.resumes(other) or (has_grown and self is not other)
+        """Return whether it began with data of the other, which has uploaded nothing since."""
+        if self.source == other.database.name:
+            is_from_last_upload = self.origin.restored_from == other.database.version
+            return is_from_last_upload or other.uploaded_ms <= self.first_upload_for(other)
+        return bool(self.directories & other.directories) and other.uploaded_ms < self.begun_ms
+
+    def has_all_of(self, other: Lifetime) -> bool:
+        """Return whether it began with as many entries as the other has."""
+        is_copy = self.source == other.database.name
+        return (self.origin.restored_index if is_copy else self.first_index) >= other.last_index
+
+    def continues(self, other: Lifetime) -> bool:
+        """Return whether it began with all entries of the other, which had ended."""
+        return self.follows(other) and self.has_all_of(other) and self.outlives(other)
+
+    def has_writes(self, source: Lifetime | None) -> bool:
+        """Return whether it has a state that its source lacks, or has replaced that source's."""
+        if source is None or self.has_own_entries:
+            return not self.is_empty
+        return self.follows(source) and not self.has_all_of(source)
+
+    def retires(self, other: Lifetime) -> bool:
+        """Return whether it has outlived the other for as long as both were in use."""
+        is_kin = other.source == self.database.name or self.source == other.database.name
+        # An unrelated database has data of its own, even if it takes no writes.
+        used_ms = other.written_ms if is_kin else other.uploaded_ms
+        overlap_ms = used_ms - max(self.begun_ms, other.begun_ms)
+        return self.outlives(other, overlap_ms if overlap_ms > _BRIEF_OVERLAP_MS else 0)
 
 
 def _written_ms(chain: Chain, first_index: int) -> int:
@@ -213,72 +177,52 @@ def lifetimes(databases: Mapping[str, Database]) -> dict[str, Lifetime]:
 
 
 def candidates(databases: Mapping[str, Database]) -> list[str]:
-    """Return the databases that no other supersedes without a conflict.
+    """Return the databases of which each has writes that no other has, and the unreadable ones.
 
-    An unreadable one may be the right one.
+    Of several with the same writes, the one with the last upload counts.
     """
-    lives = lifetimes(databases)
-    ended = {
-        name
-        for name, life in lives.items()
-        for each in lives.values()
-        if each.supersedes(life) and not each.conflicts_with(life, lives)
-    }
-    return [name for name in databases if name not in ended]
+    lives, held = lifetimes(databases), dict[str, frozenset[str]]()
+    for name, life in sorted(lives.items(), key=lambda item: item[1].uploaded_ms):
+        own = frozenset([name] if life.has_writes(lives.get(life.source)) else [])
+        held[name] = own.union(*(held[each] for each in held if life.continues(lives[each])))
+    latest = {writes: name for name, writes in held.items()}
+    names = {name for writes, name in latest.items() if not any(writes < more for more in latest)}
+    return [name for name in databases if name in names or name not in lives]
 
 
-def survivors(databases: Mapping[str, Database]) -> list[str]:
-    """Return the databases that no other supersedes, even with a conflict.
-
-    An export takes these, since a scheduled one must go on after applications have moved to a copy.
-    """
-    lives = lifetimes(databases)
-    ended = {name for name in lives if any(each.supersedes(lives[name]) for each in lives.values())}
-    return [name for name in databases if name not in ended]
+def in_use(databases: Mapping[str, Database]) -> list[str]:
+    """Return the candidates that have not ended long ago. Only a check may rely on this guess."""
+    lives, names = lifetimes(databases), candidates(databases)
+    rivals = [lives[name] for name in names if name in lives]
+    ended = {life.database.name for life in rivals if any(each.retires(life) for each in rivals)}
+    return [name for name in names if name not in ended]
 
 
-def likeliest(databases: Mapping[str, Database]) -> list[str]:
-    """Narrow the survivors by a guess, which only a check may use.
-
-    A database yields to one that follows it, and a copy to its original while both upload. One that
-    was not restored also yields to an unrelated survivor, so a stray server fails no nightly check.
-    """
-    lives, names = lifetimes(databases), survivors(databases)
-    ended = {
-        name
-        for name, life in lives.items()
-        for each in lives.values()
-        if each.follows(life) or (not life.source and each.survives(life))
-    }
-    names = [name for name in names if name not in ended] or names
-    originals = lives.keys() & names
-    copies = {
-        name
-        for name, life in lives.items()
-        if life.source in originals and not life.outlives(lives[life.source])
-    }
-    return [name for name in names if name not in copies]
-
-
-def reaching(databases: Mapping[str, Database], time_ms: int, *, other_than: str) -> list[str]:
+def reaching(
+    databases: Mapping[str, Database], time_ms: int, *, other_than: str | None
+) -> list[str]:
     """Return the databases that reach a time: those related to the excluded one, if any."""
     lives = lifetimes(databases)
-    own = lives.pop(other_than, None)
+    own = lives.pop(other_than or "", None)
     names = [name for name in lives if any(a <= time_ms <= b for a, b in databases[name].spans())]
     return [name for name in names if own and own.is_related(lives[name])] or names
 
 
-def choose(databases: Mapping[str, Database], name: str | None, select: Selector) -> Database:
-    """Return the named database, or the only selected one; raises RestorePointError."""
-    if name is not None and name not in databases:
-        raise RestorePointError(
-            f"this URL has no database {name}", remedy=f"name one of {', '.join(databases)}"
+def choose(databases: Mapping[str, Database], request: Request) -> Database:
+    """Return the named database, or the only candidate; raises UnmetError."""
+    if request.database is None:
+        names = candidates(databases)
+        if len(names) == 1:
+            return databases[names[0]]
+        error = RestorePointError(
+            f"this URL has the databases {', '.join(names)}, and none has all writes of the others",
+            remedy="name the one in use with --database; once you no longer need the others, move "
+            "their folders out of the store",
         )
-    names = [name] if name else select(databases)
-    if len(names) != 1:
-        raise RestorePointError(
-            f"this URL has the databases {', '.join(names)}, and each may be the one in use",
-            remedy="`vaylix backup list` shows their origins, nodes and last writes; name one of "
-            "them with --database",
-        )
-    return databases[names[0]]
+    elif request.database in databases:
+        return databases[request.database]
+    else:
+        names = list(databases)
+        reason = f"this URL has no database {request.database}"
+        error = RestorePointError(reason, remedy=f"name one of {', '.join(names)}")
+    raise UnmetError(error, (replace(request, database=name) for name in names))

@@ -30,14 +30,13 @@ def undone_in_backup(
 ) -> list[str]:
     """Return `undone_changes` for a restore to a time, reading for about `seconds_max`."""
     newest = restored.database.only(chain).serving(None)
-    last_index = max(each.last_piece.last_index for each in newest.chains.values())
     replay, is_complete = UserReplay(), False
     replay.machine.access.replace_with(restored.machine.access)
     replay.machine.maintenance_reason = restored.machine.maintenance_reason
     files.deadline = time.monotonic() + seconds_max
     with suppress(*UNREADABLE):
         if (route := newest.route_to(None, 0)) is not None:
-            has_all = _follow(files, restored, newest, route, replay) >= last_index
+            has_all = _follow(files, restored, newest, route, replay) >= newest.last_index
             # A database from an earlier restore has changes of its own.
             is_complete = has_all and not any(
                 name != newest.name and newest.name in life.ancestry

@@ -23,7 +23,7 @@ def describe(
     for name, database in databases.items():
         yield f"database {name}"
         for successor, life in lives.items():
-            if name in lives and life.resumes(lives[name]):
+            if life.source == name and name in lives and life.follows(lives[name]):
                 yield f"  ended, and was restored as {successor}"
         if not key.opens(name):
             yield "  written with another key"
@@ -32,7 +32,7 @@ def describe(
         if name in lives:
             yield from _lifetime_lines(lives[name])
         if len(databases) > 1 and current == [name]:
-            yield "  the default, since it has outlived the others"
+            yield "  the default, since it has all writes of the others"
         if with_chains:
             yield from map(_chain_line, database.chains.values())
 

@@ -25,8 +25,10 @@ class Predecessor(NamedTuple):
     until_ms: int | None
 
 
-def predecessors(databases: Mapping[str, Database], name: str) -> Iterator[Predecessor]:
-    """Yield the predecessors of a database that are at its URL, the nearest first."""
+def predecessors(
+    databases: Mapping[str, Database], name: str, since_ms: int
+) -> Iterator[Predecessor]:
+    """Yield the predecessors of a database that have entries from a time on, the nearest first."""
     lives, until_ms = lifetimes(databases), None
     life, left = lives.get(name), set(lives) - {name}
     while life is not None and (names := sorted(left & life.ancestry)):
@@ -35,24 +37,10 @@ def predecessors(databases: Mapping[str, Database], name: str) -> Iterator[Prede
         left.remove(earlier.database.name)
         ends = (until_ms, _inherited_until(life, earlier))
         until_ms = min((end for end in ends if end is not None), default=None)
-        yield Predecessor(earlier.database, until_ms)
-        life = earlier
-
-
-def written_since(databases: Mapping[str, Database], time_ms: int) -> set[str]:
-    """Return the databases whose backup may have entries of their own from a time on."""
-    return {
-        name
-        for name, life in lifetimes(databases).items()
         # The time of a piece can be a millisecond before that of its last entry.
-        if life.last_index != life.origin.restored_index and life.last_entry_ms + 1 >= time_ms
-    }
-
-
-def is_continued(databases: Mapping[str, Database], name: str) -> bool:
-    """Return whether a database has ended, and another one has gone on with its data."""
-    lives = lifetimes(databases)
-    return name in lives and any(each.follows(lives[name]) for each in lives.values())
+        if earlier.has_own_entries and earlier.last_entry_ms + 1 >= since_ms:
+            yield Predecessor(earlier.database, until_ms)
+        life = earlier
 
 
 def _inherited_until(life: Lifetime, earlier: Lifetime) -> int | None:

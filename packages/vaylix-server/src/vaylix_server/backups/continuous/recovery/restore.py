@@ -8,37 +8,36 @@ from __future__ import annotations
 
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_server.backups.continuous.catalog import databases_in, is_fork, time_text
+from vaylix_server.backups.continuous.catalog import databases_in, time_text
 from vaylix_server.backups.continuous.files import DamagedFileError
-from vaylix_server.backups.continuous.names import is_cluster
-from vaylix_server.backups.continuous.recovery.choice import reaching
 from vaylix_server.backups.continuous.recovery.fetching import AHEAD_BYTES, concurrently
-from vaylix_server.backups.continuous.recovery.periods import missing_changes
-from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
+from vaylix_server.backups.continuous.recovery.planning import Planner
+from vaylix_server.backups.continuous.recovery.request import UnmetError
+from vaylix_server.backups.continuous.suspects import find_suspects
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport
 from vaylix_server.state.sections import StateLoader, StateSnapshot
 from vaylix_storage import Keyspace
 from vaylix_storage.commands import RestoreCommit
-from vaylix_storage.errors import CorruptionError, RestorePointError
 from vaylix_storage.internal import revision_advance
 from vaylix_storage.logical_backup import BackupHeader
 from vaylix_storage.offline.internal import NewHistory, Section, restore_history
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from vaylix_server.backups.continuous.catalog import Database, Route
     from vaylix_server.backups.continuous.files import BackupFiles, PieceHead
     from vaylix_server.backups.continuous.names import FileName
+    from vaylix_server.backups.continuous.recovery.planning import Plan
+    from vaylix_server.backups.continuous.recovery.request import Request
     from vaylix_storage import Batch, KeyProvider
     from vaylix_storage.offline import Progress
     from vaylix_storage.offline.internal import RestoreTarget
@@ -58,8 +57,6 @@ class Restored:
     database: Database
     chain: str
     time_ms: int
-    # The wall clock of each chain's node at its last piece.
-    uploaded_at_ms: list[int]
     used: Mapping[FileName, int]
     damage: list[DamagedFileError] = field(default_factory=list)
     is_suspect: bool = False
@@ -88,71 +85,74 @@ def read_heads(files: BackupFiles, database: Database) -> Database:
     return database.with_heads({name: head for name, head in heads.items() if head is not None})
 
 
-def rebuild(  # noqa: PLR0913 - the point, and the way to it
+def rebuild(
     files: BackupFiles,
-    database: Database,
+    databases: Mapping[str, Database],
+    request: Request,
     *,
-    time_ms: int | None,
-    chain: str | None,
     wall_ms: Callable[[], int],
     progress: Progress,
-    others: Sequence[Database] = (),
+    wait: Callable[[Database, int], tuple[Database, bool]] = lambda database, _: (database, False),
     apply: Callable[[StateMachine, Batch], None] | None = None,
-    since_ms: int | None = None,
 ) -> Restored:
-    """Return the state at a time, or the newest; raises StorageError rather than return less.
+    """Return the requested state and never less; raises StorageError and UnmetError.
 
-    Revisions also pass those of `others`, which may have served the same applications meanwhile.
-    All databases must have their heads. `apply` takes the place of `apply_batch`. With `since_ms`
-    it gets every batch from that time on.
+    `databases` are all of the URL, with their heads. `wait` is like `await_upload`. `apply` takes
+    the place of `apply_batch`; with `since_ms`, it gets every batch from that time on.
     """
-    offered = database.only(chain)
-    usable = offered.serving(time_ms)
-    newest = max((each.last_piece.last_index for each in usable.chains.values()), default=0)
-    heads = database.heads
-    other_heads = [head for other in others for head in other.heads.values()]
-    damage: list[DamagedFileError] = []
-    suspects = find_suspects(files, database)
-    replay = _replay if apply is None else partial(_replay, apply=apply)
-    while (route := usable.route_to(time_ms, newest)) is not None:
-        legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=chain is not None)
-        if since_ms is not None:
-            avoided = () if chain else suspects
-            legs = offered.routes_since(since_ms, legs, avoided)
-            if legs[0].base.time_ms >= since_ms:
-                first_ms = legs[0].base.time_ms + 1
-                raise _blaming(damage, missing_changes(offered, since_ms, first_ms, avoided))
-        for leg in legs if chain is None else ():
-            refuse_fork(database, leg.base.chain, time_ms)
-        used = needed_files(offered, *legs)
+    suspects: dict[str, set[FileName]] = {}
+
+    def suspects_of(database: Database) -> set[FileName]:
+        if database.name not in suspects:
+            suspects[database.name] = find_suspects(files, database)
+        return suspects[database.name]
+
+    planner, reached_ms = Planner(databases, suspects_of, wall_ms()), 0
+    try:
+        database = planner.choose(request)
+        if (awaited_ms := planner.awaited_ms(request, database)) is not None:
+            database, has_come = wait(database, awaited_ms)
+            planner.note_wait(database, has_come=has_come)
+            # The chain that is read has all entries, but its node may have uploaded earlier.
+            reached_ms = awaited_ms if has_come else 0
+        plan, used, machine = _replay_a_plan(
+            files, planner, request, progress, apply or apply_batch
+        )
+    except UnmetError as unmet:
+        unmet.alternatives = list(planner.working(unmet.alternatives, {request}))
+        raise
+    # Any other database may have served the same applications meanwhile.
+    heads = [head for each in planner.databases.values() for head in each.heads.values()]
+    _prepare_for_new_history(machine, heads, wall_ms())
+    reached_ms = max(reached_ms, plan.legs[-1].span.last_ms, machine.last_timestamp_ms)
+    return Restored(
+        machine=machine,
+        database=database,
+        chain=plan.legs[0].base.chain,
+        time_ms=reached_ms if request.time_ms is None else request.time_ms,
+        used=used,
+        damage=planner.damage,
+        is_suspect=plan.is_suspect,
+    )
+
+
+def _replay_a_plan(
+    files: BackupFiles,
+    planner: Planner,
+    request: Request,
+    progress: Progress,
+    apply: Callable[[StateMachine, Batch], None],
+) -> tuple[Plan, dict[FileName, int], StateMachine]:
+    """Try one plan after the other, until one has no damaged file or none is left."""
+    while True:
+        plan = planner.plan(request)
+        used = needed_files(plan.offered, *plan.legs)
         try:
-            machine = replay(files, used, time_ms, progress)
+            return plan, used, _replay(files, used, request.time_ms, progress, apply)
         except DamagedFileError as error:
             # Without its traceback, which holds the partial state.
-            damage.append(error.with_traceback(None))
+            planner.damage.append(error.with_traceback(None))
             error.__cause__ = error.__context__ = None
-            usable, offered = usable.without(error.file), offered.without(error.file)
-            continue
-        _prepare_for_new_history(machine, [*heads.values(), *other_heads], wall_ms())
-        reached_ms = max(route.span.last_ms, machine.last_timestamp_ms)
-        return Restored(
-            machine=machine,
-            database=database,
-            chain=legs[0].base.chain,
-            time_ms=reached_ms if time_ms is None else time_ms,
-            uploaded_at_ms=[head.created_at_ms for head in heads.values()],
-            used=used,
-            damage=damage,
-            is_suspect=legs[0].base in suspects,
-        )
-    refusal, name = _out_of_reach(offered, time_ms, damage), database.name
-    databases = {each.name: each for each in (database, *others)}
-    if time_ms and not damage and (names := reaching(databases, time_ms, other_than=name)):
-        refusal.remedy = (
-            f"--database {' or '.join(names)} has that time, and `vaylix backup list` shows its "
-            f"origin; in {name}, {refusal.remedy}"
-        )
-    raise refusal
 
 
 def install(
@@ -273,7 +273,7 @@ def _replay(
     needed: Mapping[FileName, int],
     time_ms: int | None,
     progress: Progress,
-    apply: Callable[[StateMachine, Batch], None] = apply_batch,
+    apply: Callable[[StateMachine, Batch], None],
 ) -> StateMachine:
     """Replay until an entry is too late. A member that lagged may have named too late a time."""
     total = sum(size for file, size in needed.items() if time_ms is None or file.time_ms <= time_ms)
@@ -284,32 +284,6 @@ def _replay(
             break
         apply(machine, batch)
     return machine
-
-
-def refuse_fork(database: Database, chosen: str, time_ms: int | None) -> None:
-    """Raise RestorePointError if another chain may hold another history than the chosen one."""
-    heads = database.heads
-    if chosen not in heads:
-        return
-    own, own_previous_ms = heads[chosen].origin, heads[chosen].previous_uptime_ms
-    for name, head in heads.items():
-        if name == chosen or head.origin.node_id != own.node_id:
-            continue
-        if database.continues(chosen, name) or database.continues(name, chosen):
-            continue
-        other = database.chains[name]
-        # On a single server, a later chain that was begun by then would be the chosen one.
-        competes = is_cluster(database.name) and (time_ms is None or other.begun_ms <= time_ms)
-        if is_fork(other.last_piece, chosen, own, head.previous_uptime_ms) or (
-            competes
-            and is_fork(database.chains[chosen].last_piece, name, head.origin, own_previous_ms)
-        ):
-            raise RestorePointError(
-                f"the chains {name} and {chosen} come from copies of one data directory, and may "
-                "hold different data",
-                remedy="`vaylix backup list` shows their times; name the right one with --chain, "
-                "and give a copy its own --backup-url",
-            )
 
 
 def _prepare_for_new_history(
@@ -337,35 +311,3 @@ def _prepare_for_new_history(
         if advance is not None:
             # Not through the machine, where cluster maintenance would refuse it.
             keyspace.apply([advance], last_ms, want_results=False)
-
-
-def _out_of_reach(
-    database: Database, time_ms: int | None, damage: list[DamagedFileError]
-) -> CorruptionError | RestorePointError:
-    spans = database.spans()
-    before = [span.last_ms for span in spans if time_ms is None or span.last_ms < time_ms]
-    if before:
-        remedy = f"the last time that can be reached is --to-time {time_text(before[-1])}"
-    elif spans:
-        remedy = f"the first time that can be reached is --to-time {time_text(spans[0].first_ms)}"
-    else:
-        remedy = "no other time can be reached either"
-    what = "the newest state" if time_ms is None else time_text(time_ms)
-    if damage:
-        reason = f"{damage[0].reason}, so {what} cannot be restored"
-        return CorruptionError(reason, path=damage[0].path, remedy=remedy)
-    if time_ms is None and database.chains:
-        return CorruptionError(f"a file is missing, so {what} cannot be restored", remedy=remedy)
-    if before and len(before) == len(spans):
-        # The last entries can be a millisecond after the end of the last span.
-        remedy = f"give no time for the newest state, which can have later writes; {remedy}"
-    return RestorePointError(f"the backup does not reach {what}", remedy=remedy)
-
-
-def _blaming(
-    damage: list[DamagedFileError], error: RestorePointError
-) -> CorruptionError | RestorePointError:
-    if not damage:
-        return error
-    reason = f"{damage[0].reason}, so {error.reason}"
-    return CorruptionError(reason, path=damage[0].path, remedy=error.remedy)

@@ -12,17 +12,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.names import is_cluster
+from vaylix_server.backups.continuous.recovery.planning import refuse_fork
 from vaylix_server.backups.continuous.recovery.restore import (
     apply_batch,
     byte_counter,
     needed_files,
     open_route,
-    refuse_fork,
 )
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
 from vaylix_server.backups.continuous.undo.deletions import Deletion, Deletions
 from vaylix_server.state.evictions import evicted_keys
-from vaylix_storage.errors import RestorePointError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database, Route
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.names import FileName
+    from vaylix_server.backups.continuous.recovery.request import Request
     from vaylix_storage import Entry
     from vaylix_storage.offline import Progress
 
@@ -75,22 +75,21 @@ class KeyHistory:
         self._index = self._previous_index = -1
         self.damage: list[str] = []
 
-    def changes(self, database: Database) -> Iterator[Change]:
-        """Yield the changes, the oldest first; raises StorageError."""
+    def changes(self, database: Database, request: Request) -> Iterator[Change]:
+        """Yield the changes, the oldest first; raises StorageError and UnmetError."""
         # A single server can go back at a start, so each of its chains is a history of its own.
         parts = [database] if is_cluster(database.name) else map(database.only, database.chains)
         suspects = find_suspects(self._files, database)
         for part in parts:
             usable, self._previous_index, self._index = part, self._index, -1
             while (route := self._next_route(usable)) is not None:
-                refuse_fork(database, route.base.chain, None)
-                try:
-                    time_ms = route.base.time_ms
-                    legs = avoid_suspects(route, usable, suspects, time_ms, is_forced=False)
-                    yield from self._replay(needed_files(usable, *legs))
-                except RestorePointError:
+                refuse_fork(database, route.base.chain, request)
+                if (legs := avoid_suspects(route, usable, suspects, route.base.time_ms)) is None:
                     self.damage.append(f"{self._files.key.path(route.base)}: its node had diverged")
                     usable = usable.without(route.base)
+                    continue
+                try:
+                    yield from self._replay(needed_files(usable, *legs))
                 except DamagedFileError as error:
                     self.damage.append(f"{error.path}: {error.reason}")
                     usable = usable.without(error.file)

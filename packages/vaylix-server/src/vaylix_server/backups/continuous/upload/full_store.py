@@ -4,7 +4,8 @@
 2. A store need not say so. Rule 1 also applies if it refuses new writes for `REFUSED_SECONDS`.
 3. A closed gap is history that a restore offers, and the log may have lost its entries. So its
    backfills go only if the store says that it is full, and has refused new writes for that long.
-   The largest gap goes first, and the next one only after a further refusal.
+   The largest gap goes first. A bucket may count its usage late, so after any node has deleted
+   backfills, closed gaps stay for `RECOUNT_SECONDS`.
 4. Backfills of less than `LARGE_GAP_BYTES` for their gap stay, since they would free little space.
 
 This has a task of its own, so an upload that hangs does not delay it.
@@ -37,6 +38,8 @@ LARGE_GAP_BYTES: Final = 1024 * 1024
 # Longer than the time between two probes of the writer, so the store has answered one meanwhile.
 # It is also the pause after a listing that has freed no space.
 REFUSED_SECONDS: Final = 60.0
+# MinIO takes over a minute to notice a deletion.
+RECOUNT_SECONDS: Final = 300.0
 
 
 class _Backfills(NamedTuple):
@@ -60,7 +63,9 @@ class FullStoreWatch:
         self._needs_space = asyncio.Event()
         # Since when no piece or base has arrived, and whether the last refusal said "full".
         self._refused_since, self._says_full = inf, False
-        self._list_at = -inf
+        self._list_at = self._recounted_at = -inf
+        # The backfills of the last listing since the store began to refuse.
+        self._listed: set[FileName] = set()
 
     @contextmanager
     def uploading_new_writes(self) -> Iterator[None]:
@@ -74,6 +79,7 @@ class FullStoreWatch:
                 self._needs_space.set()
             raise
         self._refused_since, self._says_full = inf, False
+        self._listed = set()
         self._calls.report(_TASK, None)
 
     @contextmanager
@@ -103,9 +109,13 @@ class FullStoreWatch:
         files, in_store = self._files, self._calls.in_store
         self._list_at = self._loop.time() + REFUSED_SECONDS
         found = await in_store(partial(survey, files, self._source.database(files.key)), _TASK)
+        if self._listed - found.backfills.keys():
+            self._recounted_at = self._loop.time() + RECOUNT_SECONDS
+        self._listed = set(found.backfills)
+        is_full = self._says_full and self._loop.time() >= self._recounted_at
         large = [each for each in _by_chain(found) if each.size_bytes >= LARGE_GAP_BYTES]
         chosen = [each for each in large if not each.is_closed]
-        if large and not chosen and self._says_full and self._is_refusal_lasting():
+        if large and not chosen and is_full and self._is_refusal_lasting():
             chosen = [max(large)]
         for each in chosen:
             # A node that is filling this gap stops when it misses the first file.
