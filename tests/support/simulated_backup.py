@@ -732,9 +732,16 @@ class World:
         if time_ms is None:
             assert since_ms is None, "an undo has not seen the end of its period"
             return restored
-        histories = self._histories_at(restored, time_ms) or self._histories_at(
-            restored, time_ms - 1
-        )
+        histories = self._histories_at(restored, time_ms)
+        if not any(a <= time_ms <= b for a, b in restored.database.spans()):
+            # Of its very last millisecond, the backup may have only the first entries.
+            histories += self._histories_at(restored, time_ms - 1)
+            index = restored.machine.last_applied
+            histories = [
+                History(self, each.batches[:index])
+                for each in histories
+                if all(batch.timestamp_ms >= time_ms for batch in each.batches[index:])
+            ]
         assert state in [each.state_at(time_ms) for each in histories], "a line differs"
         if since_ms is not None:
             found = {key: entry.value for key, (_, entry, _) in removed.of(restored.machine)}

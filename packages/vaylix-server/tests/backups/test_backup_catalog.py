@@ -47,11 +47,11 @@ Q = database("q", 10, 50, wrote=50)
 COPY = {"source": P}
 SUCCESSOR = {"source": P, "resumes": True}
 EARLIER = SUCCESSOR | {"index": 120}
-# The minutes and options of another database, the candidates of `restore`, and what `verify` checks.
+# The minutes and options of another database, what `restore` offers, and what `verify` checks.
 CASES = {
     "a copy with a write was killed": (160, 170, COPY | {"wrote": 170}, "px", "p"),
     "a copy was only read": (105, 190, COPY, "p", "p"),
-    "a copy has just stopped": (190, 201, EARLIER | {"stopped": True}, "p", "p"),
+    "a copy has just stopped": (190, 201, COPY | {"index": 120, "stopped": True}, "p", "p"),
     "a copy runs": (160, 201, COPY | {"wrote": 201}, "px", "px"),
     "a copy runs with a clock ahead": (160, 200, COPY | {"wrote": 200, "skew": 60}, "px", "px"),
     "a copy runs with a clock behind": (160, 200, COPY | {"skew": -60}, "p", "p"),
