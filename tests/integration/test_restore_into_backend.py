@@ -257,15 +257,16 @@ async def test_the_backend_gets_the_key_options(site):
 
 
 @pytest.mark.parametrize("source", ["file", "variable"])
-async def test_without_the_flag_the_result_is_wal_with_a_warning(site, monkeypatch, source):
+async def test_without_the_flag_the_configured_backend_is_filled(site, monkeypatch, source):
     await site.back_up()
     config = site.path / "vaylix.toml"
     config.write_text('storage-backend = "sqlite"' if source == "file" else "")
     if source == "variable":
         monkeypatch.setenv("VAYLIX_STORAGE_BACKEND", "sqlite")
-    assert "with --storage-backend sqlite" in site.restore(None, f"--config={config}").err
+    site.restore(None, f"--config={config}")
+    assert await site.ask("new", "sqlite", GET) == VALUE
+    site.restore("wal", f"--config={config}", "--force")
     assert await site.ask("new", "wal", GET) == VALUE
-    assert "warning" not in site.restore("SQLite", f"--config={config}", "--force").err
 
 
 @pytest.mark.parametrize(
@@ -312,9 +313,11 @@ async def test_a_restore_needs_no_password_file(site):
     assert await site.ask("new", "sqlite", GET) == VALUE
 
 
-def test_a_configured_data_engine_is_refused(site, monkeypatch):
+@pytest.mark.parametrize("backend", [None, "sqlite"])
+def test_a_configured_data_engine_is_refused(site, monkeypatch, backend):
     monkeypatch.setenv("VAYLIX_DATA_ENGINE", "an-engine")
-    assert "names the data engine an-engine" in site.restore("sqlite", code=2).err
+    assert "names the data engine an-engine" in site.restore(backend, code=2).err
+    assert not site.target.parent.exists()
 
 
 @pytest.mark.parametrize("backend", ["sqlite", "wal"])

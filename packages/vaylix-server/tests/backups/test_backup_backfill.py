@@ -14,6 +14,7 @@ from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.upload import full_store, source, writer
+from vaylix_server.backups.continuous.upload.retention import survey
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
 pytestmark = pytest.mark.medium
@@ -215,6 +216,40 @@ async def test_a_closed_gap_yields_only_if_it_is_large_and_the_store_stays_full(
     async with site.server():
         await (until_logged(site, "store is full, so") if is_deleted else until(has_tried_often))
     assert periods(site) == (2 if is_deleted else 1)
+
+
+@pytest.mark.parametrize(("seconds", "left"), [(full_store.RECOUNT_SECONDS, 2), (0, 0)])
+@pytest.mark.parametrize("deleter", ["the node", "another node"])
+async def test_a_second_closed_gap_stays_until_the_store_can_have_noticed_a_deletion(
+    site, monkeypatch, deleter, seconds, left
+) -> None:
+    def refuse(_name, _size) -> None:
+        raise OSError(errno.EDQUOT, "quota exceeded")
+
+    def survey_and_count(*arguments):
+        found = survey(*arguments)
+        listings.append(len({file.chain for file in found.backfills}))
+        if deleter == "another node" and listings == [3]:
+            for path in find_files(site.store, f"*/{min(found.backfills).chain}/*.backfill"):
+                path.unlink()
+        elif len(listings) == 2:
+            monkeypatch.setattr(full_store, "LARGE_GAP_BYTES", 1)
+        return found
+
+    async def has_listed_often() -> bool:
+        return len(listings) > 6
+
+    for _ in range(2):
+        await miss_entries(site)
+        await run_once(site)
+    listings = []
+    monkeypatch.setattr(full_store, "survey", survey_and_count)
+    monkeypatch.setattr(full_store, "REFUSED_SECONDS", 0)
+    monkeypatch.setattr(full_store, "RECOUNT_SECONDS", seconds)
+    before_each_put(monkeypatch, refuse)
+    async with site.server():
+        await until(has_listed_often)
+    assert (listings[0], listings[-1]) == (3, left)
 
 
 async def test_a_backfill_that_hangs_keeps_neither_space_nor_log(site, monkeypatch) -> None:

@@ -64,7 +64,7 @@ CASES = {
     "an earlier time was restored": (210, 220, EARLIER, "px", "x"),
     "an earlier time is in use": (210, 220, EARLIER | {"wrote": 215}, "px", "x"),
     "a replacement has never held data": (210, 900, {"index": 2}, "p", "p"),
-    "a replacement began empty": (210, 900, {"index": 2, "wrote": 900}, "px", "x"),
+    "a replacement began empty": (210, 900, {"index": 2, "wrote": 900}, "px", "px"),
     "a stray server before the window": (110, 120, {"wrote": 120}, "px", "p"),
     "a stray server had data and no writes": (110, 120, {}, "px", "p"),
     "an unrelated server runs": (110, 199, {}, "px", "px"),

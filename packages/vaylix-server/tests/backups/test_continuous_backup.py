@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.backup_site import find_files, health, wait_for_reason
+from support.backup_site import find_files, health, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol import hashes
@@ -136,10 +136,9 @@ async def test_each_time_restores_its_value_and_others_name_the_nearest(site) ->
     _, _, first, _, last = site.tool("list").stdout.splitlines()[1].split()
     assert await site.restored_value("--to-time", time_text(times[1])) == b"1"
     assert await site.restored_value("--to-time", last) == b"2"
-    for time, nearest in (("2001-01-01T00:00Z", first), ("2999-01-01T00:00Z", last)):
-        done = site.restore("--to-time", time)
-        assert done.exit_code == 1
-        assert f"--to-time {nearest}" in done.stderr
+    assert first in lines_in(site.restore("--to-time", "2001-01-01T00:00Z"))[0]
+    (line,) = lines_in(site.restore("--to-time", "2999-01-01T00:00Z"))
+    assert await site.restored_value(*line) == b"2"
 
 
 @pytest.mark.medium
@@ -236,9 +235,8 @@ async def test_an_empty_replacement_does_not_win(site) -> None:
     (database,) = site.store.glob("server-*")
     async with site.server("replacement") as client:
         await site.write(client, b"other")
-    for done in (site.restore(), site.tool("verify")):
-        assert done.exit_code == 1
-        assert "--database" in done.stderr
+    assert len(lines_in(site.restore())) == 2
+    assert f"database={database.name}" in site.tool("verify").stdout
     assert await site.restored_value("--database", database.name) == b"precious"
 
 
@@ -275,9 +273,8 @@ async def test_the_commands_follow_a_restored_database_unless_the_original_goes_
     assert await site.restored_value() == b"2"
     async with site.server() as client:
         await site.write(client, b"3")
-    for done in (site.tool("verify"), site.restore()):
-        assert done.exit_code == 0
-        assert f"took {original.name}, which has outlived" in done.stderr
+    assert f"database={original.name}" in site.tool("verify").stdout
+    assert len(lines_in(site.restore())) == 2
 
 
 @pytest.mark.medium
@@ -289,6 +286,7 @@ async def test_files_that_arrive_late_in_a_new_store_are_no_fork(site, copied_ea
             await site.write(client, b"first")
             times.append(await site.write(client, value))
     old = site.store.rename(site.path / "old")
+    site.store.mkdir()
     for path in sorted(old.glob("server-*/*/*"))[:copied_early]:
         (site.store / path.parent.relative_to(old)).mkdir(parents=True, exist_ok=True)
         shutil.copy(path, site.store / path.relative_to(old))
@@ -440,7 +438,7 @@ async def test_a_full_or_hanging_store_delays_no_write_and_is_caught_up(site) ->
 async def test_a_store_that_has_lost_its_files_gets_a_new_chain(site) -> None:
     async with site.server() as client:
         await site.write(client, b"1")
-        site.store.rename(site.path / "unmounted")
+        next(site.store.glob("server-*")).rename(site.path / "lost")
         await until(lambda: asyncio.to_thread(lambda: any(site.store.rglob("*.base"))))
     assert await site.restored_value() == b"1"
 
@@ -544,7 +542,7 @@ async def test_revisions_grow_after_a_restore_to_a_moment_of_cluster_maintenance
         (leader,) = await old.roles()
         await site.uploaded(0)
         assert await leader.ask(vtp.ClusterMaintenanceOn("")) == vtp.Ok()
-    assert site.restore().exit_code == 0
+    assert site.restore("--no-strict").exit_code == 0
     async with serve_in_memory(site.path / "restored", Settings(disable_auth=True)) as running:
         client = await running.handshake()
         assert (await health(client))["maintenance_mode"] == "true"

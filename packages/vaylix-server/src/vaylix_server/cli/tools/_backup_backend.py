@@ -72,7 +72,9 @@ def choose_destination(
     provider = provider_for(key_provider, key_file, flag="--target-key-file")
     if engine := configured_text("data_engine"):
         raise SettingsError(f"the configuration names the data engine {engine}{_NO_ENGINE}")
-    if name := name or configured_text("storage_backend"):
+    if name is None:
+        name = configured_text("storage_backend") or None
+    if name is not None:
         plugins = load_plugins(disabled=disabled_plugins())
         if (backend := _choose_backend(plugins, unwrapped(name))).name != "wal":
             key_source = plugins.key_source(key_provider)
@@ -86,7 +88,7 @@ def choose_destination(
             return BackendRestore(
                 backend=backend, settings=settings, key_source=key_source, force=force, note=note
             )
-    target = RestoreTarget(path, RealVfs(), replaces_plugins=bool(name))
+    target = RestoreTarget(path, RealVfs(), replaces_plugins=name is not None)
     return WalRestore(target=target, provider=provider, force=force)
 
 

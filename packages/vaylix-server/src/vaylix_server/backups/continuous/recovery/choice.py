@@ -147,6 +147,9 @@ class Lifetime:
 
     def retires(self, other: Lifetime) -> bool:
         """Return whether it has outlived the other for as long as both were in use."""
+        if not (self.source or self.is_related(other)) and self.begun_ms > other.begun_ms:
+            # A replacement that began empty must not hide the loss.
+            return False
         is_kin = other.source == self.database.name or self.source == other.database.name
         # An unrelated database has data of its own, even if it takes no writes.
         used_ms = other.written_ms if is_kin else other.uploaded_ms
