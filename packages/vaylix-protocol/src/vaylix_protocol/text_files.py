@@ -7,9 +7,20 @@ another encoding is refused, since a wrong guess would change passwords and valu
 from __future__ import annotations
 
 import codecs
-from typing import BinaryIO
+import io
+from typing import TYPE_CHECKING, BinaryIO
 
-__all__ = ["TextFileError", "decode_secret", "decode_text", "marked_encoding", "read_limited"]
+if TYPE_CHECKING:
+    import gzip
+
+__all__ = [
+    "TextFileError",
+    "decode_secret",
+    "decode_text",
+    "marked_encoding",
+    "read_limited",
+    "text_stream",
+]
 
 _BYTES_MAX = 16 * 1024 * 1024
 # `Out-File` and `>` of Windows PowerShell write UTF-16, Notepad and Excel mark UTF-8.
@@ -25,6 +36,20 @@ class TextFileError(ValueError):
 
     The message names the file, the cause and a remedy. It never quotes the content.
     """
+
+
+def text_stream(
+    stream: io.BufferedReader | gzip.GzipFile, *, newline: str | None = None, errors: str = "strict"
+) -> io.TextIOWrapper:
+    """Return the text of a binary stream, without its byte order mark.
+
+    The stream is UTF-16 if it begins with that mark, as the files of Windows PowerShell do, and
+    otherwise UTF-8. The call waits for the first byte. `newline` and `errors` are those of `open`,
+    so reading raises `UnicodeError` for another encoding. Closing the result closes `stream`.
+    """
+    # A pipe may deliver the first byte alone. UTF-8 has neither of these bytes.
+    is_utf16 = stream.peek(2)[:2] in {codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, b"\xff", b"\xfe"}
+    return io.TextIOWrapper(stream, "utf-16" if is_utf16 else "utf-8-sig", errors, newline)
 
 
 def read_limited(stream: BinaryIO, name: str) -> bytes:
