@@ -6,49 +6,49 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol.times import parse_duration
+
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable
 
 
-_QUANTITY: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))? ?([A-Za-z]+)")
+_SIZE: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))? ?([A-Za-z]+)")
 # A bare `M` is left out: Kubernetes reads it as 10^6, Docker as 2^20.
 _BYTES: Final = {"b": 1} | {
     prefix + suffix: base**power
     for power, prefix in enumerate("kmgt", 1)
     for suffix, base in (("b", 1000), ("ib", 1024), ("i", 1024))
 }
-_MS: Final = {"ms": 1, "s": 1000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 @dataclass(frozen=True, slots=True)
 class Unit:
-    """What a setting counts, and the suffixes that convert to it."""
+    """What a setting counts."""
 
     name: str
     examples: str
-    # Each suffix, and this unit itself, as a multiple of the smallest one.
-    factors: Mapping[str, int]
-    own_factor: int = 1
-    ignores_case: bool = False
-
-    def convert(self, text: str) -> int | None:
-        """Return a number with a suffix in this unit; None unless that is a whole number."""
-        found = _QUANTITY.fullmatch(text)
-        if found is None:
-            return None
-        whole, fraction, suffix = found.groups("")
-        factor = self.factors.get(suffix.lower() if self.ignores_case else suffix)
-        if factor is None:
-            return None
-        value, rest = divmod(int(whole + fraction) * factor, self.own_factor * 10 ** len(fraction))
-        return None if rest else int(value)
+    # Gives a number with a suffix in this unit; None unless that is a whole number.
+    convert: Callable[[str], int | None]
 
 
-MILLISECONDS: Final = Unit("milliseconds", "250ms or 2s", _MS)
+def _bytes(text: str) -> int | None:
+    found = _SIZE.fullmatch(text)
+    if found is None or (factor := _BYTES.get(found[3].lower())) is None:
+        return None
+    whole, fraction, _ = found.groups("")
+    value, rest = divmod(int(whole + fraction) * factor, 10 ** len(fraction))
+    return None if rest else int(value)
+
+
+def _seconds(text: str) -> int | None:
+    duration_ms = parse_duration(text)
+    return None if duration_ms is None or duration_ms % 1000 else duration_ms // 1000
+
+
 _UNITS: Final = {
-    "bytes": Unit("bytes", "64MB (decimal) or 64MiB (binary)", _BYTES, ignores_case=True),
-    "seconds": Unit("seconds", "30s, 5m, 2h or 7d", _MS, own_factor=1000),
-    "ms": MILLISECONDS,
+    "bytes": Unit("bytes", "64MB (decimal) or 64MiB (binary)", _bytes),
+    "seconds": Unit("seconds", "30s, 5m, 2h or 7d", _seconds),
+    "ms": Unit("milliseconds", "250ms or 2s", parse_duration),
 }
 
 

@@ -15,10 +15,10 @@ import sys
 import threading
 import time
 import traceback
-from datetime import UTC, datetime
 from typing import TextIO
 
 from vaylix_protocol import without_credentials
+from vaylix_protocol.times import time_text
 from vaylix_server.telemetry.sampling import Sampler
 
 # Buffer for a slow reader; lines beyond it are dropped.
@@ -167,7 +167,7 @@ def write_lines(descriptor: int, lines: bytes) -> None:
 
 
 def _now() -> str:
-    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return time_text(time.time_ns() // 1_000_000)
 
 
 def _descriptor_of(stream: TextIO) -> int | None:

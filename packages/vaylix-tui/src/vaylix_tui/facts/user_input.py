@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import re
-from fractions import Fraction
 from typing import Final
 
-_UNIT_SECONDS: Final = {"s": 1, "min": 60, "m": 60, "h": 3600, "d": 86_400}
-_PART: Final = rf"([0-9]{{1,10}}(?:\.[0-9]{{1,6}})?) ?({'|'.join(_UNIT_SECONDS)}) ?"
+from vaylix_protocol.times import parse_duration
+
 _LIFETIME_SECONDS_MAX: Final = 100 * 365 * 86_400
 _NAME: Final = r"""(?:"(?:[^"\\]|\\.)*"|'[^']*'|\S+)"""
 _BEFORE_PASSWORD: Final = re.compile(
@@ -34,12 +33,12 @@ def parse_lifetime(text: str) -> int | None:
         return None
     if words.isdecimal():
         words += "s"
-    if not re.fullmatch(f"(?:{_PART})+", words):
+    if (lifetime_ms := parse_duration(words)) is None:
         raise InputError(f'"{text}" is not a lifetime. Examples: 90, 10m, 1h30m, 7d, never.')
-    seconds = sum(Fraction(count) * _UNIT_SECONDS[unit] for count, unit in re.findall(_PART, words))
-    if seconds % 1 or not 1 <= seconds <= _LIFETIME_SECONDS_MAX:
+    seconds, rest = divmod(lifetime_ms, 1000)
+    if rest or not 1 <= seconds <= _LIFETIME_SECONDS_MAX:
         raise InputError("A lifetime is a whole number of seconds, from 1 s to 100 years.")
-    return int(seconds)
+    return seconds
 
 
 def parse_address(text: str) -> str:
