@@ -319,7 +319,7 @@ def test_a_pem_file_with_a_byte_order_mark_is_named(certificates, tmp_path, opti
     options = certificates.mutual()
     marked = tmp_path / "marked.pem"
     marked.write_text(options[option].read_text(), encoding=encoding)
-    with pytest.raises(ConfigurationError, match=r"marked\.pem begins with a byte order mark"):
+    with pytest.raises(ConfigurationError, match=r"marked\.pem has a byte order mark in line 1"):
         blocking.connect("vaylix://127.0.0.1:0", **{**options, option: marked})
 
 
