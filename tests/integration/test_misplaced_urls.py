@@ -36,7 +36,7 @@ def test_a_setting_that_takes_no_url_refuses_one(name):
 
 def test_config_show_omits_the_url(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    shown = CliRunner().invoke(root_command(), [f"--backup-dir={URL}", "config", "show"])
+    shown = CliRunner().invoke(root_command(), [f"--backup-dir=./{URL}", "config", "show"])
     assert "# backup-dir comes from --backup-dir" in shown.stdout
     assert "hunter" not in shown.output
 

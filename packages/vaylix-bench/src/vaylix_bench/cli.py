@@ -26,6 +26,7 @@ from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
 from vaylix_bench.report import Report
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
+from vaylix_client.flags import LocalPath
 from vaylix_protocol.internal import hide_credentials_on_stderr
 
 if TYPE_CHECKING:
@@ -88,9 +89,9 @@ _TARGET: Final = (
     _option("username"),
     _option("password"),
     _option("tls", is_flag=True, help="Connect with TLS; needs --tls-ca-cert."),
-    _option("tls-ca-cert", type=click.Path(path_type=Path)),
-    _option("tls-client-cert", type=click.Path(path_type=Path)),
-    _option("tls-client-key", type=click.Path(path_type=Path)),
+    _option("tls-ca-cert", type=LocalPath(Path)),
+    _option("tls-client-cert", type=LocalPath(Path)),
+    _option("tls-client-key", type=LocalPath(Path)),
 )
 _MANAGED: Final = (
     _option("username", default="vaylix", show_default=True),
@@ -98,7 +99,7 @@ _MANAGED: Final = (
     _option("tls", is_flag=True, help="Serve with certificates generated for the run."),
     _option("mtls", is_flag=True, help="Also require client certificates; needs --tls."),
     _option("server-bin", default="vaylix", show_default=True, help="Server executable."),
-    _option("workdir", type=click.Path(path_type=Path), help="Directory for the server's files."),
+    _option("workdir", type=LocalPath(Path), help="Directory for the server's files."),
     _option("wal-sync", type=click.Choice(["buffered", "flush", "sync"]), default="sync"),
     _option("write-ack-mode", type=click.Choice(["local", "majority", "all"]), default="majority"),
 )
@@ -140,7 +141,7 @@ def _run(workload: str, **given: Any) -> None:
 
 
 @main.command("example-certs")
-@click.option("--out-dir", type=click.Path(path_type=Path), required=True)
+@click.option("--out-dir", type=LocalPath(Path), required=True)
 def _example_certs(out_dir: Path) -> None:
     """Write certificates for trying mutual TLS."""
     write_certificates(out_dir, with_client=True)

@@ -21,10 +21,11 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from vaylix_client._base.local_paths import local_path
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import configuration_error, invalid_file, unusable_file
 from vaylix_client.url import parse_url
-from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
+from vaylix_protocol.text_files import TextFileError, read_toml
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -95,7 +96,7 @@ def read_contexts(file: Path | None = None) -> Contexts:
         return Contexts(file=Path(), by_name={})
     try:
         with file.open("rb") as stream:
-            text = decode_text(read_limited(stream, str(file)), str(file))
+            content = read_toml(stream, str(file))
     except TextFileError as error:
         raise invalid_file(str(error)) from None
     except (FileNotFoundError, NotADirectoryError, PermissionError):
@@ -103,12 +104,6 @@ def read_contexts(file: Path | None = None) -> Contexts:
         return Contexts(file=file, by_name={})
     except OSError as error:
         raise unusable_file(f"{file}: {describe_os_error(error)}") from error
-    import tomllib  # noqa: PLC0415 - slow to load, and often there is no file
-
-    try:
-        content = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise invalid_file(f"{file} is not TOML: {error}") from None
     tables = content.pop("contexts", {})
     default = content.pop("context", None)
     if content or not isinstance(tables, dict) or not isinstance(default, str | None):
@@ -136,5 +131,8 @@ def _context(file: Path, name: str, table: object) -> Context:
     switches = {key: table.get(key, False) for key in ("critical", "read_only")}
     if not all(isinstance(value, bool) for value in switches.values()):
         raise invalid_file(f"{where}: critical and read_only must be true or false")
-    path = None if secret is None else file.parent / Path(secret).expanduser()
+    path = None
+    if secret is not None:
+        named = local_path(secret, f"{where}: password_file")
+        path = file.parent / os.path.expanduser(named)  # noqa: PTH111 - that of Path can raise
     return Context(name=name, urls=tuple(urls), password_file=path, **switches)

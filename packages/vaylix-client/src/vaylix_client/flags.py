@@ -3,16 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
-__all__ = ["tls_flags"]
+from vaylix_protocol.paths import path_refusal
+
+if TYPE_CHECKING:
+    from os import PathLike
+    from pathlib import Path
+
+__all__ = ["LocalPath", "tls_flags"]
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
-# For Tab completion; the code that opens a file reports its errors.
-_PEM: Final = click.Path(readable=False)
+
+class LocalPath(click.Path):
+    """The type of an option that names a local file or directory. A URL is a usage error."""
+
+    def __init__(self, path_type: type[str | Path] = str) -> None:
+        # The code that opens a file reports its errors.
+        super().__init__(readable=False, path_type=path_type)
+
+    def convert(
+        self, value: str | PathLike[str], param: click.Parameter | None, ctx: click.Context | None
+    ) -> str | bytes | PathLike[str]:
+        """Return the path as `path_type`."""
+        if (refusal := path_refusal(str(value), "it")) is not None:
+            self.fail(refusal, param, ctx)
+        return super().convert(value, param, ctx)
+
+
+_PEM: Final = LocalPath()
 _TLS_FLAGS: Final = (
     click.option(
         "--ssl",

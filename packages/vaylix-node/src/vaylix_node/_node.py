@@ -10,7 +10,6 @@ import asyncio
 import os
 from contextlib import AsyncExitStack, suppress
 from inspect import iscoroutinefunction
-from pathlib import Path
 from threading import get_ident
 from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
 
@@ -39,6 +38,7 @@ from vaylix_node.internal.raft.driver import NotLeaderError
 from vaylix_node.internal.system import timeouts
 from vaylix_node.internal.system.listening import close_server
 from vaylix_storage.errors import DirectoryLockedError, StorageError
+from vaylix_storage.internal import local_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -86,7 +86,7 @@ class Node(Generic[_Result]):
             raise TypeError("peers must map each node id to its 'host:port'")
         self._machine = machine
         self._settings = Settings(
-            directory=Path(directory).absolute(),
+            directory=local_path(directory, "directory").absolute(),
             node_id=node_id,
             peers=dict(peers or {}),
             secret=encode_secret(secret),

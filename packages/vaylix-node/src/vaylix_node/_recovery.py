@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from pathlib import Path
 
 from vaylix_node._directory import (
     close_directory,
@@ -19,6 +18,7 @@ from vaylix_node.internal.members.recovery import recover_cluster
 from vaylix_node.internal.members.state import STATE_NAME
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import StorageError
+from vaylix_storage.internal import local_path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,7 @@ def recover(
     `DirectoryError`, or `OutcomeUnknownError` if the disk fails. Repeat an interrupted recovery
     before the node starts.
     """
-    path, key = Path(directory).absolute(), encode_secret(secret)
+    path, key = local_path(directory, "directory").absolute(), encode_secret(secret)
     no_member = DirectoryError(
         f"{path} has no readable {STATE_NAME}", "give the directory of a member that has survived"
     )

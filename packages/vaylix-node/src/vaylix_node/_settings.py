@@ -14,7 +14,8 @@ from vaylix_node._machine import PersistentStateMachine
 from vaylix_node.internal.options import Options, Terms
 from vaylix_node.internal.system.addresses import is_wildcard, split_address
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
-from vaylix_node.internal.system.tls_files import load_chain, verifying_context
+from vaylix_node.internal.system.tls_files import PemFileError, load_chain, verifying_context
+from vaylix_storage.internal import local_path
 
 if TYPE_CHECKING:
     import os
@@ -39,6 +40,10 @@ class Tls:
     certificate: str | os.PathLike[str]
     key: str | os.PathLike[str]
     authority: str | os.PathLike[str]
+
+    def __post_init__(self) -> None:
+        for path in (self.certificate, self.key, self.authority):
+            local_path(path, "each field of Tls")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +110,8 @@ class Settings:
             accepting = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
             load_chain(accepting, tls.certificate, tls.key)
             return accepting, verifying_context(tls.authority)
+        except PemFileError as error:
+            raise NodeError(str(error)) from None
         except OSError as error:
             raise NodeError(
                 f"the files of {tls} cannot be used: {error}; each must be a PEM file, and the key "

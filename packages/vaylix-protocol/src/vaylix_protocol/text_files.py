@@ -1,40 +1,38 @@
-"""Text files as editors, Windows and spreadsheets save them, read the same way everywhere. Pure.
+"""Text files as editors and Windows save them, read the same way everywhere. Pure.
 
 The byte order mark tells UTF-8 and UTF-16 apart; without one a file is UTF-8. Nothing is guessed:
 another encoding is refused, since a wrong guess would change passwords and values.
+
+`name` is what messages call a file, such as "the password file /run/secrets/vaylix".
 """
 
 from __future__ import annotations
 
 import codecs
 import io
-from typing import TYPE_CHECKING, BinaryIO
+import re
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 if TYPE_CHECKING:
     import gzip
 
-__all__ = [
-    "TextFileError",
-    "decode_secret",
-    "decode_text",
-    "marked_encoding",
-    "read_limited",
-    "text_stream",
-]
+__all__ = ["TextFileError", "read_secret", "read_toml", "text_stream"]
 
-_BYTES_MAX = 16 * 1024 * 1024
-# `Out-File` and `>` of Windows PowerShell write UTF-16, Notepad and Excel mark UTF-8.
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
+_MIB: Final = 1024 * 1024
+# The time of tomllib is quadratic in the parts of a key, and Python's in the digits of a number.
+# The patterns do not know strings and comments, so their limits are far above any real text.
+_TOML_EXCESSES: Final = {
+    "a name with more than 16 dots": (
+        r"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){17}"""
+    ),
+    "a number with more than 1000 digits": r"\b[0-9][0-9A-Fa-fox_]{1000}",
+}
 
 
 class TextFileError(ValueError):
     """A text file is unusable, for example too large or in an unsupported encoding.
 
-    The message names the file, the cause and a remedy. It never quotes the content.
+    The message names the file, the cause and a remedy. It never quotes a secret.
     """
 
 
@@ -52,61 +50,61 @@ def text_stream(
     return io.TextIOWrapper(stream, "utf-16" if is_utf16 else "utf-8-sig", errors, newline)
 
 
-def read_limited(stream: BinaryIO, name: str) -> bytes:
-    """Return the content of a buffered stream that holds settings or a secret.
+def read_secret(stream: BinaryIO, name: str, kind: str = "password") -> str:
+    """Return the first line of a file of at most 16 MiB. Raise `TextFileError`.
 
-    Raise `TextFileError` beyond 16 MiB, so that a wrong path cannot fill the memory. `name` is what
-    the error message calls the file.
+    A line with white space around it is refused as ambiguous: an editor may have left the white
+    space there, or it may belong to the secret. `kind` is what messages call the secret.
     """
-    data = stream.read(_BYTES_MAX + 1)
-    if len(data) > _BYTES_MAX:
-        raise TextFileError(f"{name} is larger than {_BYTES_MAX >> 20} MiB; check the path")
-    return data
-
-
-def marked_encoding(data: bytes) -> tuple[str, int]:
-    """Return the encoding that the byte order mark of `data` names, and the mark's length.
-
-    Without a mark, these are UTF-8 and 0.
-    """
-    return next(
-        ((encoding, len(mark)) for mark, encoding in _MARKS if data.startswith(mark)), ("utf-8", 0)
-    )
-
-
-def decode_text(data: bytes, name: str) -> str:
-    r"""Return the text of a file without byte order mark, with each CRLF replaced by `\n`.
-
-    `name` is what messages call the file, such as "the password file /run/secrets/vaylix". Raise
-    `TextFileError` when the content is neither UTF-8 nor UTF-16 with a byte order mark, or contains
-    a NUL character.
-    """
-    encoding, mark_bytes = marked_encoding(data)
-    try:
-        text = data[mark_bytes:].decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data[mark_bytes:][: error.start].decode(encoding, errors="replace").count("\n") + 1
+    secret = _read_text(stream, name, 16 * _MIB).partition("\n")[0].rstrip("\r")
+    if not secret.strip():
+        raise TextFileError(f"{name} is empty; its first line must be the {kind}")
+    if secret != secret.strip():
         raise TextFileError(
-            f"{name} is not valid {encoding[:6].upper()} (line {line}); save it as UTF-8"
+            f"the first line of {name} begins or ends with white space; if that is part of the "
+            f"{kind}, give the {kind} itself instead of a file, and else remove it from the file"
+        )
+    return secret
+
+
+def read_toml(stream: BinaryIO, name: str) -> dict[str, object]:
+    """Return the table of a configuration file of at most 1 MiB, in linear time.
+
+    Raise `TextFileError`, also for a name with more than 16 dots, a number with more than 1000
+    digits, and nesting beyond the recursion limit of Python.
+    """
+    import tomllib  # noqa: PLC0415 - slow to load, and often there is no file
+
+    text = _read_text(stream, name, _MIB)
+    for excess, pattern in _TOML_EXCESSES.items():
+        if found := re.search(pattern, text):
+            line = text.count("\n", 0, found.start()) + 1
+            raise TextFileError(f"{name} has {excess} (line {line}); shorten it")
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise TextFileError(
+            f"{name} is not TOML: {error}; each line is `name = value`, with text and units in "
+            "quotes"
+        ) from None
+    except RecursionError:
+        raise TextFileError(f"{name} nests its values too deeply; remove the brackets") from None
+
+
+def _read_text(stream: BinaryIO, name: str, bytes_max: int) -> str:
+    # The limit keeps a wrong path from filling the memory.
+    data = stream.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise TextFileError(f"{name} is larger than {bytes_max // _MIB} MiB; check the path")
+    try:
+        # A lone CR ends no line, since it may be part of a password.
+        text = text_stream(io.BufferedReader(io.BytesIO(data)), newline="").read()
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        raise TextFileError(
+            f"{name} is not valid {error.encoding[:6].upper()} (line {line}); save it as UTF-8"
         ) from None
     if "\0" in text:
         # UTF-16 without a mark, UTF-32, or no text at all.
         raise TextFileError(f"{name} contains NUL characters; save it as UTF-8 text")
-    return text.replace("\r\n", "\n")
-
-
-def decode_secret(data: bytes, name: str) -> str:
-    """Return the first line of a file that holds a password.
-
-    Raise `TextFileError` as `decode_text` does, and when the line is empty or has white space
-    around it. Such white space is ambiguous: an editor may have left it there, or it may belong to
-    the password.
-    """
-    secret = decode_text(data, name).partition("\n")[0].removesuffix("\r")
-    if not secret.strip():
-        raise TextFileError(f"{name} is empty; its first line must be the password")
-    if secret != secret.strip():
-        raise TextFileError(
-            f"the first line of {name} begins or ends with white space; remove it from the file"
-        )
-    return secret
+    return text

@@ -135,14 +135,14 @@ def test_a_password_file_in_an_encoding_that_nothing_names_is_refused(
     assert str(caught.value).startswith(f"the password file {file} {problem}")
 
 
-def test_a_space_around_the_password_counts_and_is_named(tmp_path: Path) -> None:
+def test_quotes_around_the_password_count_and_are_named(tmp_path: Path) -> None:
     file = tmp_path / "password"
-    file.write_text("correct horse \n", encoding="utf-8")
+    file.write_text("'correct horse'\n", encoding="utf-8")
     configuration = read_configuration({}, {"VAYLIX_PASSWORD_FILE": str(file)})
-    assert configuration.settings.password == "correct horse "
+    assert configuration.settings.password == "'correct horse'"
     (note,) = configuration.notes
     assert str(file) in note
-    assert "whitespace" in note
+    assert "quotes" in note
 
 
 def test_a_password_and_its_file_give_way_to_the_one_of_higher_rank(tmp_path: Path) -> None:

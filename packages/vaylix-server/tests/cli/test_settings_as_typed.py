@@ -35,19 +35,21 @@ def read(name: str, text: str) -> tuple[object, tuple[str, ...]]:
 @pytest.mark.parametrize(
     ("name", "text", "value"),
     [
-        *(("disable_auth", word, True) for word in ("TRUE", "yes", "On", "1", '"true"')),
+        *(("disable_auth", word, True) for word in ("TRUE", "yes", "On", "1")),
         *(("disable_auth", word, False) for word in ("False", "NO", "off", "0", "false\r")),
         ("wal_sync", "SYNC", "sync"),
         ("log_timestamps", "true", "on"),
-        ("port", " '9000'\r", 9000),
-        ("bind", '"0.0.0.0"', "0.0.0.0"),
-        *(("local_socket", word, "off") for word in ('"off"', "OFF", "false", "0")),
+        ("port", " 9000\r", 9000),
+        ("memory_quotas", "'a'/*=1MB", "'a'/*=1MB"),
+        ("data_dir", "users'", Path("users'")),
+        *(("local_socket", word, "off") for word in ("OFF", "false", "0")),
         ("max_memory_bytes", "64MB", 64_000_000),
         ("max_memory_bytes", "64 MiB", 64 * 2**20),
         ("max_memory_bytes", "8Gi", 8 * 2**30),
         ("max_memory_bytes", "1.5gb", 1_500_000_000),
         ("idle_timeout_seconds", "30s", 30),
         ("idle_timeout_seconds", "5m", 300),
+        ("idle_timeout_seconds", "1h30m", 5400),
         ("idle_timeout_seconds", "2000ms", 2),
         ("wal_retain_seconds", "7d", 604_800),
         ("slow_command_threshold_ms", "1.5s", 1500),
@@ -67,7 +69,7 @@ def test_a_value_with_one_meaning_is_accepted(name: str, text: str, value: objec
         ("idle_timeout_seconds", "1M", "30s, 5m"),
         ("max_connections", "1KB", "from 1 to 65536$"),
         ("wal_sync", "on", "one of buffered"),
-        ("data_dir", '""', "expected a path"),
+        ("data_dir", "", "expected a path"),
     ],
 )
 def test_a_value_with_no_or_several_meanings_is_refused(name: str, text: str, said: str) -> None:
@@ -91,29 +93,41 @@ def test_the_name_of_a_plugin_may_have_any_case() -> None:
     assert (settings.write_ack_mode, settings.storage_backend) == ("all", "memory")
 
 
-@pytest.mark.parametrize("text", ['"data"', "'data'", " data ", "data\r", '"data"\r'])
-def test_what_surrounds_a_path_is_dropped_unless_the_literal_path_exists(text: str) -> None:
-    path, (note,) = read("data_dir", text)
-    assert (path, note.endswith("are ignored")) == (Path("data"), True)
-    Path(text).mkdir()
-    Path("data").mkdir()
-    path, (note,) = read("data_dir", text)
-    assert path == Path(text)
-    assert note.startswith(f"VAYLIX_DATA_DIR: the literal path {text!r} exists and is used")
+@pytest.mark.parametrize("text", ['"hunter2"', "'hunter2'", ' "hunter2"\r'])
+@pytest.mark.parametrize("name", ["data_dir", "local_socket", "port", "backup_url", "config"])
+def test_a_value_in_quotes_is_refused_with_the_usual_cause_and_not_shown(
+    name: str, text: str
+) -> None:
+    with pytest.raises(SettingsError, match=f"{variable_of(name)} .*docker --env-file") as caught:
+        read(name, text)
+    assert "hunter2" not in str(caught.value)
 
 
-def test_a_directory_that_an_earlier_release_named_tilde_stays_in_use(home: Path) -> None:
-    assert read("local_socket", "~/data") == (str(home / "data"), ())
-    Path("~/data").mkdir(parents=True)
-    path, (note,) = read("data_dir", "~/data")
-    assert path == Path("~/data")
-    assert str(home / "data") in note
+@pytest.mark.parametrize("text", [" data", "data\r", '"data', "~no-such-user/data"])
+def test_a_path_with_whitespace_a_stray_quote_or_an_unknown_home_is_refused(text: str) -> None:
+    with pytest.raises(SettingsError, match=r"remove them|write the path in full"):
+        read("data_dir", text)
 
 
-@pytest.mark.parametrize("text", ['"data', "~no-such-user/data"])
-def test_a_path_that_keeps_a_quote_or_a_tilde_gets_a_warning(text: str) -> None:
-    path, (note,) = read("data_dir", text)
-    assert (path, repr(text) in note) == (Path(text), True)
+@pytest.mark.parametrize("text", ['"data"', "'/srv/data'", " data", "~/data", "~no-such-user"])
+def test_a_directory_that_an_earlier_release_named_literally_stays_reachable(text: str) -> None:
+    Path(text).mkdir(parents=True)
+    with pytest.raises(SettingsError, match=r"exists under that literal name.* put \./ in front"):
+        read("data_dir", text)
+    assert read("data_dir", f"./{text}") == (Path(text), ())
+
+
+def test_a_directory_whose_name_ends_in_whitespace_must_be_renamed() -> None:
+    Path("data\r").mkdir()
+    with pytest.raises(SettingsError, match=r"'data\\r' exists .* rename it"):
+        read("data_dir", "data\r")
+
+
+@pytest.mark.parametrize("words", [["healthcheck"], ["storage", "verify"], ["config", "show"]])
+def test_the_tools_refuse_the_quotes_that_the_server_refuses(words: list[str]) -> None:
+    result = CliRunner().invoke(root_command(), words, env={"VAYLIX_DATA_DIR": '"data"'})
+    assert result.exit_code == 2
+    assert "docker --env-file" in result.stderr
 
 
 @pytest.mark.parametrize("text", ['"secret"', "secret\r", " secret"])
@@ -125,9 +139,8 @@ def test_names_and_passwords_stay_as_they_are_with_a_warning(name: str, text: st
     assert ("secret" in note) is ("password" not in name)
 
 
-@pytest.mark.parametrize("text", ["~/data", '"~/data"\r'])
-async def test_the_tools_find_the_directory_that_the_server_uses(home: Path, text: str) -> None:
-    variables = {"VAYLIX_DATA_DIR": text, "VAYLIX_KEY_PROVIDER": "FILE", "VAYLIX_PORT": "0"}
+async def test_the_tools_find_the_directory_that_the_server_uses(home: Path) -> None:
+    variables = {"VAYLIX_DATA_DIR": "~/data", "VAYLIX_KEY_PROVIDER": "FILE", "VAYLIX_PORT": "0"}
     async with compose(settings_from_text({}, variables), log=EventLog(io.StringIO())):
         assert (home / "data/node.json").exists()
         for words in (["healthcheck"], ["storage", "verify", "--live"]):

@@ -191,7 +191,7 @@ def test_a_variable_of_the_image_does_not_overrule_the_file_in_silence(name, own
 
 def test_two_spellings_of_one_directory_do_not_contradict_each_other(tmp_path):
     Path("vaylix.toml").write_text('data-dir = "data/"')
-    assert warned("--config=vaylix.toml", VAYLIX_DATA_DIR=f'"{tmp_path}/data"') == []
+    assert warned("--config=vaylix.toml", VAYLIX_DATA_DIR=f"{tmp_path}/./data") == []
 
 
 def test_a_login_method_is_refused_while_logins_are_off():

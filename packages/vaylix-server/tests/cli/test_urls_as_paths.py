@@ -1,5 +1,6 @@
-"""A URL given as a path names a local folder, with a warning that omits its credentials."""
+"""A URL given as a path is refused, and only its scheme is shown."""
 
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
@@ -7,11 +8,13 @@ from click.testing import CliRunner
 
 from support.sample_directory import Sample
 from vaylix_server.cli.command import root_command
-from vaylix_server.settings import flag_of, read_configuration, variable_of
+from vaylix_server.errors import SettingsError
+from vaylix_server.settings import PathText, Settings, flag_of, read_configuration, variable_of
 from vaylix_storage import RealVfs
 
 URL = "s3://id:hunter2@bucket/x?token=hunter2"
-WARNING = "takes a local path, not a URL, so `s3://...` means the local folder `s3:`"
+REFUSAL = "takes a local path, not a URL such as s3://...;"
+PATHS = [each.name for each in fields(Settings) if isinstance(each.metadata["kind"], PathText)]
 
 
 @pytest.fixture(autouse=True)
@@ -23,49 +26,47 @@ def run(*words):
     return CliRunner().invoke(root_command(), words)
 
 
-@pytest.mark.parametrize("name", ["data_dir", "wal_archive_dir", "backup_dir", "audit_log_path"])
-@pytest.mark.parametrize("text", [URL, f'"{URL}"', f" {URL}\r"])
-def test_a_flag_and_a_variable_warn_and_keep_their_meaning(name, text):
-    for source, flags, variables in (
-        (flag_of(name), {name: text}, {}),
-        (variable_of(name), {}, {variable_of(name): text}),
-    ):
-        configuration = read_configuration(flags, variables)
-        (note,) = configuration.notes
-        assert note.startswith(f"{source} {WARNING}")
-        assert "hunter2" not in note
-        assert getattr(configuration.settings, name) == Path(URL)
+@pytest.mark.parametrize("name", [*PATHS, "local_socket"])
+def test_each_setting_for_a_path_refuses_a_url(name):
+    for text in (URL, f'"{URL}"', f" {URL}\r"):
+        for source, flags, variables in (
+            (flag_of(name), {name: text}, {}),
+            (variable_of(name), {}, {variable_of(name): text}),
+        ):
+            with pytest.raises(SettingsError, match=f"^{source} {REFUSAL}") as caught:
+                read_configuration(flags, variables)
+            assert "hunter2" not in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["./s3://bucket", "s3:/bucket", "/mnt/s3://bucket", "c://data"])
-def test_a_path_that_does_not_begin_like_a_url_gets_no_warning(text):
-    assert read_configuration({"data_dir": text}, {}).notes == ()
+def test_a_path_that_does_not_begin_like_a_url_is_taken(text):
+    assert read_configuration({"data_dir": text}, {}).settings.data_dir == Path(text)
 
 
-def test_config_show_warns_about_the_file():
-    Path("vaylix.toml").write_text('wal-archive-dir = "s3://bucket/archive"\n')
-    shown = run("config", "show", "--config=vaylix.toml")
-    assert f"# wal-archive-dir in vaylix.toml {WARNING}" in shown.stdout
-
-
-def test_a_tool_warns_and_uses_the_local_folder():
-    Sample(Path("data"), RealVfs()).fill(clean=True)
-    done = run("storage", "copy", "--data-dir=data", f"--target-dir={URL}")
-    assert done.exit_code == 0
-    assert f"warning: --target-dir {WARNING}" in done.stderr
-    assert "hunter2" not in done.output
-    assert Path(URL, "node.json").exists()
-
-
-def test_the_tools_of_an_engine_warn_about_their_flags_and_those_of_the_server():
-    said = run(f"--data-engine-key-file={URL}", "engine", "rewrap", f"--add={URL}").stderr
-    assert f"warning: --data-engine-key-file {WARNING}" in said
-    assert f"warning: --add {WARNING}" in said
-
-
-def test_a_tool_warns_about_the_paths_that_it_takes_from_the_file():
-    Sample(Path("data"), RealVfs()).fill(clean=True)
+@pytest.mark.parametrize(
+    "line",
+    [
+        "config show --config=vaylix.toml",
+        "keys status --config=vaylix.toml",
+        f"config show --config={URL}",
+        f"storage copy --data-dir=data --target-dir={URL}",
+        f"--data-engine-key-file={URL} engine rewrap",
+        f"audit verify {URL}",
+        f"healthcheck --data-dir={URL}",
+    ],
+)
+def test_a_tool_refuses_a_url_and_makes_no_folder(line):
     Path("vaylix.toml").write_text(f'data-dir = "data"\nwal-archive-dir = "{URL}"\n')
-    said = run("keys", "status", "--config=vaylix.toml").stderr
-    assert f"warning: wal-archive-dir in vaylix.toml {WARNING}" in said
-    assert WARNING not in run("storage", "verify", "--config=vaylix.toml").stderr
+    done = run(*line.split())
+    assert done.exit_code == 2
+    assert REFUSAL in done.stderr
+    assert "hunter2" not in done.output
+    assert not Path("s3:").exists()
+
+
+def test_the_folder_that_an_earlier_release_made_of_a_url_opens_as_the_refusal_says():
+    Path(URL).parent.mkdir(parents=True)
+    Sample(Path(URL), RealVfs()).fill(clean=True)
+    assert "put ./ in front" in run("storage", "verify", f"--data-dir={URL}").stderr
+    done = run("storage", "verify", f"--data-dir=./{URL}")
+    assert done.exit_code == 0, done.output

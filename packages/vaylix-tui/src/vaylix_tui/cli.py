@@ -6,7 +6,6 @@ import asyncio
 import os
 import signal
 import sys
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -14,8 +13,7 @@ import click
 
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
-from vaylix_client.flags import tls_flags
-from vaylix_client.internal.url_paths import check_paths
+from vaylix_client.flags import LocalPath, tls_flags
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_tui.platform import on_signal
 from vaylix_tui.settings import is_ascii_terminal, resolve
@@ -65,11 +63,23 @@ def _address_overrides(
     metavar="PORT",
     help=f"Its port.  [default: {DEFAULT_PORT}]",
 )
-@click.option("--data-dir", metavar="PATH", help="The server of this directory, on this machine.")
+@click.option(
+    "--data-dir",
+    type=LocalPath(),
+    metavar="PATH",
+    help="The server of this directory, on this machine.",
+)
 @tls_flags
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
-@click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
-@click.option("--token-file", metavar="PATH", help="Log in with the token in this file.")
+@click.option(
+    "--password-file",
+    type=LocalPath(),
+    metavar="PATH",
+    help="A file whose first line is the password.",
+)
+@click.option(
+    "--token-file", type=LocalPath(), metavar="PATH", help="Log in with the token in this file."
+)
 @click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
 @click.option(
     "--address",
@@ -111,19 +121,7 @@ def main(  # noqa: PLR0913 - one for each flag
         "client_cert": tls_client_cert,
         "client_key": tls_client_key,
     }
-    paths = {
-        "--data-dir": data_dir,
-        "--password-file": password_file,
-        "--token-file": token_file,
-        "--tls-ca-cert": tls_ca_cert,
-        "--tls-client-cert": tls_client_cert,
-        "--tls-client-key": tls_client_key,
-    }
     try:
-        warnings = check_paths(paths, os.environ)
-        # Also here, since an error about such a file ends the program before it has a screen.
-        for text in warnings:
-            click.echo(f"warning: {text}", err=True)
         settings = resolve(
             (*servers, *(url if "://" in url else f"vaylix://{url}" for url in urls)),
             os.environ,
@@ -147,7 +145,7 @@ def main(  # noqa: PLR0913 - one for each flag
     from vaylix_tui.app import Console  # noqa: PLC0415
     from vaylix_tui.panels import load_panels  # noqa: PLC0415
 
-    console = Console(replace(settings, warnings=(*warnings, *settings.warnings)), load_panels())
+    console = Console(settings, load_panels())
 
     async def run() -> None:
         # Exit through Textual, which restores the terminal.

@@ -5,22 +5,23 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from vaylix_client._base.local_paths import local_path
 from vaylix_client._base.os_errors import describe_os_error, is_from_system
 from vaylix_client.errors import ConfigurationError, unusable_file
-from vaylix_protocol.text_files import TextFileError, decode_secret, read_limited
+from vaylix_protocol.text_files import TextFileError, read_secret
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-def secret_in(file: Path, kind: str = "password") -> str:
+def secret_in(file: str | Path, kind: str = "password") -> str:
     """Return the first line of a file. Raise `ConfigurationError`."""
-    name = f"the {kind} file {file}"
+    path, name = local_path(file, f"the {kind} file"), f"the {kind} file {file}"
     try:
-        with file.open("rb") as stream:
-            return decode_secret(read_limited(stream, name), name)
+        with path.open("rb") as stream:
+            return read_secret(stream, name, kind)
     except TextFileError as error:
-        raise unusable_file(str(error).replace("be the password", f"be the {kind}")) from None
+        raise unusable_file(str(error)) from None
     except OSError as error:
         if not is_from_system(error):
             raise

@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_client._base.logins import DEFAULT_USER
+from vaylix_client._base.secret_files import secret_in
 
 if TYPE_CHECKING:
     from vaylix_client.aio import Client
+
+__all__ = ["offers_certificate_login", "secret_in"]
 
 
 def offers_certificate_login(client: Client) -> bool:

@@ -145,7 +145,7 @@ def _secret(
     if flags.password is not None:
         return {"password": flags.password}
     if flags.password_file is not None:
-        return {"password": secret_in(Path(flags.password_file))}
+        return {"password": secret_in(flags.password_file)}
     if flags.token_file is not None:
         return {"token_file": flags.token_file}
     if url.password is not None or url.token_file is not None:
@@ -155,7 +155,7 @@ def _secret(
     if environment.get("VAYLIX_PASSWORD"):
         return {"password": environment["VAYLIX_PASSWORD"]}
     if file := environment.get("VAYLIX_PASSWORD_FILE"):
-        return {"password": secret_in(Path(file))}
+        return {"password": secret_in(file)}
     return {"token_file": file} if (file := environment.get("VAYLIX_TOKEN_FILE")) else {}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client.errors import ConfigurationError
 from vaylix_protocol import ErrorCode
-from vaylix_protocol.text_files import marked_encoding
+from vaylix_protocol.text_files import text_stream
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -50,8 +51,7 @@ def encode_history(lines: Iterable[str]) -> str:
 
 def decode_history(data: bytes) -> list[str]:
     """Return the lines of a history file, oldest first; at most 100. Damage is shown."""
-    encoding, mark_bytes = marked_encoding(data)
-    text = data[mark_bytes:].decode(encoding, errors="replace")
+    text = text_stream(io.BufferedReader(io.BytesIO(data)), newline="", errors="replace").read()
     lines = text.split("\r\n" if text.startswith(f"{_HEADER}\r\n") else "\n")
     if lines and lines[0] == _HEADER:
         del lines[0]

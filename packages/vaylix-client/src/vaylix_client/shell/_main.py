@@ -15,8 +15,7 @@ import msgspec
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
-from vaylix_client.flags import tls_flags
-from vaylix_client.internal.url_paths import check_paths
+from vaylix_client.flags import LocalPath, tls_flags
 from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._fence import fence_of
@@ -82,8 +81,7 @@ With --fenced also 76. Else 0, also when commands were refused, and 1 without a 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, VAYLIX_TOKEN_FILE.
 Named servers: ~/.config/vaylix/config.toml."""
-# For Tab completion; the code that opens a file reports its errors.
-_PATH: Final = click.Path(readable=False)
+_PATH: Final = LocalPath()
 
 
 class _Work(msgspec.Struct, frozen=True, kw_only=True):
@@ -214,8 +212,6 @@ def _run(flags: Flags, work: _Work) -> int:
     try:
         has_lines = work.words or work.commands or work.file is not None
         check_standard_streams(is_read=not has_lines or work.value_file == "-")
-        for text in check_paths(_paths(flags, work), os.environ):
-            complain(f"warning: {text}")
         settings = shell_settings(flags, os.environ, read_contexts)
         for text in settings.warnings:
             complain(f"warning: {text}")
@@ -250,25 +246,6 @@ def _run(flags: Flags, work: _Work) -> int:
     except KeyboardInterrupt:
         complain("vaylix-client: interrupted")
         return _INTERRUPTED
-
-
-def _paths(flags: Flags, work: _Work) -> dict[str, str | None]:
-    """Return the local paths of a command line, by the word that takes each."""
-    transfer = work.transfer
-    return {
-        "--data-dir": flags.data_dir,
-        "--password-file": flags.password_file,
-        "--token-file": flags.token_file,
-        "--tls-ca-cert": flags.tls_ca_cert,
-        "--tls-client-cert": flags.tls_client_cert,
-        "--tls-client-key": flags.tls_client_key,
-        "--file": work.file,
-        "--value-file": work.value_file,
-        "export": transfer.file if isinstance(transfer, ExportRequest) else None,
-        "--source-password-file": (
-            transfer.password_file if isinstance(transfer, ImportRequest) else None
-        ),
-    }
 
 
 @contextmanager

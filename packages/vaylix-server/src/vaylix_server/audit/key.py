@@ -6,9 +6,9 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import KEY_BYTES
-from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
 from vaylix_server.errors import StartupError
 from vaylix_storage import RealVfs, replace_file_durably
+from vaylix_storage.internal import key_of_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -24,18 +24,12 @@ def signing_key(path: Path, *, create: bool = True) -> bytes:
     """
     try:
         with path.open("rb") as stream:
-            text = decode_text(read_limited(stream, str(path)), str(path)).strip()
+            key = key_of_file(stream.read)
     except FileNotFoundError:
         if not create:
             raise
         return _create(path)
-    except TextFileError:
-        text = ""
-    try:
-        key = bytes.fromhex(text)
-    except ValueError:
-        key = b""
-    if len(key) != KEY_BYTES:
+    if key is None:
         raise StartupError(
             "SRV-028",
             "Audit Chain Verification Failure",

@@ -177,6 +177,10 @@ class _Probe:
                 raise _failed("the server has closed the connection")
 
 
+def _path_option(_ctx: click.Context, param: click.Parameter, text: str | None) -> Path | None:
+    return None if text is None else Path(_as_meant(text, param.opts[0]))
+
+
 @click.command(context_settings={"help_option_names": ["--help", "-h"]})
 @click.option(
     "--kind",
@@ -188,7 +192,7 @@ class _Probe:
 @click.option(
     "--data-dir",
     type=click.Path(),
-    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
+    callback=_path_option,
     help="Check the server of this data directory, through its Unix socket.",
 )
 @click.option(
@@ -229,21 +233,21 @@ class _Probe:
 @click.option(
     "--tls-ca-cert",
     type=click.Path(),
-    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
+    callback=_path_option,
     envvar="VAYLIX_HEALTHCHECK_TLS_CA_CERT",
     help="PEM file with the CA certificates to trust instead of the system's.",
 )
 @click.option(
     "--tls-client-cert",
     type=click.Path(),
-    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
+    callback=_path_option,
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_CERT",
     help="PEM file with the client certificate.",
 )
 @click.option(
     "--tls-client-key",
     type=click.Path(),
-    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
+    callback=_path_option,
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_KEY",
     help="PEM file with the client certificate's private key.",
 )
@@ -329,19 +333,22 @@ def _server_variables(config: str | None) -> Mapping[str, str]:
 
 
 def _environment() -> Mapping[str, str]:
-    """Return the environment, with what locates the server read as the server reads it."""
-    names = os.environ.keys() & {"VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT"}
-    return os.environ | {name: _as_meant(os.environ[name]) for name in names}
+    """Return the environment, with the paths that locate the server as the server reads them."""
+    names = os.environ.keys() & {"VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET"}
+    return os.environ | {name: _as_meant(os.environ[name], name) for name in names}
 
 
-def _as_meant(text: str) -> str:
-    """Return a path or a number as the server reads it."""
-    if re.fullmatch(r"[\w./:-]*", text):
+def _as_meant(text: str, source: str) -> str:
+    """Return a path as the server reads it. Raises UsageError."""
+    if re.fullmatch(r"[\w./-]*", text):
         return text
     # Slow to import.
     from vaylix_server.settings.quoting import read_path  # noqa: PLC0415
 
-    return read_path(text, "healthcheck").text
+    try:
+        return read_path(text, source)
+    except ServerError as error:
+        raise click.UsageError(str(error)) from None
 
 
 def _local_socket(environ: Mapping[str, str]) -> Path:
@@ -352,7 +359,7 @@ def _local_socket(environ: Mapping[str, str]) -> Path:
 
 def _server_port(environ: Mapping[str, str]) -> int:
     """Return the port of a server with this environment; like it, ignore a Kubernetes URL."""
-    port = environ.get("VAYLIX_PORT", "")
+    port = environ.get("VAYLIX_PORT", "").strip()
     return int(port) if port.isdecimal() and int(port) <= PORT_MAX else DEFAULT_PORT
 
 

@@ -1,33 +1,24 @@
-"""Quotes, whitespace and `~` that no shell has dealt with, and URLs given as paths.
+"""Quotes, whitespace and `~` that no shell has dealt with.
 
 `docker --env-file` keeps quotes, a file from Windows adds a CR, and a TOML file or `--flag=~/path`
-keeps the tilde. Earlier releases took all of these literally, so whatever they may have created
-under the literal text keeps it.
+keeps the tilde. A refusal shows no value, since any setting may have been given a secret.
 """
 
 from __future__ import annotations
 
 import os.path
-import re
-from typing import Final, NamedTuple
+from typing import Final
+
+from vaylix_protocol.paths import path_refusal
+from vaylix_server.errors import SettingsError
 
 _QUOTES: Final = ("'", '"')
-_URL: Final = re.compile(r"[\s'\"]*([A-Za-z][A-Za-z0-9+.-]+)://")
+_CAUSE: Final = "`docker --env-file` is the usual cause, since it keeps the quotes of its file"
 
 
-class ReadPath(NamedTuple):
-    """A path, and what an operator should know about how it was read."""
-
-    text: str
-    warning: str | None = None
-
-
-def unwrapped(text: str) -> str:
-    """Return the text without the whitespace and the pairs of quotes around it."""
-    text = text.strip()
-    while len(text) > 1 and text[0] in _QUOTES and text[0] == text[-1]:
-        text = text[1:-1].strip()
-    return text
+def is_quoted(text: str) -> bool:
+    """Return whether a pair of quotes encloses the text."""
+    return len(text) > 1 and text[0] in _QUOTES and text[0] == text[-1]
 
 
 def has_stray_ends(text: str) -> bool:
@@ -35,32 +26,29 @@ def has_stray_ends(text: str) -> bool:
     return text != text.strip() or text.startswith(_QUOTES) or text.endswith(_QUOTES)
 
 
-def read_path(text: str, source: str) -> ReadPath:
-    """Return the path that was meant, or the literal one if that exists."""
-    path = _read_local_path(text, source)
-    if (url := _URL.match(text)) is None:
-        return path
-    # All of a URL but its scheme can hold credentials, so no warning may quote the text.
-    return ReadPath(
-        path.text,
-        f"{source} takes a local path, not a URL, so `{url[1]}://...` means the local folder "
-        f"`{url[1]}:`; give a local path, or use --backup-url for a backup in an object store",
-    )
+def read_word(text: str, source: str) -> str:
+    """Return a value that is no path, without the whitespace around it. Raises `SettingsError`."""
+    if is_quoted(text.strip()):
+        raise SettingsError(f"the value of {source} is in quotes; remove them. {_CAUSE}")
+    return text.strip()
 
 
-def _read_local_path(text: str, source: str) -> ReadPath:
-    bare = unwrapped(text)
-    meant = os.path.expanduser(bare)  # noqa: PTH111 - that of Path raises without a home
-    if meant != text and os.path.lexists(text):
-        return ReadPath(
-            text,
-            f"{source}: the literal path {text!r} exists and is used; to use {meant!r}, move it "
-            "there",
+def read_path(text: str, source: str) -> str:
+    """Return a local path, with `~` expanded. Raises `SettingsError` for an ambiguous one."""
+    if (refusal := path_refusal(text, source)) is not None:
+        raise SettingsError(refusal)
+    is_stray = text != text.strip() or text.startswith(_QUOTES)
+    # Earlier releases have used the literal name, and the corrected one would hide those data.
+    if (is_stray or text.startswith("~")) and os.path.lexists(text):
+        remedy = "put ./ in front" if text == text.rstrip() else "rename it, and give the new name"
+        raise SettingsError(
+            f"{source}: {text!r} exists under that literal name; to use it, {remedy}"
         )
-    if has_stray_ends(meant):
-        return ReadPath(meant, f"{source}: the unmatched quote in {meant!r} is part of the path")
-    if meant.startswith("~"):
-        return ReadPath(meant, f"{source}: {meant!r} names no home directory, so `~` is literal")
-    if bare != text:
-        return ReadPath(meant, f"{source}: the quotes or whitespace around {text!r} are ignored")
-    return ReadPath(meant)
+    if is_stray:
+        raise SettingsError(
+            f"the path of {source} has quotes or whitespace around it; remove them. {_CAUSE}"
+        )
+    path = os.path.expanduser(text)  # noqa: PTH111 - that of Path raises without a home
+    if path.startswith("~"):
+        raise SettingsError(f"the `~` of {source} names no home directory; write the path in full")
+    return path

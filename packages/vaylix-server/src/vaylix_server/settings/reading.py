@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import dataclasses
 import os.path
-import tomllib
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
-from vaylix_protocol.text_files import TextFileError, decode_text, read_limited
+from vaylix_protocol.text_files import TextFileError, read_secret, read_toml
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings._settings import Settings
 from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text, switch_value
-from vaylix_server.settings.quoting import has_stray_ends, read_path, unwrapped
+from vaylix_server.settings.quoting import has_stray_ends, is_quoted, read_path, read_word
 from vaylix_server.settings.units import unit_of
 from vaylix_server.settings.unknown_names import (
     is_kubernetes_port,
@@ -128,14 +127,14 @@ def read_configuration(
         environ = {name: text for name, text in environ.items() if name != "VAYLIX_PORT"}
         notes.append(f"VAYLIX_PORT={port} comes from a Kubernetes service and is ignored")
     if config is not None:
-        config = _path_text(config, "--config", notes)
+        config = read_path(config, "--config")
     elif CONFIG_VARIABLE in environ:
-        config = _path_text(environ[CONFIG_VARIABLE], CONFIG_VARIABLE, notes)
+        config = read_path(environ[CONFIG_VARIABLE], CONFIG_VARIABLE)
     table = {} if config is None else _read_table(Path(config))
     choices: Mapping[str, Kind] = {}
     if declared is not None and _has_unknown((*flags, *table), environ):
-        disabled = environ.get("VAYLIX_DISABLE_PLUGINS", table.get("disable-plugins", ""))
-        choices = declared(flags.get("disable_plugins", str(disabled)))
+        disabled = environ.get("VAYLIX_DISABLE_PLUGINS", _disabled_in(table))
+        choices = declared(flags.get("disable_plugins", disabled))
     kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()} | dict(choices)
     unknown = unknown_variables(environ, kinds)
     notes[:0] = unknown.values()
@@ -186,30 +185,23 @@ def read_file_settings(
     config: str,
     names: Iterable[str],
     declared: Callable[[str], Mapping[str, Kind]] | None = None,
-    *,
-    warn: Callable[[str, str], None] = lambda _name, _warning: None,
 ) -> dict[str, object]:
     """Return what a TOML file says for these fields. Raises `SettingsError`.
 
     The file need not be enough for a start, and the secrets that it names are not read. Unknown
-    names are refused only with `declared`, which is that of `read_configuration`. `warn` gets the
-    name of a field, and a warning about how its value was read.
+    names are refused only with `declared`, which is that of `read_configuration`.
     """
-    table = _read_table(Path(_path_text(config, "--config", [])))
+    table = _read_table(Path(read_path(config, "--config")))
     kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()}
     if declared is None:
         table = {key: value for key, value in table.items() if key.replace("-", "_") in kinds}
     elif _has_unknown(table, {}):
-        kinds.update(declared(str(table.get("disable-plugins", ""))))
+        kinds.update(declared(_disabled_in(table)))
     texts = _texts_of(table, kinds, config)
-    values = {}
-    for name in filter(texts.__contains__, names):
-        notes: list[str] = []
-        source = f"{flag_of(name)[2:]} in {config}"
-        values[name] = _parse(_FIELDS[name], texts[name], source, notes)
-        for note in notes:
-            warn(name, note)
-    return values
+    return {
+        name: _parse(_FIELDS[name], texts[name], f"{flag_of(name)[2:]} in {config}", [])
+        for name in filter(texts.__contains__, names)
+    }
 
 
 def _typos(
@@ -220,7 +212,7 @@ def _typos(
     settled = {name.removesuffix("_file") for name in chosen}
     for variable, text in unknown.items():
         name = mistyped_name(variable, names)
-        asks_for_something = bool(text) and switch_value(unwrapped(text)) is not False
+        asks_for_something = bool(text) and switch_value(text.strip()) is not False
         if name and name.removesuffix("_file") not in settled and asks_for_something:
             # The value may have another unit, or be a secret where the setting takes a path.
             yield (
@@ -238,17 +230,22 @@ def _overruled(
     """
     for name in _PRESET_SETTINGS:
         if name in file and (variable := variable_of(name)) in environ:
-            own, preset = (
-                _meant_text(_FIELDS[name], text, "", []) for text in (file[name], environ[variable])
-            )
+            source = f"{flag_of(name)[2:]} in {path}"
+            own = _meant_text(_FIELDS[name], file[name], source, [])
+            preset = _meant_text(_FIELDS[name], environ[variable], variable, [])
             normalized = os.path.realpath if name == "data_dir" else str
             if normalized(own) != normalized(preset):
                 move = f"move any data from there to {own} and " if name == "data_dir" else ""
                 yield (
-                    f"{flag_of(name)[2:]} in {path} is {own}, but {variable} overrules it, as "
+                    f"{source} is {own}, but {variable} overrules it, as "
                     f"under the image or the systemd unit; remove that line to keep {preset}, or "
                     f"{move}set {variable}={own}"
                 )
+
+
+def _disabled_in(table: Mapping[str, object]) -> str:
+    # `_texts_of` refuses another type, but needs the plugins first.
+    return text if isinstance(text := table.get("disable-plugins"), str) else ""
 
 
 def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
@@ -263,7 +260,7 @@ def parse_value(kind: Kind, name: str, text: str) -> object:
 
 def _parse_option(kind: Kind, name: str, text: str, source: str) -> object:
     try:
-        return parse_value(kind, name, unwrapped(text))
+        return parse_value(kind, name, read_word(text, source))
     except ValueError as error:
         raise SettingsError(f"invalid value {text!r} for {source}: {error}") from None
 
@@ -295,35 +292,28 @@ def _parse(setting: dataclasses.Field[object], text: str, source: str, notes: li
 def _meant_text(
     setting: dataclasses.Field[object], text: str, source: str, notes: list[str]
 ) -> str:
-    """Return the text without what surrounds it by accident; secrets and names stay as they are."""
+    """Return the text to parse. Secrets and names stay as they are, since quotes may belong."""
     if not setting.repr:
         # One quote at an end is common in a generated password.
-        if text != unwrapped(text):
+        if text != text.strip() or is_quoted(text):
             notes.append(f"the value of {source} {_KEPT}")
         return text
     if setting.name in _VERBATIM_SETTINGS:
         if has_stray_ends(text):
             notes.append(f"{source}: the name {text!r} {_KEPT}")
         return text
-    if setting.name == "local_socket" and switch_value(unwrapped(text)) is False:
+    if setting.name == "local_socket" and switch_value(text.strip()) is False:
         return "off"
     if isinstance(setting.metadata["kind"], PathText) or setting.name == "local_socket":
-        return _path_text(text, source, notes)
-    return unwrapped(text)
+        return read_path(text, source)
+    return read_word(text, source)
 
 
-def _path_text(text: str, source: str, notes: list[str]) -> str:
-    path = read_path(text, source)
-    if path.warning is not None:
-        notes.append(path.warning)
-    return path.text
-
-
-def _read_text(path: Path, what: str) -> str:
-    name = f"{what} {path}"
+@contextmanager
+def _opened(path: Path, name: str) -> Iterator[BinaryIO]:
     try:
         with path.open("rb") as stream:
-            return decode_text(read_limited(stream, name), name)
+            yield stream
     except OSError as error:
         raise SettingsError(f"cannot read {name}: {error.strerror}") from None
     except TextFileError as error:
@@ -331,13 +321,9 @@ def _read_text(path: Path, what: str) -> str:
 
 
 def _read_table(path: Path) -> dict[str, object]:
-    try:
-        return tomllib.loads(_read_text(path, "the configuration file"))
-    except tomllib.TOMLDecodeError as error:
-        raise SettingsError(
-            f"the configuration file {path} is not TOML: {error}; each line is `name = value`, "
-            'with text and units in quotes: `max-memory-bytes = "8Gi"`'
-        ) from None
+    name = f"the configuration file {path}"
+    with _opened(path, name) as stream:
+        return read_toml(stream, name)
 
 
 def _texts_of(
@@ -351,7 +337,7 @@ def _texts_of(
             nearest = nearest_name(key, kinds)
             hint = "" if nearest is None else f"; did you mean {flag_of(nearest)[2:]}?"
             raise SettingsError(
-                f"unknown setting {key!r} in {path}; settings are named like their flags, "
+                f"unknown setting {key[:100]!r} in {path}; settings are named like their flags, "
                 f"without the leading --{hint}"
             )
         types, expected = _TOML_TYPES[type(kinds[names[key]])]
@@ -378,12 +364,14 @@ def reread_secret(path: Path) -> str | None:
     """Return the present secret of a file; None if it has none, or if it is a pipe."""
     with suppress(OSError, SettingsError):
         if path.is_file():
-            return _first_line(path, "the file") or None
+            return _secret_in(path, "secret")
     return None
 
 
-def _first_line(path: Path, what: str) -> str:
-    return _read_text(path, what).split("\n", 1)[0].rstrip("\r")
+def _secret_in(path: Path, what: str) -> str:
+    name = f"the {what} file {path}"
+    with _opened(path, name) as stream:
+        return read_secret(stream, name, what)
 
 
 def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, what: str) -> None:
@@ -397,9 +385,7 @@ def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, wha
         del given[f"{name}_file"]
         return
     path = Path(str(file.value))
-    text = _first_line(path, f"the {what} file")
-    if not text:
-        raise SettingsError(f"the {what} file {path} is empty")
-    if text != unwrapped(text):
+    text = _secret_in(path, what)
+    if is_quoted(text):
         notes.append(f"the {what} in {path} {_KEPT}")
     given[name] = file._replace(value=text)

@@ -7,16 +7,17 @@ wrapping key once a keyring exists: a key that cannot be found is an error, not 
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage._text import as_utf8
 from vaylix_storage._vfs import NotRegularFileError, Vfs, create_file_durably, replace_file_durably
 from vaylix_storage.errors import FileSystemError, KeyringError, file_errors
 from vaylix_storage.format._segment_format import KEY_BYTES
+from vaylix_storage.keys._key_text import key_of_file, key_of_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
 
 
 _NONCE_BYTES: Final = 12
-# The digits, in UTF-16 at most, and some white space.
-_KEY_FILE_BYTES_MAX: Final = 1024
 
 
 class KeyProvider(Protocol):
@@ -198,16 +197,11 @@ def read_key_file(path: Path, vfs: Vfs) -> bytes:
             remedy="restore the key file",
         ) from error
     try:
-        content = file.read_at(0, _KEY_FILE_BYTES_MAX)
+        return _required(key_of_file(partial(file.read_at, 0)), f"the key file {path}")
     except OSError as error:
         raise KeyringError(f"cannot read the key file: {error}", path=path) from error
     finally:
         file.close()
-    try:
-        text = as_utf8(content).decode()
-    except UnicodeDecodeError:
-        text = ""
-    return _parse_key(text, f"the key file {path}")
 
 
 class EnvKeyProvider:
@@ -245,15 +239,11 @@ class EnvKeyProvider:
                 f"the variable {self._variable} is not set",
                 remedy="set it to the 64 hexadecimal digits of the wrapping key",
             )
-        return _parse_key(text, f"the variable {self._variable}")
+        return _required(key_of_text(text), f"the variable {self._variable}")
 
 
-def _parse_key(text: str, source: str) -> bytes:
-    try:
-        key = bytes.fromhex(text.strip())
-    except ValueError:
-        key = b""
-    if len(key) != KEY_BYTES:
+def _required(key: bytes | None, source: str) -> bytes:
+    if key is None:
         raise KeyringError(
             f"{source} does not hold {2 * KEY_BYTES} hexadecimal digits",
             remedy="supply the key this data was written with; for new data, any such digits",

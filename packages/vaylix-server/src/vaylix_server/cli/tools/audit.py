@@ -46,6 +46,7 @@ from vaylix_server.cli.tools._common import (
     emit,
 )
 from vaylix_server.errors import StartupError
+from vaylix_server.settings.quoting import read_path
 
 if TYPE_CHECKING:
     from io import BufferedIOBase
@@ -83,7 +84,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[st
     `-` is standard input.
     """
     if copies:
-        _verify_copies(copies)
+        _verify_copies(tuple(read_path(copy, "COPIES") for copy in copies))
         return
     path = audit_log_path or data_dir / "audit.log"
     verifier = _LogVerifier(path, data_dir / KEY_NAME)
