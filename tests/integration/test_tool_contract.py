@@ -319,8 +319,7 @@ def test_a_moment_is_named_in_milliseconds_or_as_iso_8601(data: Path, run: Run) 
     "points",
     [
         ["--to-time=yesterday"],
-        # Without a UTC offset the time is ambiguous.
-        ["--to-time=2026-11-24T20:15:00"],
+        ["--to-time=2026-11-24+01:00"],
         ["--to-time=2026-11-24T20:15:00Z", "--to-sequence=4"],
         ["--to-sequence=-1"],
         [],

@@ -5,12 +5,12 @@ The tools of the server, the shell and the console print it, so one search finds
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
 from typing import Final
+
+from vaylix_protocol.times import time_text
 
 __all__ = ["describe_reach"]
 
-_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 # The end of the year 9999, and of the range of `datetime`.
 _LAST_MS: Final = 253_402_300_799_999
 
@@ -23,5 +23,4 @@ def describe_reach(time_ms: int | None) -> str:
     """
     if time_ms is None or time_ms > _LAST_MS:
         return "the result reaches up to an unknown time"
-    moment = (_EPOCH + timedelta(milliseconds=time_ms)).isoformat(timespec="milliseconds")
-    return f"the result reaches up to {moment.replace('+00:00', 'Z')}"
+    return f"the result reaches up to {time_text(time_ms)}"

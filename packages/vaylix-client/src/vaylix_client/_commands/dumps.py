@@ -12,11 +12,11 @@ import re
 from contextlib import nullcontext
 from hashlib import sha256
 from itertools import chain
-from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar
 
 from vaylix_client import _call as reply
 from vaylix_client._base.compressed_files import COMPRESSED_PATTERN, unpacked_blocks
+from vaylix_client._base.local_paths import local_path
 from vaylix_client._base.output_file import replacing
 from vaylix_client._call import Call, call_of
 from vaylix_client._connection.steps import Pause, send
@@ -54,7 +54,11 @@ _WHOLE_DUMP_SECONDS: Final = 3600.0
 
 def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
     """Write a dump to an open file, or to a path, which gets it only as a whole."""
-    with replacing(Path(file)) if isinstance(file, str | os.PathLike) else nullcontext(file) as out:
+    with (
+        replacing(local_path(file, "the dump"))
+        if isinstance(file, str | os.PathLike)
+        else nullcontext(file) as out
+    ):
 
         def write(data: bytes) -> None:
             # An unbuffered file may take only a part.
@@ -68,7 +72,7 @@ def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
 def restore_from(runtime: Runtime, file: DumpFile, *, check: bool) -> Steps[int]:
     """Restore or check the dump in an open file, or at a path."""
     with (
-        Path(file).open("rb")
+        local_path(file, "the dump").open("rb")
         if isinstance(file, str | os.PathLike)
         else nullcontext(file) as source
     ):

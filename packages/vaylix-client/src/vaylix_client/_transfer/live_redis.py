@@ -19,7 +19,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from msgspec.structs import replace
 
-from vaylix_client._base.tls_files import load_chain, pem_file, verifying_context
+from vaylix_client._base.tls_files import checked_pem, load_chain, verifying_context
 from vaylix_client._transfer.entries import Entry, Source, missing_extra
 from vaylix_client.errors import (
     AuthenticationError,
@@ -106,8 +106,7 @@ class _TlsConnection(redis.SSLConnection):
         # As in redis-py, `ssl_ca_certs` adds to the CAs of the system.
         context = verifying_context(None)
         if self.ca_certs:
-            with pem_file(self.ca_certs) as path:
-                context.load_verify_locations(path)
+            context.load_verify_locations(checked_pem(self.ca_certs))
         if self.certfile:
             load_chain(context, self.certfile, self.keyfile, password=None)
         return context.wrap_socket(sock, server_hostname=self.host)

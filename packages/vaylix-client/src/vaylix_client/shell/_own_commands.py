@@ -6,7 +6,6 @@ import os
 import re
 import time
 from collections.abc import Sequence
-from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
@@ -15,9 +14,11 @@ from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import KINDS
+from vaylix_client.flags import LocalPath
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
 from vaylix_protocol import KEY_BYTES_MAX, without_credentials
 from vaylix_protocol.grammar import OutputMode, completions, tokenize
+from vaylix_protocol.times import parse_time
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,8 +33,6 @@ _REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
 _AUDIT_USAGE: Final = "report audit [text] [option ...]"
 _AUDIT_COUNT: Final = 100
 _AUDIT_COUNT_MAX: Final = 100_000
-_DURATION: Final = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,9})?) ?(ms|s|min|m|h|d) ?")
-_UNIT_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 _HOLDER_USAGE: Final = "holder <lock> | holder --prefix [prefix]"
 _TREE_USAGE: Final = "usage [prefix]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
@@ -327,7 +326,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
     name = words[0].lower() if words else ""
     prefix = click.Option(["--prefix"], type=_key_text, default="")
     if name == "export":
-        file = click.Argument(["file"], default="-")
+        file = click.Argument(["file"], type=LocalPath(), default="-")
         return _parse(ExportRequest, [file, prefix], words[1:], _EXPORT_USAGE)
     if name != "import":
         return None
@@ -341,7 +340,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Option(["--skip-oversized", "skips_oversized"], is_flag=True),
         click.Option(["--allow-stale-replica", "allows_stale"], is_flag=True),
         click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
-        click.Option(["--source-password-file", "password_file"]),
+        click.Option(["--source-password-file", "password_file"], type=LocalPath()),
     ]
     return _parse(ImportRequest, parameters, words[1:], _IMPORT_USAGE)
 
@@ -404,19 +403,14 @@ def _search_text(text: str) -> str:
 
 def _time_ms(text: str) -> int:
     """Return a past time as Unix time. A time without a UTC offset is local, as in the reports."""
-    now, duration = time.time(), text.removesuffix(" ago")
-    if duration != text and duration and not _DURATION.sub("", duration):
-        parts = _DURATION.findall(duration)
-        seconds = now - sum(float(number) * _UNIT_SECONDS[unit] for number, unit in parts)
-    else:
-        try:
-            seconds = datetime.fromisoformat(text).timestamp()
-        except (ValueError, OverflowError, OSError):
-            forms = "such as '2027-01-02 18:40' (ISO 8601), or '1h30m ago' with d, h, m or s"
-            raise click.BadParameter(f"{text!r} is not a time {forms}") from None
-    if seconds > now:
+    now_ms = int(time.time() * 1000)
+    try:
+        time_ms = parse_time(text, now_ms)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    if time_ms > now_ms:
         raise click.BadParameter(f"{text!r} is in the future")
-    return max(0, round(seconds * 1000))
+    return max(0, time_ms)
 
 
 def _kinds(text: str) -> frozenset[int]:

@@ -6,9 +6,9 @@ back with others, or memory would hold what a replay does not.
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage._local_paths import local_path
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME
 from vaylix_storage.commands import U64_MAX, Add, Set, SetCondition, SetOptions
 from vaylix_storage.directory._engine import EngineOptions
@@ -17,6 +17,8 @@ from vaylix_storage.errors import BackupFileError, BackupPathError
 from vaylix_storage.log._options import SyncPolicy
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from vaylix_storage._vfs import Vfs
 
 
@@ -69,7 +71,9 @@ def engine_options(
         limit = getattr(retention, name)
         if limit is not None:
             check_number(name, limit)
-    archive = None if archive_directory is None else Path(archive_directory).absolute()
+    archive = (
+        None if archive_directory is None else local_path(archive_directory, "archive").absolute()
+    )
     return EngineOptions(
         sync_policy=sync_policy,
         segment_bytes_max=segment_bytes_max,

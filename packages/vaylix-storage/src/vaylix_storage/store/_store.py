@@ -6,9 +6,9 @@ import sys
 import time
 import warnings
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
 
+from vaylix_storage._local_paths import local_path
 from vaylix_storage._names import KEY_NAME
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage.commands import (
@@ -56,6 +56,7 @@ from vaylix_storage.store._state import load, recovery_epilogue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from pathlib import Path
     from types import TracebackType
 
     from vaylix_storage._vfs import Vfs
@@ -139,7 +140,7 @@ class Store:
         open_engine = partial(
             Engine.open,
             # The process may go to another directory meanwhile.
-            Path(path).absolute(),
+            local_path(path, "path").absolute(),
             vfs=vfs,
             provider=key_provider,
             options=options,
@@ -368,7 +369,7 @@ class Store:
         Only the sidecar says which store has written a backup. So if `path` holds a backup without
         a sidecar, that backup is replaced, even if it came from another store.
         """
-        self._copies.backup(Path(path))
+        self._copies.backup(local_path(path, "path"))
 
     def restore_backup(self, path: Path | str) -> int:
         """Replace all keys by the unexpired ones of a file from `backup`; return how many.
@@ -378,7 +379,7 @@ class Store:
         EntryTooLargeError.
         """
         self._check_open()
-        count = self._copies.restore(Path(path))
+        count = self._copies.restore(local_path(path, "path"))
         if self._compaction is not None:
             self._compaction.after_write()
         return count
@@ -407,13 +408,13 @@ class Store:
         for name, number in (("sequence", sequence), ("timestamp_ms", timestamp_ms)):
             if number is not None:
                 check_number(name, number)
-        archive = None if archive_directory is None else Path(archive_directory)
-        vfs, source = RealVfs(), Path(source)
+        archive = None if archive_directory is None else local_path(archive_directory, "archive")
+        vfs, source = RealVfs(), local_path(source, "source")
         now_ms = system_clock_ms()
         epilogue = partial(recovery_epilogue, now_ms=now_ms)
         result = pitr.restore(
             source,
-            Path(target),
+            local_path(target, "target"),
             pitr.Point(sequence, timestamp_ms),
             vfs=vfs,
             provider=key_provider or FileKeyProvider(source / KEY_NAME, vfs=vfs),

@@ -16,13 +16,12 @@ from cryptography.hazmat.primitives.hmac import HMAC
 
 from vaylix_storage import Keyring
 from vaylix_storage.errors import KeyringError
-from vaylix_storage.internal import as_utf8
+from vaylix_storage.internal import key_of_file
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-_KEY_FILE_BYTES_MAX: Final = 1024
 _NAME: Final = re.compile(
     r"(?P<database>(?:cluster|server)-[0-9a-f]{16}-[0-9a-f]{16})/(?P<chain>[0-9]+-[0-9a-f]{16})/"
     r"([0-9]+)-([0-9]+)-([0-9]+)-([0-9]+)-(?P<mac>[0-9a-f]{16})\.(?P<kind>base|log|backfill)"
@@ -100,15 +99,13 @@ def read_key(path: Path) -> BackupKey:
     remedy = "name the file that `openssl rand -hex 32` made for this backup in --backup-key-file"
     try:
         with path.open("rb") as file:
-            text = as_utf8(file.read(_KEY_FILE_BYTES_MAX)).strip()
-    except UnicodeDecodeError:
-        text = b""
+            key = key_of_file(file.read)
     except OSError as error:
         reason = f"the backup key cannot be read: {error.strerror}"
         raise KeyringError(reason, path=path, remedy=remedy) from error
-    if not re.fullmatch(rb"[0-9a-fA-F]{64}", text):
+    if key is None:
         raise KeyringError("a backup key has 64 hexadecimal digits", path=path, remedy=remedy)
-    return BackupKey(bytes.fromhex(text.decode()))
+    return BackupKey(key)
 
 
 def database_of(path: str) -> str | None:

@@ -19,7 +19,7 @@ from vaylix_server.cli.tools._config_file import (
     server_configuration,
 )
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.quoting import unwrapped
+from vaylix_server.settings.quoting import read_word
 from vaylix_storage import RealVfs
 from vaylix_storage.offline.internal import RestoreTarget
 
@@ -69,7 +69,9 @@ def choose_destination(
     provider = provider_for(key_provider, key_file, flag="--target-key-file")
     if name is not None:
         plugins = load_plugins(disabled=disabled_plugins())
-        if (backend := _choose_backend(plugins, unwrapped(name))).name != "wal":
+        if (
+            backend := _choose_backend(plugins, read_word(name, "--storage-backend"))
+        ).name != "wal":
             key_source = plugins.key_source(key_provider)
             settings = replace(
                 plugins.with_registered_names(server_configuration(needs_passwords=False).settings),
@@ -87,10 +89,10 @@ def choose_destination(
 
 def warn_if_other_backend(name: str | None) -> None:
     """Warn if a server with the present configuration would not see the restored data."""
-    filled, configured = unwrapped(name or "wal"), ""
+    filled, configured = read_word(name or "wal", "--storage-backend"), ""
     # A setting that the restore does not use must not fail it.
     with suppress(SettingsError):
-        configured = unwrapped(configured_text("storage_backend"))
+        configured = read_word(configured_text("storage_backend"), "VAYLIX_STORAGE_BACKEND")
     if configured.lower() in {"", filled.lower()}:
         return
     remedy = f"start the server with --storage-backend {filled}"

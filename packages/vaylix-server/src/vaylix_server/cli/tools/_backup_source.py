@@ -30,7 +30,7 @@ from vaylix_server.cli.tools._common import (
     progress,
 )
 from vaylix_server.cli.tools._config_file import configured, disabled_plugins
-from vaylix_server.settings.quoting import unwrapped
+from vaylix_server.settings.quoting import read_word
 from vaylix_storage.errors import KeyringError, RestorePointError
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def open_backup(url: str | None, key_file: Path | None) -> RetryingFiles:
     """Return the files at a URL, which are closed with the command; raises UsageError."""
     if not url or key_file is None:
         raise click.UsageError("pass --backup-url and --backup-key-file, or a --config with both")
-    store = load_plugins(disabled=disabled_plugins()).backup_store(unwrapped(url))
+    store = load_plugins(disabled=disabled_plugins()).backup_store(read_word(url, "--backup-url"))
     files = RetryingFiles(store, read_key(key_file), note)
     click.get_current_context().call_on_close(files.close)
     return files

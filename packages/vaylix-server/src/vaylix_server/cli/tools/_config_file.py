@@ -127,9 +127,8 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
         return {}
     directory: Path | None = ctx.params.get("data_dir") or ctx.params.get("source_dir")
     is_implicit = flag is None and directory is not None
-    warnings: dict[str, str] = {}
     try:
-        found = read_file_settings(path, _SETTINGS, declared_choices, warn=warnings.__setitem__)
+        found = read_file_settings(path, _SETTINGS, declared_choices)
     except SettingsError as error:
         if not is_implicit:
             raise
@@ -147,8 +146,6 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
     is_other = directory is not None and _is_other(directory, found, is_implicit=is_implicit)
     if directory is not None and is_implicit:
         names -= _unfit(names, directory, found, ctx.params.get("key_file"))
-    for name in sorted(names & warnings.keys()):
-        click.echo(f"warning: {warnings[name]}", err=True)
     ctx.meta[__name__] = Taken(frozenset(names), frozenset(names if is_other else ()), is_implicit)
     return {name: found[name] for name in names}
 
@@ -164,7 +161,7 @@ def _is_other(directory: Path, found: Mapping[str, object], *, is_implicit: bool
 
 def _matches(directory: Path, found: Mapping[str, object]) -> list[bool]:
     """Return whether each name of the server's directory is this one; the first one wins."""
-    variable = read_path(os.environ.get("VAYLIX_DATA_DIR", ""), "VAYLIX_DATA_DIR").text
+    variable = read_path(os.environ.get("VAYLIX_DATA_DIR", ""), "VAYLIX_DATA_DIR")
     return [_is_same(directory, each) for each in (variable, found.get("data_dir")) if each]
 
 
