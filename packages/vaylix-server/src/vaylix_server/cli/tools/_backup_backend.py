@@ -18,7 +18,7 @@ from vaylix_server.cli.tools._config_file import (
     server_configuration,
 )
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.quoting import unwrapped
+from vaylix_server.settings.quoting import read_word
 from vaylix_storage import RealVfs
 from vaylix_storage.offline.internal import RestoreTarget
 
@@ -76,7 +76,8 @@ def choose_destination(
         name = configured_text("storage_backend") or None
     if name is not None:
         plugins = load_plugins(disabled=disabled_plugins())
-        if (backend := _choose_backend(plugins, unwrapped(name))).name != "wal":
+        backend = _choose_backend(plugins, read_word(name, "--storage-backend"))
+        if backend.name != "wal":
             key_source = plugins.key_source(key_provider)
             settings = replace(
                 plugins.with_registered_names(server_configuration(needs_passwords=False).settings),
