@@ -104,15 +104,20 @@ def test_a_script_with_cr_line_ends_runs(server, encoding, end):
     assert on(server, "-c", script).stdout == "OK\n0\n1\n"
 
 
-def test_a_script_with_cr_line_ends_may_be_longer_than_a_line(server, monkeypatch):
+def test_a_script_with_cr_line_ends_that_is_longer_than_a_line_does_not_run(server, monkeypatch):
     monkeypatch.setattr("vaylix_client.shell._input.LINE_BYTES_MAX", 20)
-    lines = on(server, "-q", stdin=b"incr n\r" * 9 + b"x" * 50 + b"\rget n").stdout.splitlines()
-    assert lines[-3::2] == ["9", "9"]
-    assert "longer than 20 bytes" in lines[-2]
+    assert "longer than 20 bytes" in on(server, "-q", stdin=b"incr n\r" * 9).stdout
+    assert b"n" not in server.store.values
 
 
-@pytest.mark.parametrize("script", [b'set a "1\rget a"', b'set\ra "1\rget a"\r\n'])
-def test_a_cr_within_a_line_keeps_its_meaning(server, script):
+def test_a_script_that_is_cut_within_a_character_of_utf16_fails(server):
+    result = on(server, "-q", stdin="set a 12".encode("utf-16")[:-1])
+    assert (result.exit_code, b"a" in server.store.values) == (1, False)
+    assert "incomplete UTF-16" in result.stderr
+
+
+@pytest.mark.parametrize("script", [b'set a "1\rget a"', b"ping\r\nset a '1\rget a'\r\n"])
+def test_a_cr_in_quotes_is_part_of_the_value(server, script):
     on(server, stdin=script)
     assert server.store.values == {b"a": b"1\rget a"}
 

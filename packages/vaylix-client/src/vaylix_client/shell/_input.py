@@ -5,16 +5,16 @@ from __future__ import annotations
 import io
 import re
 import sys
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import click
 
+from vaylix_client.errors import invalid_file
 from vaylix_client.shell._streams import unreadable_input
-from vaylix_protocol.grammar import ROOT_WORDS
-from vaylix_protocol.text_files import TextFileError, decode_text, marked_encoding
+from vaylix_protocol.text_files import text_stream
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from typing import BinaryIO
 
 
@@ -22,23 +22,24 @@ if TYPE_CHECKING:
 LINE_BYTES_MAX: Final = 8 * 1024 * 1024
 # The text of the published client for a line that is not UTF-8.
 NOT_TEXT: Final = "stream did not contain valid UTF-8"
-# UTF-16 has to be read whole to find its line ends.
-_UTF16_BYTES_MAX: Final = 64 * 1024 * 1024
-# A comment or a command up to a CR outside quotes, and the word after it.
-_CR_THEN_WORD: Final = re.compile(
-    r'\s*+(?:#[^\r]*+|(?:[^"\r]++|"(?:[^"\\]++|\\.)*+")*+)\r\s*+(\S+)', re.DOTALL
+# A comment, or a command up to a CR outside of quotes.
+_UP_TO_CR: Final = re.compile(
+    r"""( [^\S\r]*+ \# [^\r]*+
+        | (?: "(?:[^"\\]++|\\.)*+"? | (?<!\S)'[^']*+'(?!\S) | [^\r] )*+ ) \r""",
+    re.DOTALL | re.VERBOSE,
 )
 
 
-def ends_lines_with_cr(start: str) -> bool:
-    """Whether a script ends its lines with CR alone, by its text up to and with the first LF.
+def split_at_cr(line: str) -> list[str]:
+    """Return the lines of a text without LF. A CR ends a line, unless it is in quotes.
 
-    In a script with LF, a CR separates words or is part of a quoted value.
+    Universal newlines would run the rest of a quoted value as a command.
     """
-    found = _CR_THEN_WORD.match(start)
-    if found is None:
-        return False
-    return not start.endswith("\n") or found[1].lower() in ROOT_WORDS or found[1][0] == "#"
+    lines, start, line = [], 0, line.removesuffix("\r")
+    while line.find("\r", start) >= 0 and (found := _UP_TO_CR.match(line, start)):
+        lines.append(found[1])
+        start = found.end()
+    return [*lines, line[start:]]
 
 
 class UnreadableLineError(Exception):
@@ -113,10 +114,8 @@ class PipedInput:
     is_given = False
 
     def __init__(self, stream: BinaryIO) -> None:
-        self._stream = stream
+        self._lines = _lines_of(stream)
         self._line_count = 0
-        # For a script with CR line ends: what was read ahead, with LF in their place.
-        self._converted: io.BytesIO | None = None
 
     def start(self) -> str | None:
         """Nothing to prepare."""
@@ -124,26 +123,19 @@ class PipedInput:
 
     def read_line(self) -> str | None:
         """See `LineInput`."""
-        line = self._read(LINE_BYTES_MAX + 1)
-        if self._line_count == 0 and marked_encoding(line)[0] != "utf-8":
-            line = self._recode(line)
-        if self._line_count == 0 and ends_lines_with_cr(line.decode("utf-8-sig", "replace")):
-            self._converted = _with_lf(line)
-            line = self._read(LINE_BYTES_MAX + 1)
         self._line_count += 1
-        if not line:
+        if (line := next(self._lines, None)) is None:
             return None
-        if len(line) > LINE_BYTES_MAX:
-            while line and not line.endswith(b"\n"):
-                line = self._read(LINE_BYTES_MAX)
-            raise UnreadableLineError(f"line is longer than {LINE_BYTES_MAX} bytes")
-        if line[1:2] == b"\0":
+        if line[1:2] == "\0":
             raise UnreadableLineError("line contains NUL characters; save the text as UTF-8")
         try:
-            # Where files were joined, a mark can also stand in the middle.
-            return line.decode().removeprefix("\ufeff")
-        except UnicodeDecodeError as error:
+            size = len(line.encode())
+        except UnicodeError as error:
             raise UnreadableLineError(NOT_TEXT) from error
+        if size > LINE_BYTES_MAX:
+            raise UnreadableLineError(f"line is longer than {LINE_BYTES_MAX} bytes")
+        # Where files were joined, a mark can also stand in the middle.
+        return line.removeprefix("\ufeff")
 
     def location(self, line: str) -> str:  # noqa: ARG002 - the line may hold a secret
         """See `LineInput`."""
@@ -156,35 +148,25 @@ class PipedInput:
     def finish(self) -> None:
         """Nothing to keep."""
 
-    def _read(self, bytes_max: int) -> bytes:
-        if self._converted is None:
-            return self._read_stream(bytes_max)
-        line = self._converted.readline(bytes_max)
-        if len(line) < bytes_max and not line.endswith(b"\n"):
-            self._converted = _with_lf(line + self._read_stream(bytes_max))
-            line = self._converted.readline(bytes_max)
-        return line
 
-    def _read_stream(self, bytes_max: int) -> bytes:
-        try:
-            return self._stream.readline(bytes_max)
-        except OSError as error:
-            raise unreadable_input(error) from error
-
-    def _recode(self, first: bytes) -> bytes:
-        """Convert the whole input from UTF-16 to UTF-8, and return its first line."""
-        data = first + self._stream.read(_UTF16_BYTES_MAX + 1)
-        if len(data) > _UTF16_BYTES_MAX:
-            self._stream = io.BytesIO()
-            raise UnreadableLineError("the input is too long for UTF-16; save it as UTF-8")
-        try:
-            text = decode_text(data, "the input")
-        except TextFileError as error:
-            self._stream = io.BytesIO()
-            raise UnreadableLineError(str(error)) from None
-        self._stream = io.BytesIO(text.encode())
-        return self._read(LINE_BYTES_MAX + 1)
-
-
-def _with_lf(data: bytes) -> io.BytesIO:
-    return io.BytesIO(data.replace(b"\r\n", b"\n").replace(b"\r", b"\n"))
+def _lines_of(stream: BinaryIO) -> Iterator[str]:
+    """Yield the lines, with surrogates for invalid bytes. An overlong line lacks its end."""
+    # The standard input of a program that embeds the shell can be bytes in memory.
+    buffered = (
+        stream if hasattr(stream, "peek") else io.BufferedReader(cast("io.RawIOBase", stream))
+    )
+    try:
+        with text_stream(
+            cast("io.BufferedReader", buffered), newline="\n", errors="surrogateescape"
+        ) as text:
+            while line := text.readline(LINE_BYTES_MAX + 1):
+                if len(line) <= LINE_BYTES_MAX:
+                    yield from split_at_cr(line.removesuffix("\n"))
+                    continue
+                yield line
+                while line and not line.endswith("\n"):
+                    line = text.readline(LINE_BYTES_MAX)
+    except OSError as error:
+        raise unreadable_input(error) from error
+    except UnicodeError:
+        raise invalid_file("the script is damaged or incomplete UTF-16; save it as UTF-8") from None
