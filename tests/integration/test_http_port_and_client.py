@@ -29,15 +29,16 @@ async def running(directory):
                 yield server, http, client
 
 
-async def imported(server, http, dump, *options, login=ADMIN):
+async def imported(server, http, dump, *options, login=ADMIN, code=0):
     """Run an import; return the flags of all keys, and the output."""
     program = Path(sys.executable).with_name("vaylix-client")
     process = await asyncio.create_subprocess_exec(
         *(program, "--url", f"vaylix://{login}@{server.address}", "import", *options, dump),
         stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
     )
     output, _ = await process.communicate()
-    assert process.returncode == 0
+    assert process.returncode == code
     entries = (await http.ask("GET kv/?recurse")).json
     return {each["Key"]: each["Flags"] for each in entries}, output.decode()
 
@@ -110,13 +111,13 @@ async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
         assert flags == wanted | {"other flags": 9, "other value": 0}
         assert "Imported 151 keys" in output
         assert "got their flags: 151" in output
-        assert "with other flags (--on-conflict replace changes them): 1" in output
+        assert "keep their other flags: 1" in output
         assert (await imported(server, http, dump, "--on-conflict=replace"))[0] == wanted
         assert (await http.entry("held"))["Session"] == session
 
 
 @pytest.mark.medium
-async def test_flags_that_the_server_refuses_do_not_stop_an_import(tmp_path):
+async def test_flags_that_the_server_refuses_fail_an_import_after_it_has_copied_the_rest(tmp_path):
     async with running(tmp_path) as (server, http, client):
         await client.create_user("ann", PASSWORD)
         await client.create_role("app")
@@ -127,7 +128,7 @@ async def test_flags_that_the_server_refuses_do_not_stop_an_import(tmp_path):
         wanted = {"exact": 0, "app/".ljust(1024, "k"): 0, "app/k": 7}
         dump = tmp_path / "consul.json"
         dump.write_text(json.dumps([{"key": key, "flags": 7, "value": "dg=="} for key in wanted]))
-        flags, output = await imported(server, http, dump, login=f"ann:{PASSWORD}")
+        flags, output = await imported(server, http, dump, login=f"ann:{PASSWORD}", code=1)
         assert flags == wanted
         assert "needs read and write on KEY*: 1" in output
         assert "exceeds --max-key-bytes or the memory limit: 1" in output

@@ -122,9 +122,9 @@ def test_an_option_without_its_value_is_a_usage_error(client, shell, tmp_path, m
     assert "needs a value" in errors
 
 
-def test_an_export_warns_of_a_file_name_as_its_prefix(shell):
+def test_an_export_fails_if_its_file_name_was_taken_as_the_prefix(shell):
     code, out, errors = shell("export", "--prefix", "keys.jsonl")
-    assert (code, out, "No file was written" in errors) == (0, "", True)
+    assert (code, out, "no file was written" in errors) == (2, "", True)
 
 
 @pytest.mark.parametrize("line", ["read --prefix", "-- read --prefix", "read -- --prefix"])

@@ -1,33 +1,41 @@
-"""An import names its guess, warns of doubtful and of ignored input, and refuses early."""
+"""An import takes its format from `--format` or the name, and stores only what a file says."""
 
 import gzip
-import json
 import os
+import re
+import shlex
 import sys
 import threading
-from base64 import b64encode
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from dotenv import dotenv_values
 
 from vaylix_client.shell import main
 from vaylix_client.testing import toy_server_thread
 from vaylix_protocol import Entries, Info
 
 HEADER = '"header":{"cluster_id":1,"member_id":2,"revision":1,"raft_term":2}'
+# By their format. Each has the key `a` with this value.
+VALUE = "é\n2".encode()
 FILES = {
-    "jsonl": '{"key":"a","value":"1","expires_at_ms":4000000000000}',
-    "backup": '{"version":2,"created_at_ms":1,"source_revision":5,'
-    '"entries":[{"key":"a","value_base64":"MQ==","expires_at_ms":null,"version":3}]}',
-    "etcd": "{" + HEADER + ',"kvs":[{"key":"YQ==","mod_revision":2,"value":"MQ=="}],"count":1}',
-    "consul": '[{"key":"a","flags":0,"value":"MQ==","namespace":""}]',
-    "env": 'a="1"',
-    "json": '{"a":1}',
+    "jsonl": '{"key":"a","value":"é\\n2"}\n\n',
+    "backup": '{"version":2,"created_at_ms":1,"source_revision":5,\n'
+    '"entries":[{"key":"a","value_base64":"w6kKMg==","expires_at_ms":null,"version":3}]}',
+    "etcd": "{" + HEADER + ',"kvs":[{"key":"YQ==","mod_revision":2,"value":"w6kKMg=="}],"count":1}',
+    "consul": '[\n{"key":"a","flags":0,"value":"w6kKMg==","namespace":""}]',
+    "env": '# note\nexport a="é\n2" # note\n',
+    "json": '{\n"a":"é\\n2"}',
 }
-# More than the first block of an import.
-LONG = 70_000
+NO_KEYS = {
+    "an error reply": '{"error":"invalid auth token","code":16}\n',
+    "a rate limiter": '{"message":"Too many requests","retry_after":30}\n',
+    "a word": "Unauthorized\n",
+    "nothing": "",
+    "blank lines": "\ufeff\r\n\n",
+}
 
 
 @pytest.fixture(scope="module")
@@ -42,183 +50,18 @@ def run(toy, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     toy.store.values = {}
 
-    def run(content, *options):
-        Path("file").write_bytes(content.encode() if isinstance(content, str) else content)
-        words = ["--port", str(toy.port), "import", *options, "file"]
-        return CliRunner().invoke(main, words, catch_exceptions=False)
+    def run(name, content, *options, flags=()):
+        Path(name).write_bytes(content.encode() if isinstance(content, str) else content)
+        return invoke("--port", str(toy.port), *flags, "import", *options, name)
 
     return run
 
 
-@pytest.mark.parametrize(("name", "text"), FILES.items(), ids=FILES)
-def test_a_guessed_format_is_named_on_standard_error(run, name, text):
-    result = run(text, "--dry-run")
-    assert result.stdout == "Dry run: nothing was written. Would import 1 key from file.\n"
-    assert result.stderr.endswith(f" (guessed: --format {name}).\n")
-    assert run(text, "--dry-run", "--format", name).stderr == ""
+def invoke(*words):
+    return CliRunner().invoke(main, words, catch_exceptions=False)
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        '{"error":"invalid auth token","code":16,"message":"invalid auth token"}',
-        '{"message":"Bad credentials","documentation_url":"x","status":"401"}',
-        '{"errorCode":7}',
-        '{"kind":"Status","apiVersion":"v1","status":"Failure","message":"no","code":401}',
-        '{"title":"Not Found","status":404,"detail":"no such file"}',
-        "error=invalid_token",
-    ],
-)
-def test_an_error_reply_is_imported_with_a_warning(run, toy, text):
-    result = run(text)
-    assert (result.exit_code, bool(toy.store.values)) == (0, True)
-    assert "warning: file looks like the error reply of a server" in result.stderr
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        '{"message":"Welcome","color":"blue"}',
-        '{"message":"Welcome","title":"Shop"}',
-        json.dumps(dict.fromkeys(["error", *"abcdefghij"], "text")),
-        "ERROR=log",
-        "A = plain text\n",
-    ],
-)
-def test_ordinary_settings_get_no_warning(run, text):
-    assert "warning" not in run(text).stderr
-
-
-def test_toml_without_tables_is_imported_with_a_warning_that_the_format_ends(run, toy):
-    text = 'title = "shop"\nports = [80, 443]\n'
-    assert "warning: file looks like TOML" in run(text).stderr
-    assert toy.store.values == {b"title": b"shop", b"ports": b"[80, 443]"}
-    assert run(text, "--format", "env").stderr == ""
-
-
-@pytest.mark.parametrize(
-    ("text", "cause"),
-    [
-        ('{"title":"Shop","header":{"login":"Sign in"}}', "the value of 'header' is an object"),
-        ('{"header":{"login":"Sign in"}}', "the value of 'header' is an object"),
-        ('{"header":{},"title":"Shop"}', "the value of 'header' is an object"),
-        ('{"header":{"revision":1},"title":"Shop"}', "the value of 'header' is an object"),
-        ('{"errors":["permission denied"]}', "looks like the error reply"),
-        ("[server]\nport = 80\n", "looks like TOML"),
-        ('title = "shop"\n[server]\nport = 80\n', "looks like TOML"),
-    ],
-)
-def test_a_file_that_only_resembles_a_format_is_refused(run, toy, text, cause):
-    result = run(text)
-    assert (result.exit_code, toy.store.values) == (2, {})
-    assert cause in result.stderr
-
-
-@pytest.mark.parametrize(
-    ("text", "warning"),
-    [
-        ("{" + HEADER + ',"responses":[1]}', "not imported: 'responses'"),
-        ("{" + HEADER + ',"kvs":[{"key":"YQ==","val":"MQ=="}]}', "not imported: 'val'"),
-        ('{"version":1,"entries":[],"title":"Shop"}', "not imported: 'title'"),
-        ('{"version":1,"entries":[{"key":"a","value":"","ttl":5}]}', "not imported: 'ttl'"),
-        (
-            '{"version":2,"entries":[{"key":"a","value_base64":"","typed_value_base64":"MQ=="}]}',
-            "not imported: 'typed_value_base64'",
-        ),
-        ('[{"key":"a","flags":0,"value":"","namespace":"eu"}]', "not imported: 'namespace'"),
-        ('{"a":1,"b":2,"a":3}', "last value of each is imported: 'a';"),
-        ('{"key":"a","value":"1","key":"b"}', "last value of each is imported: 'key';"),
-        ('{"version":1,"entries":[{"key":"a","value":""}],"entries":[]}', "imported: 'entries';"),
-        ('{"header":{}}', "warning: file has no keys"),
-        ('{"header":{"clusterId":"1","raftTerm":"2"}}', "warning: file has no keys"),
-        ('{"header":{"cluster-id":1,"raft-term":2}}', "warning: file has no keys"),
-        ('{"header":{"revision":1,"region":"eu"}}', "warning: file has no keys"),
-        ("[]", "warning: file has no keys"),
-        ("Unauthorized", "has no line NAME=value"),
-        ("# a=1", "has no line NAME=value"),
-    ],
-)
-def test_input_that_is_not_stored_gets_a_warning(run, text, warning):
-    result = run(text)
-    assert result.exit_code == 0
-    assert warning in result.stderr
-
-
-def test_a_dump_that_may_be_old_gets_a_warning(run):
-    result = run('{"version":2,"warning":"may be old","entries":[{"key":"a","value":""}]}')
-    assert "warning: may be old; prefer a dump" in result.stderr
-    assert "note: the backup says: may be old" in result.stdout
-
-
-def test_a_warning_names_only_the_first_few_fields(run):
-    fields = "".join(f',"f{number}":1' for number in range(50))
-    assert "'f4' and others;" in run('{"version":1,"entries":[]' + fields + "}").stderr
-
-
-UNKNOWN = {
-    "zeros": (b"\0", b"\0", "NUL characters"),
-    "csv": (b"id,name\n", b"1,shop\n", "line 1: expected NAME=value"),
-    "one word": (b"", b"a", "line 1: expected NAME=value"),
-    "latin-1": (b"", b"a=\xe9\n", "not valid UTF-8"),
-    "log": (b"", b"[info] started\n", "line 1: JSON is malformed"),
-    "other lines": (b"", b'{"id":1}\n', "line 1: Object contains unknown field `id`"),
-    "other list": (b"[", b'{"id":1},', "entry 1: Object missing field"),
-    "texts": (b"[", b'{"key":"a","value":"some text"},', "make JSON lines of text"),
-    "later entry": (b'[{"key":"a","flags":0,"value":""},', b'{"key":"a"},', "entry 2: "),
-    "other entries": (b'{"entries":[', b'{"key":"a"},', "needs either `value`"),
-    "other kvs": (b'{"kvs":[', b'{"id":1},', "entry 1: Object missing required field `key`"),
-}
-
-
-@pytest.mark.parametrize(("start", "unit", "cause"), UNKNOWN.values(), ids=UNKNOWN)
-def test_a_gzip_of_no_known_format_is_refused_before_its_end_is_unpacked(run, start, unit, cause):
-    without_end = gzip.compress(start + unit * (4 * LONG // len(unit)), 1)[:-8]
-    result = run(without_end)
-    assert result.exit_code == 2
-    assert cause in result.stderr
-
-
-def test_a_nested_object_is_refused_early_if_its_format_is_named(run):
-    without_end = gzip.compress(b'{"page":1,"rows":[' + b"1," * 2 * LONG, 1)[:-8]
-    result = run(without_end, "--format", "json")
-    assert result.exit_code == 2
-    assert "the value of 'rows' is an object, a list" in result.stderr
-
-
-@pytest.mark.parametrize(
-    ("text", "value"),
-    [
-        ('a="' + "x y\n" * LONG + '"', "x y\n" * LONG),
-        ("b=1\na=`" + "x y\n" * LONG + "`", "x y\n" * LONG),
-        ("# x y " * LONG + "\na=1", "1"),
-        ("a=x" + "é" * LONG, "x" + "é" * LONG),
-        (json.dumps({"a": "😀" * LONG}), "😀" * LONG),
-        (f'[{{"key":"a","flags":0,"value":"{b64encode(b"x" * LONG).decode()}"}}]', "x" * LONG),
-        ('{"by":{},"entries":[{"key":"a","value":"' + "x" * LONG + '"}],"version":1}', "x" * LONG),
-    ],
-    ids=["quotes", "backticks", "comments", "character", "escapes", "list", "dump"],
-)
-def test_the_end_of_the_first_block_may_lie_anywhere(run, toy, text, value):
-    assert run(gzip.compress(text.encode(), 1)).exit_code == 0
-    assert toy.store.values[b"a"] == value.encode()
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        '{"version":1,"by":["' + "x" * LONG + '"],"entries":[{"key":"a","value":"1"}]}',
-        "[" + '{"key":"a","value":"MQ=="},' * 3000 + '{"key":"a","flags":0,"value":"MQ=="}]',
-        ("N" * 99 + "\n") * 700 + "a=1",
-        '{"by":["' + "x" * LONG + '"],"version":1,"entries":[{"key":"a","value":"1"}]}',
-    ],
-    ids=["entries", "flags", "names", "foreign fields"],
-)
-def test_the_field_that_proves_a_format_may_follow_the_first_block(run, toy, text):
-    assert run(text).exit_code == 0
-    assert toy.store.values == {b"a": b"1"}
-
-
-def through_a_pipe(toy, monkeypatch, data):
+def through_a_pipe(toy, monkeypatch, data, *options):
     """Import from the standard input. Return the exit code, and whether all data were taken."""
     reader, writer = os.pipe()
     taken = threading.Event()
@@ -232,19 +75,193 @@ def through_a_pipe(toy, monkeypatch, data):
     thread.start()
     with os.fdopen(reader) as pipe, pytest.raises(SystemExit) as end:  # noqa: PT012
         monkeypatch.setattr(sys, "stdin", pipe)
-        main.main(["--port", str(toy.port), "import", "-"])
+        main.main(["--port", str(toy.port), "import", "-", *options])
     thread.join()
     return end.value.code, taken.is_set()
 
 
+@pytest.mark.parametrize(
+    ("name", "form"),
+    [
+        *[(name, "jsonl") for name in ("a.jsonl", "a.ndjson")],
+        *[("A.JSON", form) for form in ("backup", "etcd", "consul")],
+        *[(name, "env") for name in (".env", ".env.local", "prod.env")],
+    ],
+)
+@pytest.mark.parametrize(("suffix", "pack"), [("", bytes), (".gz", gzip.compress)])
+def test_the_name_of_a_file_gives_its_format(run, toy, name, form, suffix, pack):
+    result = run(name + suffix, pack(FILES[form].encode()))
+    assert (result.exit_code, result.stderr, toy.store.values) == (0, "", {b"a": VALUE})
+
+
+@pytest.mark.parametrize(
+    ("name", "form"),
+    [*[("my keys", form) for form in FILES], ("a.json", "json"), ("a.json", "jsonl")],
+)
+def test_any_other_file_needs_the_line_in_its_error(run, toy, name, form):
+    result = run(name, FILES[form])
+    assert (result.exit_code, toy.store.values) == (2, {})
+    (line,) = re.findall(f"run: vaylix-client (.* --format {form})\n", result.stderr)
+    assert (invoke(*shlex.split(line)).exit_code, toy.store.values) == (0, {b"a": VALUE})
+
+
+def test_a_list_without_flags_may_hold_text_and_so_needs_its_format(run, toy):
+    text = '[{"key": "a", "value": "Ymx1ZQ=="}]'
+    assert run("a.json", text).stderr.endswith("import a.json --format consul\n")
+    assert run("a.json", text, "--format=consul").exit_code == 0
+    assert toy.store.values == {b"a": b"blue"}
+
+
+def test_the_line_keeps_a_name_behind_two_dashes(run):
+    assert " import --format env -- -keys\n" in run("-keys", "a=1", "--").stderr
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ["--password", "hunter2"],
+        ["--password=hunter2"],
+        ["--url", "vaylix://a:hunter2 x@{address}"],
+    ],
+)
+def test_the_line_is_not_shown_if_it_has_a_password(run, toy, flags):
+    flags = ["--disable-auth", *(each.format(address=f"127.0.0.1:{toy.port}") for each in flags)]
+    result = run("keys", "a=1", flags=flags)
+    assert ", repeat the command with --format env\n" in result.stderr
+    assert "hunter2" not in result.output
+
+
+@pytest.mark.parametrize("form", FILES)
+def test_the_standard_input_is_json_lines_unless_a_format_is_named(toy, monkeypatch, capsys, form):
+    toy.store.values, data = {}, FILES[form].encode()
+    assert through_a_pipe(toy, monkeypatch, data)[0] == (0 if form == "jsonl" else 2)
+    advice = f"pipe the same input into: vaylix-client --port {toy.port} import - --format {form}\n"
+    assert (advice in capsys.readouterr().err) == (form != "jsonl")
+    assert through_a_pipe(toy, monkeypatch, data, "--format", form)[0] == 0
+    assert toy.store.values == {b"a": VALUE}
+
+
+@pytest.mark.parametrize("text", NO_KEYS.values(), ids=NO_KEYS)
+def test_the_output_of_a_failed_command_fails_the_import(run, toy, monkeypatch, text):
+    for name in ("a.jsonl", "a.json", ".env"):
+        assert run(name, text).exit_code == 2
+    for options in ([], ["--format=etcd"], ["--format=consul"], ["--format=backup"]):
+        assert through_a_pipe(toy, monkeypatch, text.encode(), *options)[0] == 2
+    assert toy.store.values == {}
+
+
+@pytest.mark.parametrize("text", ["{" + HEADER + "}", "[]", '{"version":2,"entries":[]}'])
+def test_a_complete_export_without_keys_passes(run, text):
+    assert run("a.json", text).stdout == "Imported 0 keys from a.json.\n"
+
+
+@pytest.mark.parametrize("form", FILES)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_file_as_windows_saves_it_gives_the_same_keys(run, toy, monkeypatch, form, encoding):
+    data = f"\ufeff\n{FILES[form]}".replace("\n", "\r\n").encode(encoding)
+    assert run("file", data, "--format", form).exit_code == 0
+    assert toy.store.values.pop(b"a") == VALUE
+    assert through_a_pipe(toy, monkeypatch, data, "--format", form)[0] == 0
+    assert toy.store.values == {b"a": VALUE}
+
+
+@pytest.mark.parametrize(
+    ("name", "line"), [(".env", "X=1"), ("a.jsonl", '{"key":"X","value":"1"}')]
+)
+def test_the_byte_order_marks_of_joined_files_are_no_part_of_a_key(run, toy, name, line):
+    assert run(name, "".join(f"\ufeff{line.replace('X', key)}\r\n" for key in "AB")).exit_code == 0
+    assert toy.store.values == {b"A": b"1", b"B": b"1"}
+
+
+GOOD = b'{"key": "a", "value": "1"}\n\n'
+BAD_FILES = {
+    "cut.jsonl": (GOOD + b'{"key": "b", "val', "line 3: Input data was truncated"),
+    "number.jsonl": (GOOD + b'{"key": "b", "value": 1}', "line 3: Expected `str"),
+    "unknown.jsonl": (GOOD + b'{"key": "b", "value": "", "ttl": 5}', "unknown field `ttl`"),
+    "no value.jsonl": (GOOD + b'{"key": "b"}', "line 3: key 'b': an entry needs either"),
+    "two.jsonl": (GOOD + b'{"key": "b", "value": "", "value_base64": ""}', "needs either"),
+    "base64.jsonl": (GOOD + b'{"key": "b", "value_base64": "?"}', "line 3: Invalid base64"),
+    "seconds.jsonl": (GOOD + b'{"key":"b","value":"","expires_at_ms":1900000000}', "in seconds"),
+    "latin-1.jsonl": (GOOD + b'{"key": "\xe9"}', "line 3: the text is not valid UTF-8"),
+    "surrogate.jsonl": (GOOD + b'{"key": "b\\udc80", "value": ""}', "line 3: JSON is malformed"),
+    "no mark.jsonl": (GOOD.decode().encode("utf-16-le"), "NUL characters"),
+    "cut UTF-16.jsonl": (GOOD.decode().encode("utf-16")[:-1], "incomplete UTF-16"),
+    "indented.jsonl": (b'{\n"key": "a",\n"value": "1"\n}\n' * 2, "jq -c"),
+    "packed.jsonl": (gzip.compress(GOOD, mtime=0), "unpack it if it is compressed"),
+    "plain.jsonl.gz": (GOOD, "is no gzip file"),
+    "cut.jsonl.gz": (gzip.compress(GOOD)[:-1], "damaged or incomplete"),
+    "quote.env": (b'A=1\n\nB="secret\n', "line 3: expected NAME=value"),
+    "name.env": (b"A=1\n\n\nsecret+/\n", "line 4: expected NAME=value"),
+    "JSON.env": (b'# note\n{"key":"a","value_base64":"QQ=="}\n', "line 2: expected NAME=value"),
+    "table.env": (b"[server]\nport = 80\n", "line 1: expected NAME=value"),
+    "latin-1.env": (b"A=1\nB=\xe9", "line 2: the text is not valid UTF-8"),
+    "variable.env": (b"A=1\n\nB=secret${A}", "line 3: the import does not expand ${NAME}"),
+    "quoted.env": (b"'A=' = \"'${A}\"", "line 1: the import does not expand ${NAME}"),
+    "backticks.env": (b"A=`secret`", "line 1: the value begins with a backtick"),
+    "blanks.env": (b"A=1\nB=x" + b" \t" * 200 + b"x", "line 2: more than 256 blanks"),
+    "long.env": (b'A="' + b"x" * 2**20 + b'"', "at most 1048576 characters"),
+    "settings.toml": (b"ports = [80, 443]\n", "the name tells no format"),
+    "empty.json": (b"\n", "it is empty; check the command"),
+    "syntax.json": (b"{" + HEADER.encode() + b',\n"kvs": [}', "line 2: JSON is malformed"),
+    "deep.json": (b'{"created_at_ms":' + b"[" * 100_000, "expected a dump of Vaylix"),
+    "header.json": (b'{"header":{"login":"Sign in"}}', "missing required field `revision`"),
+    "txn.json": (b"{" + HEADER.encode() + b',"responses":[1]}', "unknown field `responses`"),
+    "ttl.json": (b'{"version":1,"entries":[{"key":"a","value":"","ttl":5}]}', "field `ttl`"),
+    "newer.json": (b'{"version":3,"entries":[]}', "has version 3"),
+    "flags.json": (b'[{"key":"a","value":"","flags":-1}]', "$[0].flags"),
+}
+
+
+@pytest.mark.parametrize("name", BAD_FILES)
+def test_a_bad_file_is_refused_with_its_cause_and_writes_nothing(run, toy, name):
+    data, cause = BAD_FILES[name]
+    result = run(name, data)
+    assert (result.exit_code, toy.store.values) == (2, {})
+    assert cause in result.stderr
+    assert "secret" not in result.stderr
+
+
+def test_a_named_format_admits_no_other(run):
+    assert "expected a dump of Vaylix" in run("a.json", FILES["etcd"], "--format=backup").stderr
+
+
+def test_a_plain_object_gives_its_values_as_written_unless_one_is_nested(run, toy):
+    assert "'b' is an object" in run("a", '{"a": 1, "b": {}}', "--format=json").stderr
+    assert (
+        run("a", '{"version": 1.10 , "key": "3", "entries": true}', "--format=json").exit_code == 0
+    )
+    assert toy.store.values == {b"version": b"1.10", b"key": b"3", b"entries": b"true"}
+
+
+def test_single_quotes_keep_a_variable_and_backticks_as_text(run, toy):
+    assert "a name without =: 1" in run(".env", "A='${B}'\nexport B = '`c`'\nC=$D`\nBARE").stdout
+    assert toy.store.values == {b"A": b"${B}", b"B": b"`c`", b"C": b"$D`"}
+
+
+def test_quotes_and_escapes_of_an_env_file_are_those_of_python_dotenv(run, toy):
+    inner = ("", r"\n\t\x\\", r"\"\'", "é # b", "a\\\nB=c")
+    values = [quote + text + quote for text in inner for quote in ("", '"', "'")]
+    text = "".join(f" 'K={n}' = {text} #'\n" for n, text in enumerate(values))
+    assert run(".env", text).exit_code == 0
+    assert toy.store.values == {k.encode(): v.encode() for k, v in dotenv_values(".env").items()}
+
+
+def test_a_dump_that_may_be_old_says_so(run):
+    result = run("a.json", '{"version":2,"warning":"may be old","entries":[]}')
+    assert "note: the backup says: may be old" in result.stdout
+
+
+def test_a_line_has_a_bound(run, monkeypatch):
+    monkeypatch.setattr("vaylix_client._transfer.files._LINE_CHARACTERS_MAX", 20)
+    assert "line 1: the line is longer" in run("a.jsonl", GOOD).stderr
+
+
 def test_a_pipe_is_refused_at_its_first_bad_line(toy, monkeypatch):
-    data = b'{"key":"a","value":"1"}\n' + b"not JSON\n" * 500_000
-    assert through_a_pipe(toy, monkeypatch, data) == (2, False)
+    assert through_a_pipe(toy, monkeypatch, GOOD + b"not JSON\n" * 500_000) == (2, False)
 
 
-@pytest.mark.parametrize("pack", [bytes, gzip.compress])
-def test_json_lines_of_several_blocks_arrive_through_a_pipe(toy, monkeypatch, pack):
-    toy.store.values, value = {}, os.urandom(LONG).hex()
+def test_json_lines_longer_than_a_buffer_arrive_through_a_pipe(toy, monkeypatch):
+    toy.store.values, value = {}, os.urandom(70_000).hex()
     data = "".join(f'{{"key":"{key}","value":"{value}"}}\n' for key in "ab").encode()
-    assert through_a_pipe(toy, monkeypatch, pack(data)) == (0, True)
+    assert through_a_pipe(toy, monkeypatch, data) == (0, True)
     assert toy.store.values == dict.fromkeys([b"a", b"b"], value.encode())

@@ -6,43 +6,44 @@ no flags gets them, also from a repeated import. Its holder and its lock index s
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 import vaylix_protocol as vtp
+from vaylix_client._transfer.entries import CONFLICT, Omission
 from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
 from vaylix_protocol.consul_keys import META, Meta, meta_of
 
 if TYPE_CHECKING:
-    from vaylix_client._transfer.entries import Entry
+    from vaylix_client._transfer.entries import Entry, Source
     from vaylix_client._transfer.server import Server
 
 _NOT_KEPT: Final = "keys whose flags are not kept, since"
+_OTHER_FLAGS: Final = Omission("keys that keep their other flags", CONFLICT.option)
+_DENIED: Final = Omission(f"{_NOT_KEPT} that needs read and write on KEY*")
+_TOO_LARGE: Final = Omission(f"{_NOT_KEPT} KEY␛meta exceeds --max-key-bytes or the memory limit")
 
 
-def store_flags(server: Server, entries: list[Entry], *, overwrites: bool) -> Counter[str]:
-    """Store the flags of entries, and return the counts of the outcomes. Raise `ClientError`.
-
-    Refused flags do not stop an import, since only the HTTP port needs them.
-    """
+def store_flags(server: Server, entries: list[Entry], source: Source, *, overwrites: bool) -> None:
+    """Store the flags of entries, and count the outcomes in the source. Raise `ClientError`."""
     if not server.has_atomic:
-        return Counter({f"{_NOT_KEPT} the server stores no revisions": len(entries)})
+        # Nothing is lost: only the HTTP port shows flags, and it needs revisions, too.
+        source.remarks[f"{_NOT_KEPT} the server stores no revisions"] += len(entries)
+        return
     try:
-        return _store_all(server, entries, overwrites=overwrites)
+        _store_all(server, entries, source, overwrites=overwrites)
     except (PermissionDeniedError, QuotaExceededError) as error:
-        if len(entries) > 1:
-            return sum(
-                (store_flags(server, [e], overwrites=overwrites) for e in entries), Counter()
-            )
-        if isinstance(error, PermissionDeniedError):
-            return Counter([f"{_NOT_KEPT} that needs read and write on KEY*"])
-        return Counter([f"{_NOT_KEPT} KEY␛meta exceeds --max-key-bytes or the memory limit"])
+        if len(entries) == 1:
+            is_denied = isinstance(error, PermissionDeniedError)
+            source.omissions[_DENIED if is_denied else _TOO_LARGE] += 1
+            return
+        for entry in entries:
+            store_flags(server, [entry], source, overwrites=overwrites)
 
 
-def _store_all(server: Server, entries: list[Entry], *, overwrites: bool) -> Counter[str]:
-    remarks: Counter[str] = Counter()
+def _store_all(server: Server, entries: list[Entry], source: Source, *, overwrites: bool) -> None:
+    conflicts = 0
     while entries:
         items = list(server.read([each.key + end for each in entries for end in (b"", META)]))
         changes = {}
@@ -51,7 +52,7 @@ def _store_all(server: Server, entries: list[Entry], *, overwrites: bool) -> Cou
             if item.value != entry.value or meta.flags == entry.flags:
                 continue
             if meta.flags and not overwrites:
-                remarks["already there with other flags (--on-conflict replace changes them)"] += 1
+                conflicts += 1
                 continue
             value = msgspec.json.encode(msgspec.structs.replace(meta, flags=entry.flags))
             changes[entry] = vtp.Atomic(
@@ -59,5 +60,5 @@ def _store_all(server: Server, entries: list[Entry], *, overwrites: bool) -> Cou
                 (vtp.Set(stored.key, value, keep_ttl=True),),
             )
         entries = list(server.commit(changes))
-        remarks["keys that got their flags"] += len(changes) - len(entries)
-    return remarks
+        source.remarks["keys that got their flags"] += len(changes) - len(entries)
+    source.omissions[_OTHER_FLAGS] += conflicts

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from vaylix_client._transfer.ignored_fields import IgnoredFields
 from vaylix_client.errors import configuration_error
 from vaylix_protocol import hashes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from vaylix_client.errors import ConfigurationError
 
@@ -24,10 +23,32 @@ _SHOWN_CHARACTERS: Final = 80
 
 
 class FormatError(ValueError):
-    """A line of a file breaks the rules of its format."""
+    """A file breaks the rules of its format. `line` is 0 if the error has no single place.
 
-    def __init__(self, line: int, why: str) -> None:
-        super().__init__(f"line {line}: {why}")
+    `other_formats` are those in which the file may have been meant.
+    """
+
+    def __init__(self, line: int, why: str, other_formats: Sequence[str] = ()) -> None:
+        super().__init__(why)
+        self.line, self.other_formats = line, other_formats
+
+
+class Omission(NamedTuple):
+    """Why keys were not copied, and the option with which a user accepts that, if there is one."""
+
+    why: str
+    option: tuple[str, ...] = ()
+
+
+CONFLICT: Final = Omission(
+    "kept as they were, since they exist with another value or expiry", ("--on-conflict", "skip")
+)
+OVERSIZED: Final = Omission("left out, since they are too large", ("--skip-oversized",))
+# Vaylix has neither the leases of etcd nor an expiry of fields, so these keys would stay for ever.
+LEASED: Final = Omission("left out, since they have a lease", ("--skip-ephemeral",))
+EXPIRING_FIELDS: Final = Omission("left out, of type hash with expiring fields", LEASED.option)
+ALL_TYPES: Final = ("--types", ",".join(KINDS))
+ONLY_STRINGS: Final = ("--types", "string")
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
@@ -53,28 +74,22 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 class Source:
     """An open source. `name` is what messages call it, and holds no password.
 
-    `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
-    the keys that are not imported as they are, by reason; it is complete after the last entry.
-    `first_hash` is known for a file. With `hashes_are_optional`, a hash that cannot be stored is
-    counted, and does not stop the import of the strings, which come first. `read_hashes` then reads
-    those with the given keys again.
-
-    `guessed_format` is set if the user has named none. It and the `cautions` are shown on standard
-    error before the first write, and the `warnings` in the summary.
+    `omissions` counts the keys that the import should have copied and has not. `remarks` counts
+    other outcomes that lose nothing. Both are complete after the last entry. The `warnings` are
+    shown in the summary.
     """
 
     name: str
     entries: Iterable[Entry] = ()
     count: int | None = None
-    largest: Sequence[Entry] = ()
-    first_hash: Entry | None = None
-    hashes_are_optional: bool = False
-    read_hashes: Callable[[Container[bytes]], Iterable[Entry]] | None = None
+    omissions: Counter[Omission] = field(default_factory=Counter)
     remarks: Counter[str] = field(default_factory=Counter)
-    guessed_format: str | None = None
-    ignored: IgnoredFields = field(default_factory=IgnoredFields)
-    cautions: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+
+
+def of_type(name: str) -> Omission:
+    """Return the omission of a type that the user has not chosen, or that Vaylix lacks."""
+    return Omission(f"left out, of type {name}", ALL_TYPES)
 
 
 def sizes_of(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[int]]:
@@ -85,12 +100,6 @@ def sizes_of(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[int]]
     keys = [len(each.key) for each in entries]
     values = [each.unread_bytes or len(each.value) for each in entries]
     return keys, values, [3 * key + value for key, value in zip(keys, values, strict=True)]
-
-
-def largest_of(entries: Sequence[Entry]) -> list[Entry]:
-    """Return the entries with the longest key, the longest value, and the largest request."""
-    largest = (entries[sizes.index(max(sizes))] for sizes in sizes_of(entries) if sizes)
-    return list(dict.fromkeys(largest))
 
 
 def shown_key(key: bytes) -> str:

@@ -1,36 +1,52 @@
 """A file or the standard input as a source. It is checked whole before its first entry is used.
 
+The format is the one that the user names, or that of the file's name. It is never guessed from the
+content, since an error reply or TOML is valid in some format.
+
 JSON lines are read twice instead of being kept, so memory does not grow with their number. Other
-formats are read into memory, but only after their first block has passed a check. Of several
-entries with one key the last counts; a temporary database on disk finds the others.
+formats are read into memory. Of several entries with one key the last counts; a temporary database
+on disk finds the others.
 """
 
 from __future__ import annotations
 
-import codecs
-import io
+import gzip
 import sqlite3
 import sys
-from contextlib import ExitStack, closing, contextmanager
+import tempfile
+import zlib
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
-from itertools import chain, count, islice
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TextIO, cast
 
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client._transfer import formats, recognition
-from vaylix_client._transfer.blocks import BLOCK_BYTES, TEMPORARY_REMEDY, Blocks, as_stream
-from vaylix_client._transfer.entries import Entry, FormatError, Source, largest_of
-from vaylix_client._transfer.env_file import check_env_head
-from vaylix_client._transfer.lookalikes import CHECK_THE_WRITER, TOML_REMEDY, is_toml
+from vaylix_client._transfer import env_file, formats
+from vaylix_client._transfer.entries import Entry, FormatError, Source
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
-from vaylix_protocol.text_files import TextFileError, decode_text, marked_encoding
+from vaylix_protocol.text_files import text_stream
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+    from io import BufferedReader
 
 
+_DESCRIPTIONS: Final = {
+    "jsonl": "JSON lines",
+    "backup": "a dump of Vaylix",
+    "etcd": "an export of etcd",
+    "consul": "an export of Consul, with values in base64",
+    "env": "a .env file",
+    "json": "a JSON object with a key for each field",
+}
+_RDB: Final = (
+    "an RDB file of Redis or Valkey needs a server; load it with `valkey-server --port 6390 "
+    "--dir DIRECTORY --dbfilename FILE`, and import redis://127.0.0.1:6390"
+)
+_CHECK_THE_WRITER: Final = "check the command that wrote it"
+_TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
 # JSON needs up to six characters for a byte.
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
 _CHECKED_AT_ONCE: Final = 64
@@ -43,18 +59,33 @@ _SUPERSEDED: Final = """
 
 @contextmanager
 def open_file(
-    path: str, format_name: str | None, prefix: bytes, advance: Callable[[int], None]
+    path: str,
+    format_name: str | None,
+    prefix: bytes,
+    advance: Callable[[int], None],
+    repeat_with: Callable[[str, str], str],
 ) -> Iterator[Source]:
     """Check the file, or for `-` the standard input, and yield it. Raise `ConfigurationError`.
 
-    `advance` gets the number of entries that were checked since its last call.
+    `advance` gets the number of entries that were checked since its last call. `repeat_with`
+    returns the advice to repeat the import with an option and its value.
     """
     source = Source(name="the standard input" if path == "-" else path)
+    # A user who has named a format is offered no other.
+    offer = None if format_name else repeat_with
     with ExitStack() as stack:
-        with _reported(source.name):
+        with _reported(source.name, offer):
             file = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
-            blocks = stack.enter_context(closing(Blocks(file, source.name)))
-            entries, read_again = _read(blocks, format_name, prefix, source)
+            format_name = format_name or _format_of(path)
+            unpacked = gzip.open(file) if path.lower().endswith(".gz") else file  # noqa: SIM115
+            text = text_stream(cast("BufferedReader", unpacked), errors="surrogateescape")
+            stack.callback(text.detach)
+            if format_name == "jsonl":
+                is_pipe = path == "-" or not file.seekable()
+                entries, read_again = _read_twice(text, prefix, stack, is_pipe=is_pipe)
+            else:
+                document = _read_document(text, format_name, prefix, source)
+                entries, read_again = iter(document), document.__iter__
             # SQLite keeps a database without a name in a private file, which it has unlinked.
             database = stack.enter_context(closing(sqlite3.connect("")))
             database.execute("CREATE TABLE keys (key BLOB)")
@@ -63,123 +94,107 @@ def open_file(
                 # sqlite3 looks for an adapter for each `bytes`, but not for a `bytearray`.
                 keys = [bytearray(each.key) for each in some]
                 database.execute(_INSERT + ", (?)" * (len(keys) - 1), keys)
-                source.largest = largest_of([*source.largest, *some])
-                source.first_hash = source.first_hash or next((e for e in some if e.kind), None)
                 total += len(some)
                 advance(len(some))
             superseded = (number for (number,) in database.execute(_SUPERSEDED))
-        source.cautions += source.ignored.warnings(source.name)
+        # A JSON document shows that it is complete, but a failed command prints no lines either.
+        if not total and format_name in {"jsonl", "env"}:
+            raise invalid_file(f"{source.name} has no keys; {_CHECK_THE_WRITER}")
         source.count, source.entries = total, _last_of_each_key(read_again, superseded, source)
         yield source
 
 
+def _format_of(path: str) -> str:
+    name = Path(path).name.lower().removesuffix(".gz")
+    if path == "-" or name.endswith((".jsonl", ".ndjson")):
+        return "jsonl"
+    if name.endswith(".json"):
+        return formats.ANY_EXPORT
+    if name.endswith(".env") or name.startswith(".env."):
+        return "env"
+    if name.endswith(".rdb"):
+        raise FormatError(0, _RDB)
+    raise FormatError(0, "the name tells no format of the import", tuple(_DESCRIPTIONS))
+
+
 @contextmanager
-def _reported(name: str) -> Iterator[None]:
+def _reported(name: str, repeat_with: Callable[[str, str], str] | None = None) -> Iterator[None]:
     try:
         yield
     except FormatError as error:
-        raise invalid_file(f"{name}, {error}") from None
-    except TextFileError as error:
-        raise invalid_file(str(error)) from None
+        lines = [f"{name}, line {error.line}: {error}" if error.line else f"{name}: {error}"]
+        if repeat_with is not None:
+            lines += [
+                f"  If it is {_DESCRIPTIONS[other]}, {repeat_with('--format', other)}"
+                for other in error.other_formats
+            ]
+        raise invalid_file("\n".join(lines)) from None
+    except UnicodeError:
+        raise invalid_file(f"{name} is damaged or incomplete UTF-16; use another copy") from None
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        why = f"{name} is no gzip file, or is damaged or incomplete ({error})"
+        raise unusable_file(why, "use another copy") from None
     except OSError as error:
         raise unusable_file(f"{name}: {describe_os_error(error)}") from error
     except MemoryError:
         remedy = "split it, or convert it to JSON lines, which are read one at a time"
         raise unusable_file(f"{name} does not fit into memory", remedy) from None
     except sqlite3.Error as error:
-        raise unusable_file(f"a temporary list of the keys: {error}", TEMPORARY_REMEDY) from error
+        raise unusable_file(f"a temporary list of the keys: {error}", _TEMPORARY_REMEDY) from error
 
 
-def _read(
-    blocks: Blocks, format_name: str | None, prefix: bytes, source: Source
-) -> tuple[Iterator[Entry], Callable[[], Iterable[Entry]]]:
-    """Return the entries, and a function that gives them again once they have all been read."""
-    rest = blocks.read()
-    head = next(rest, b"")
-    text, encoding = _text_of_head(head, source)
-    content, is_guess = chain([head], rest), format_name is None
-    format_name = format_name or recognition.format_of(text)
-    if format_name == "jsonl":
-        source.guessed_format = format_name if is_guess else None
-        return (
-            formats.read_lines(source.ignored.checking(_lines(content, encoding)), prefix),
-            lambda: formats.read_lines(_lines(blocks.read_again(), encoding), prefix),
-        )
-    # A document is read only once, so a pipe needs no copy.
-    blocks.close()
-    seems_toml = is_guess and is_toml(text if len(head) < BLOCK_BYTES else text.rpartition("\n")[0])
-    try:
-        if len(head) == BLOCK_BYTES:
-            _check_head(head, format_name, source, is_guess=is_guess)
-        format_name, entries = _read_document(content, format_name, prefix, source)
-    except FormatError as error:
-        if not seems_toml:
-            raise
-        why = f"{source.name} looks like TOML, which is no format of the import; {TOML_REMEDY}"
-        raise invalid_file(why) from error
-    if seems_toml:
-        source.cautions.append(
-            f"{source.name} looks like TOML, but is read as a .env file, so lists and escapes may "
-            f"give other values; {TOML_REMEDY}, or confirm the format with --format env"
-        )
-    if not (entries or source.cautions):
-        source.cautions.append(f"{source.name} has no keys; {CHECK_THE_WRITER}")
-    source.guessed_format = format_name if is_guess else None
-    return iter(entries), entries.__iter__
-
-
-def _text_of_head(head: bytes, source: Source) -> tuple[str, str]:
-    """Return the text of the first block, and its encoding. Refuse what is no text."""
-    if (refusal := recognition.refusal_of(head)) is not None:
-        raise invalid_file(f"{source.name} {refusal}")
-    encoding, mark_bytes = marked_encoding(head)
-    text = head[mark_bytes:].decode(encoding, errors="replace")
-    if "\0" in text:
-        raise invalid_file(f"{source.name} contains NUL characters; save it as UTF-8 text")
-    if len(head) < BLOCK_BYTES and not text.strip():
-        source.warnings.append(f"{source.name} is empty; {CHECK_THE_WRITER}")
-    return text, encoding
-
-
-def _check_head(head: bytes, format_name: str | None, source: Source, *, is_guess: bool) -> None:
-    # The block may end within a character, whose bytes the decoder holds back.
-    decoder = codecs.getincrementaldecoder(marked_encoding(head)[0])(errors="replace")
-    decoder.decode(head)
-    whole_characters = head.removesuffix(decoder.getstate()[0])
-    text = decode_text(whole_characters, source.name)
+def _read_document(stream: TextIO, format_name: str, prefix: bytes, source: Source) -> list[Entry]:
+    text = stream.read(env_file.CHARACTERS_MAX + 1 if format_name == "env" else -1)
+    formats.check_text(text, 1)
+    if not text or text.isspace():
+        raise FormatError(0, f"it is empty; {_CHECK_THE_WRITER}")
     if format_name == "env":
-        check_env_head(text, is_guess=is_guess)
-    else:
-        recognition.check_head(text, format_name)
+        return list(env_file.read_env(text, prefix, source))
+    if format_name == "json":
+        return list(formats.read_object(text, prefix))
+    return list(formats.read_export(text, format_name, prefix, source))
 
 
-def _read_document(
-    content: Iterable[bytes], format_name: str | None, prefix: bytes, source: Source
-) -> tuple[str, list[Entry]]:
-    """Return the format and the entries of a file that is read into memory."""
-    with io.BytesIO() as data:
-        data.writelines(content)
-        text = decode_text(data.getvalue(), source.name)
-    format_name = format_name or recognition.format_of_document(text)
-    if format_name != "env":
-        source.ignored.find_repeated(text)
-    return format_name, list(formats.DOCUMENT_READERS[format_name](text, prefix, source))
+def _read_twice(
+    text: TextIO, prefix: bytes, stack: ExitStack, *, is_pipe: bool
+) -> tuple[Iterator[Entry], Callable[[], Iterable[Entry]]]:
+    """Return the entries of JSON lines, and a function that gives them again after the last."""
+    lines, kept = _lines(text), text
+    if is_pipe:
+        # Private and without a name.
+        kept = tempfile.TemporaryFile("w+", encoding="utf-8")  # noqa: SIM115
+        stack.callback(_discard, kept)
+        lines = _copied(lines, kept)
+
+    def read_again() -> Iterator[Entry]:
+        kept.seek(0)
+        return formats.read_lines(_lines(kept), prefix)
+
+    return formats.read_lines(lines, prefix), read_again
 
 
-def _lines(content: Iterator[bytes], encoding: str) -> Iterator[str]:
-    errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
-    with io.TextIOWrapper(as_stream(content), encoding, errors) as text:
-        read_line = partial(text.readline, _LINE_CHARACTERS_MAX)
-        for number in count(1):
-            try:
-                line = read_line()
-            except UnicodeDecodeError:
-                raise FormatError(number, "the file ends within a character") from None
-            if len(line) == _LINE_CHARACTERS_MAX:
-                raise FormatError(number, "the line is longer than any request can be")
-            if not line:
-                return
-            yield line
+def _lines(text: TextIO) -> Iterator[str]:
+    for number, line in enumerate(iter(partial(text.readline, _LINE_CHARACTERS_MAX), ""), start=1):
+        if len(line) == _LINE_CHARACTERS_MAX:
+            raise FormatError(number, "the line is longer than any request can be")
+        yield line
+
+
+def _copied(lines: Iterator[str], copy: TextIO) -> Iterator[str]:
+    """Yield each line, and copy it once the reader has accepted it."""
+    for line in chain(lines, [""]):
+        yield line
+        try:
+            copy.write(line) if line else copy.flush()
+        except OSError as error:
+            why = f"a temporary copy of the input: {describe_os_error(error)}"
+            raise unusable_file(why, _TEMPORARY_REMEDY) from error
+
+
+def _discard(copy: TextIO) -> None:
+    # On a full disk, closing repeats the write whose failure was reported.
+    with suppress(OSError):
+        copy.close()
 
 
 def _last_of_each_key(

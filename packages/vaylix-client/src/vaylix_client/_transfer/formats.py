@@ -1,4 +1,4 @@
-"""The formats of files, and the entries in them.
+"""The JSON formats of files, and the entries in them.
 
 Readers raise `FormatError`. Its message may name a key, and never holds a value.
 """
@@ -7,51 +7,43 @@ from __future__ import annotations
 
 import re
 from hashlib import sha256
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
-from vaylix_client._transfer.entries import Entry, FormatError, Source, shown_key
-from vaylix_client._transfer.env_file import read_env
-from vaylix_client._transfer.lookalikes import (
-    CHECK_THE_WRITER,
-    ERROR_REPLY,
-    error_reply_warning,
-    is_error_reply,
-)
+from vaylix_client._transfer.entries import LEASED, Entry, FormatError, Source, shown_key
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import fields_of
 from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
 
-T = TypeVar("T")
-
-DESCRIPTIONS: Final = {
-    "jsonl": "JSON lines",
+ANY_EXPORT: Final = "export"
+"""In place of a format: one of the documents whose fields say what they are."""
+_EXPECTED: Final = {
     "backup": "a dump of Vaylix",
-    "etcd": "an export of etcd",
-    "consul": "an export of Consul",
-    "env": "a .env file",
-    "json": "a JSON object with a key for each field",
+    "etcd": "the output of `etcdctl get -w json`",
+    "consul": "the output of `consul kv export`",
+    "json": "one JSON object",
+    ANY_EXPORT: "a dump of Vaylix, or an export of etcd or Consul",
 }
-EXPECTED_CONSUL: Final = "expected the output of `consul kv export`, as the file is a JSON list"
-_EXPECTED_BACKUP: Final = "expected a Vaylix backup"
-_EXPECTED_ETCD: Final = "expected the output of `etcdctl get -w json`"
-NESTED_REMEDY: Final = "flatten the file, or store JSON texts with `jq 'map_values(tostring)'`"
-_LINES_REMEDY: Final = "for JSON lines, put each object on one line, as `jq -c` does"
-OBJECT_REMEDY: Final = "use --format json if each field is a key"
+_EXPECTED_LINE: Final = (
+    'each line must be one object such as {"key": "a", "value": "1"}, as `jq -c` prints it'
+)
+_NO_TEXT: Final = re.compile("[\0\ud800-\udfff]")
 # As milliseconds these times are in 1970, so every such key would be left out as expired.
 _UNIX_SECONDS: Final = range(10**9, 10**10)
 
 
-class _Record(msgspec.Struct, gc=False):
+class _Record(msgspec.Struct, gc=False, forbid_unknown_fields=True):
+    """Unknown fields are refused: a misspelt expiry must not be lost."""
+
     key: str
     value: str | None = None
     value_base64: bytes | None = None
-    expires_at_ms: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)] | None = None
+    expires_at_ms: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
     def content(self) -> tuple[bytes, int]:
         """Return the value and its kind. Raise ValueError."""
@@ -61,9 +53,7 @@ class _Record(msgspec.Struct, gc=False):
         return value, 0
 
 
-class Line(_Record, forbid_unknown_fields=True):
-    """A line of an export. Unknown fields are refused: a misspelt expiry must not be lost."""
-
+class _Line(_Record):
     hash: dict[str, str] | None = None
     hash_base64: dict[bytes, bytes] | None = None
 
@@ -78,17 +68,17 @@ class Line(_Record, forbid_unknown_fields=True):
 
 
 class _BackupRecord(_Record):
-    # Beside a string it is an unknown field, which may hold anything.
-    kind: object = None
+    kind: int = 0
     typed_value_base64: bytes | None = None
-    version: msgspec.Raw = msgspec.Raw(b"1")
+    version: int = 1
 
     def content(self) -> tuple[bytes, int]:
-        value, kind = self.typed_value_base64, self.kind
-        if value is None or self.value_base64 is not None or not isinstance(kind, int):
+        if self.typed_value_base64 is None:
             return _Record.content(self)
-        fields_of(value, kind)
-        return value, kind
+        if self.value is not None or self.value_base64 is not None:
+            raise ValueError("an entry with `typed_value_base64` has no other value")
+        fields_of(self.typed_value_base64, self.kind)
+        return self.typed_value_base64, self.kind
 
     def checksum_text(self, entry: Entry) -> bytes:
         """Return the record of an entry as `ContentChecksum` of vaylix-storage hashes it."""
@@ -98,69 +88,78 @@ class _BackupRecord(_Record):
         return msgspec.json.encode({"key": self.key, **value, **end}) + b","
 
 
-class _Backup(msgspec.Struct):
-    version: int
-    entries: list[msgspec.Raw]
+class _EtcdHeader(msgspec.Struct):
+    revision: int | str
+
+
+class _EtcdPair(msgspec.Struct, gc=False, forbid_unknown_fields=True):
+    key: bytes
+    value: bytes = b""
+    lease: int = 0
+    # Revisions do not carry over.
+    create_revision: object = None
+    mod_revision: object = None
+    version: object = None
+
+
+class _ConsulPair(msgspec.Struct, gc=False, forbid_unknown_fields=True):
+    key: str
+    value: bytes | None
+    flags: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    # An export covers only one of each, so its keys cannot collide.
+    namespace: str = ""
+    partition: str = ""
+
+
+class _Document(msgspec.Struct, forbid_unknown_fields=True):
+    """A dump, which has `entries`, or an export of etcd, which has a `header`."""
+
+    entries: list[_BackupRecord] | None = None
+    version: int = 0
     warning: str = ""
     # Only the checksum needs these, so they may hold anything.
     created_at_ms: object = None
     source_engine_version: object = None
     source_sequence: object = None
+    source_revision: object = None
     content_sha256: object = None
 
+    header: _EtcdHeader | None = None
+    kvs: list[_EtcdPair] = []
+    more: bool = False
+    count: int = 0
+
     def checksum_text(self) -> bytes:
-        """Return the header as `ContentChecksum` of vaylix-storage hashes it."""
+        """Return the header of a dump as `ContentChecksum` of vaylix-storage hashes it."""
         names = ["version", "created_at_ms", "source_engine_version", "source_sequence"]
         if self.warning:
             names.append("warning")
         return msgspec.json.encode({name: getattr(self, name) for name in names}) + b","
 
 
-class _EtcdRange(msgspec.Struct):
-    header: msgspec.Raw
-    kvs: list[msgspec.Raw] = []
-    more: bool = False
-    count: int = 0
-
-
-class _EtcdPair(msgspec.Struct, gc=False):
-    key: bytes
-    value: bytes = b""
-    lease: int = 0
-
-
-class _ConsulPair(msgspec.Struct, gc=False):
-    key: str
-    value: bytes | None
-    flags: int = 0
-
-
-# The fields that an import reads, and those of revisions, which never carry over.
-ETCD_FIELDS: Final = frozenset(_EtcdRange.__struct_fields__)
-_BACKUP_FIELDS: Final = {*_Backup.__struct_fields__, "source_revision"}
-_ENTRY_FIELDS: Final[Mapping[type, Container[str]]] = {
-    _BackupRecord: {*_BackupRecord.__struct_fields__},
-    _EtcdPair: {*_EtcdPair.__struct_fields__, "create_revision", "mod_revision", "version"},
-    _ConsulPair: {*_ConsulPair.__struct_fields__},
-}
+def check_text(text: str, first_line: int) -> None:
+    """Refuse NUL, and the surrogates that stand for bytes that could not be decoded."""
+    if found := _NO_TEXT.search(text):
+        what = "contains NUL characters" if found[0] == "\0" else "is not valid UTF-8"
+        remedy = "save it as UTF-8, or unpack it if it is compressed"
+        raise FormatError(
+            first_line + text.count("\n", 0, found.start()), f"the text {what}; {remedy}"
+        )
 
 
 def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
-    """Yield the entries of JSON lines. Surrogates stand for bytes that could not be decoded."""
-    decode_line = msgspec.json.Decoder(Line).decode
+    """Yield the entries of JSON lines."""
+    decode_line = msgspec.json.Decoder(_Line).decode
     for number, line in enumerate(lines, start=1):
         # Files that were joined have a byte order mark each.
         if not (text := line.lstrip("\ufeff").strip()):
             continue
         try:
             record = decode_line(text)
-        except UnicodeError:
-            raise FormatError(number, "the text is not valid UTF-8; save it as UTF-8") from None
-        except (msgspec.DecodeError, RecursionError) as error:
-            expected = 'each line must be one object, such as {"key": "a", "value": "1"}'
-            if number == 1:
-                expected += f"; {OBJECT_REMEDY}"
-            raise FormatError(number, f"{error}; {expected}") from None
+        except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+            check_text(line, number)
+            others = ("backup", "etcd", "consul", "env", "json") if number == 1 else ()
+            raise FormatError(number, f"{error}; {_EXPECTED_LINE}", others) from None
         if (
             record.value is not None
             and record.value_base64 is None
@@ -175,157 +174,107 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
 
 
 def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
+    expires_at_ms = record.expires_at_ms or 0
     try:
         value, kind = record.content()
     except ValueError as error:
-        raise FormatError(line, str(error)) from None
-    expires_at_ms = record.expires_at_ms or 0
+        raise FormatError(line, f"key {shown_key(record.key.encode())}: {error}") from None
     if expires_at_ms in _UNIX_SECONDS:
         raise FormatError(line, f"`expires_at_ms` {expires_at_ms} is in seconds; multiply by 1000")
+    # A dump of 0.9 can hold a later time than a request can.
+    expires_at_ms = min(expires_at_ms, 2**63 - 1)
     return Entry(prefix + record.key.encode(), value, expires_at_ms, line, kind=kind)
 
 
-def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    backup = decode(text, _Backup, _EXPECTED_BACKUP)
-    source.ignored.find_unknown(fields_in(text), _BACKUP_FIELDS)
-    if backup.version not in {1, 2}:
-        raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
-    if backup.warning:
-        source.warnings.append(f"the backup says: {backup.warning}")
-        source.cautions.append(f"{backup.warning}; prefer a dump that was taken on the leader")
-    checksum = sha256(backup.checksum_text())
-    for line, record in _decode_each(text, backup.entries, _BackupRecord, _EXPECTED_BACKUP, source):
-        entry = _entry_of(record, prefix, line)
-        for name in ["value"] if entry.kind else ["kind", "typed_value_base64"]:
-            if getattr(record, name):
-                source.ignored.add(name)
-        checksum.update(record.checksum_text(entry))
-        yield entry
-    if backup.content_sha256 not in (None, checksum.hexdigest()):
-        source.cautions.append(
-            f"{source.name} does not match its checksum, so keys or values may be wrong; unless "
-            "you have edited the dump, import another copy with --on-conflict replace"
-        )
-
-
-def _read_object(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    fields = fields_in(text)
-    if not fields:
-        source.warnings.append(f"{source.name} has no keys; {CHECK_THE_WRITER}")
-    if is_reply := is_error_reply(fields):
-        source.cautions.append(error_reply_warning(source.name, fields))
-    for name, raw in fields.items():
+def read_object(text: str, prefix: bytes) -> Iterator[Entry]:
+    """Yield an entry for each field of a JSON object."""
+    for name, raw in _decode(text, dict[str, msgspec.Raw], "json").items():
         key, value = name.encode(), bytes(raw)
         if value.startswith((b"{", b"[", b"null")):
-            why = f"the value of {shown_key(key)} is an object, a list or null"
-            remedy = f"the file {ERROR_REPLY}, so {CHECK_THE_WRITER}" if is_reply else NESTED_REMEDY
-            raise FormatError(line_of(f'"{name}"', text), f"{why}; {remedy}")
+            raise FormatError(
+                0,
+                f"the value of {shown_key(key)} is an object, a list or null; "
+                "flatten the file, or store JSON texts with `jq 'map_values(tostring)'`",
+            )
         if value.startswith(b'"'):
             value = msgspec.json.decode(value, type=str).encode()
         yield Entry(prefix + key, value)
 
 
-def line_of(part: str, text: str) -> int:
-    """Return the line on which a part first appears; 1 if it does not."""
-    return text.count("\n", 0, max(0, text.find(part))) + 1
+def read_export(text: str, format_name: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    """Return the entries of a dump, of an export of etcd or Consul, or of `ANY_EXPORT`."""
+    found: _Document | list[_ConsulPair] = _decode(text, _Document | list[_ConsulPair], format_name)
+    if isinstance(found, list):
+        # A value such as "blue" is valid base64, too, and only `flags` show that Consul wrote it.
+        if format_name == ANY_EXPORT and found and all(each.flags is None for each in found):
+            why = "no entry has `flags`, so the values may be base64 or text"
+            raise FormatError(0, f"{why}; for text, make JSON lines with `jq -c '.[]'`", ["consul"])
+        if format_name in {"consul", ANY_EXPORT}:
+            return _read_consul(found, prefix, source)
+    elif found.header is None:
+        if found.entries is not None and not found.kvs and format_name in {"backup", ANY_EXPORT}:
+            return _read_backup(found, prefix, source)
+    elif found.entries is None and format_name in {"etcd", ANY_EXPORT}:
+        return _read_etcd(found, prefix, source)
+    raise FormatError(0, f"expected {_EXPECTED[format_name]}", ["json"])
 
 
-def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    found = decode(text, _EtcdRange, _EXPECTED_ETCD)
-    source.ignored.find_unknown(fields_in(text), ETCD_FIELDS)
+def _read_backup(backup: _Document, prefix: bytes, source: Source) -> Iterator[Entry]:
+    if backup.version not in {1, 2}:
+        raise FormatError(0, f"the dump has version {backup.version}; this client reads 1 and 2")
+    if backup.warning:
+        source.warnings.append(f"the backup says: {backup.warning}")
+    checksum = sha256(backup.checksum_text())
+    for record in backup.entries or ():
+        entry = _entry_of(record, prefix, 0)
+        checksum.update(record.checksum_text(entry))
+        yield entry
+    if backup.content_sha256 not in (None, checksum.hexdigest()):
+        raise FormatError(
+            0,
+            "the dump does not match its checksum; import another copy, or, if you have edited "
+            "the dump or accept wrong values, remove its field `content_sha256`",
+        )
+
+
+def _read_etcd(found: _Document, prefix: bytes, source: Source) -> Iterator[Entry]:
     if found.more or found.count > len(found.kvs):
         why = f"the file has {len(found.kvs)} of {found.count} keys"
-        raise FormatError(1, f"{why}; run etcdctl without --limit and --count-only")
-    has_values = False
-    for line, pair in _decode_each(text, found.kvs, _EtcdPair, _EXPECTED_ETCD, source):
+        raise FormatError(0, f"{why}; run etcdctl without --limit and --count-only")
+    if found.kvs and not any(pair.value for pair in found.kvs):
+        raise FormatError(
+            0,
+            "all values are empty; run etcdctl without --keys-only, or, if they are empty in etcd, "
+            """make JSON lines with `jq -c '.kvs[] | {key: (.key | @base64d), value: ""}'`""",
+        )
+    for pair in found.kvs:
+        if pair.lease:
+            source.omissions[LEASED] += 1
+            continue
         key = pair.key
         if key.decode(errors="ignore").encode() != key:
             key = escaped(key)
             source.remarks["keys that are not UTF-8, stored with escapes such as ␛ff"] += 1
-        if pair.lease:
-            source.remarks["keys with a lease, which do not expire here"] += 1
-        has_values = has_values or bool(pair.value)
-        yield Entry(prefix + key, pair.value, 0, line)
-    if found.kvs and not has_values:
-        source.warnings.append("all values are empty, as after `etcdctl get --keys-only`")
+        yield Entry(prefix + key, pair.value)
 
 
-def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    pairs = decode(text, list[msgspec.Raw], EXPECTED_CONSUL)
-    for line, pair in _decode_each(text, pairs, _ConsulPair, EXPECTED_CONSUL, source):
-        if not 0 <= pair.flags < 2**64:
-            raise FormatError(line, "`flags` must be from 0 to 2^64 - 1")
+def _read_consul(pairs: list[_ConsulPair], prefix: bytes, source: Source) -> Iterator[Entry]:
+    for pair in pairs:
+        key, flags = pair.key.encode(), pair.flags or 0
+        if flags >= 2**64:
+            raise FormatError(0, f"key {shown_key(key)}: `flags` must be below 2^64")
         if pair.key.endswith("/") and not pair.value:
             source.remarks["folders, stored as keys with an empty value"] += 1
-        yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line, flags=pair.flags)
+        yield Entry(prefix + key, pair.value or b"", flags=flags)
 
 
-def check_entries(text: str, parts: list[msgspec.Raw], format_name: str) -> None:
-    """Raise `FormatError` if a part of a text is no entry of a dump, of etcd or of Consul."""
-    kinds: dict[str, tuple[type[object], str]] = {
-        "backup": (_BackupRecord, _EXPECTED_BACKUP),
-        "etcd": (_EtcdPair, _EXPECTED_ETCD),
-        "consul": (_ConsulPair, EXPECTED_CONSUL),
-    }
-    kind, expected = kinds[format_name]
-    for line, record in _decode_each(text, parts, kind, expected, Source(name="")):
-        if isinstance(record, _Record):
-            _entry_of(record, b"", line)
-
-
-def fields_in(text: str) -> dict[str, msgspec.Raw]:
-    """Return the fields of a JSON object, undecoded."""
-    return decode(text, dict[str, msgspec.Raw], "expected one JSON object")
-
-
-def decode(text: str, kind: type[T], expected: str) -> T:
-    """Return a JSON text as this type; `expected` is a part of the error."""
+def _decode(text: str, kind: Any, format_name: str) -> Any:  # noqa: ANN401 - a union is no `type`
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise syntax_error(text, error, expected) from None
-
-
-def syntax_error(text: str, error: Exception, expected: str) -> FormatError:
-    """Return an error of msgspec with its line and a remedy."""
-    end = offset_of(error) or (-1 if "truncated" in str(error) else 0)
-    line = text.encode().count(b"\n", 0, end) + 1
-    has_several = "trailing characters" in str(error)
-    remedy = _LINES_REMEDY if has_several else "--format names another format"
-    return FormatError(line, f"{error}; {expected}; {remedy}")
-
-
-def offset_of(error: Exception) -> int | None:
-    """Return the byte at which msgspec has found invalid syntax; None for other errors."""
-    offset = re.search(r"\(byte (\d+)\)", str(error))
-    return int(offset[1]) if offset else None
-
-
-def _decode_each(
-    text: str, parts: list[msgspec.Raw], kind: type[T], expected: str, source: Source
-) -> Iterator[tuple[int, T]]:
-    """Yield each part of a document, with the line on which it begins."""
-    data, line, end = text.encode(), 1, 0
-    decode_record = msgspec.json.Decoder(kind).decode
-    decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-    for number, part in enumerate(parts, start=1):
-        start = data.index(part, end)
-        line += data.count(b"\n", end, start)
-        end = start + len(part)
-        try:
-            record = decode_record(part)
-        except msgspec.DecodeError as error:
-            raise FormatError(line, f"entry {number}: {error}; {expected}") from None
-        source.ignored.find_unknown(decode_fields(part), _ENTRY_FIELDS[kind])
-        yield line, record
-        line += data.count(b"\n", start, end)
-
-
-# These formats are read into memory as a whole.
-DOCUMENT_READERS: Final[Mapping[str, Callable[[str, bytes, Source], Iterator[Entry]]]] = {
-    "backup": _read_backup,
-    "etcd": _read_etcd,
-    "consul": _read_consul,
-    "env": read_env,
-    "json": _read_object,
-}
+        offset = re.search(r"\(byte (\d+)\)$", str(error))
+        line = text.encode().count(b"\n", 0, int(offset[1])) + 1 if offset else 0
+        # Invalid JSON has no other format, nor has an export with one invalid entry.
+        is_foreign = isinstance(error, msgspec.ValidationError) and "[" not in str(error)
+        others = ("json", "jsonl") if is_foreign else ()
+        raise FormatError(line, f"{error}; expected {_EXPECTED[format_name]}", others) from None

@@ -20,7 +20,15 @@ from urllib.parse import parse_qs, urlsplit
 from msgspec.structs import replace
 
 from vaylix_client._base.tls_files import load_chain, pem_file, verifying_context
-from vaylix_client._transfer.entries import Entry, Source, missing_extra
+from vaylix_client._transfer.entries import (
+    EXPIRING_FIELDS,
+    ONLY_STRINGS,
+    Entry,
+    Omission,
+    Source,
+    missing_extra,
+    of_type,
+)
 from vaylix_client.errors import (
     AuthenticationError,
     PermissionDeniedError,
@@ -52,7 +60,10 @@ _ASSUMED_VALUE_BYTES: Final = 64 * 1024
 _HYPERLOGLOG: Final = re.compile(rb"HYLL[\0\1]\0{3}.{8}", re.DOTALL)
 _TLS_OPTIONS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _GONE: Final = "left out, since they expired or were deleted during the import"
-# What PTTL and PEXPIRETIME answer.
+_NO_HSCAN: Final = Omission(
+    "left out, of type hash, since the user may not run HSCAN", ONLY_STRINGS
+)
+# What PTTL, PEXPIRETIME and HPEXPIRETIME answer.
 _NO_EXPIRY, _NO_KEY = -1, -2
 
 
@@ -62,7 +73,7 @@ def open_redis(
 ) -> Iterator[Source]:
     """Connect and yield the source. A password in the URL wins. Raise `ClientError`."""
     address, database = _parse(url)
-    source = Source(name=f"the Redis at {address}", hashes_are_optional=True)
+    source = Source(name=f"the Redis at {address}")
     check = _SourceCheck(source, allows_stale=allows_stale)
     client = redis.Redis.from_url(
         url,
@@ -74,28 +85,21 @@ def open_redis(
         socket_connect_timeout=_TIMEOUT_SECONDS,
     )
     with _reported(source.name), client:
-        _describe(client, database, source)
+        fields_expire = _describe(client, database, source)
         is_absolute = _has_absolute_expiry(client)
 
-        def stored(key: bytes) -> bytes:
-            return stored_key(database, prefix + key)
-
-        def read_hashes(only: Container[bytes] | None) -> Iterator[Entry]:
-            for page in _pages(client):
-                keys = [key for key in page if only is None or stored(key) in only]
-                for entry in _hashes(client, keys, source, is_absolute=is_absolute):
-                    yield replace(entry, key=stored(entry.key))
+        def read() -> Iterator[Entry]:
+            yield from _all_strings(client, source, is_absolute=is_absolute)
+            if hashes.KIND in kinds and source.omissions.pop(of_type("hash"), 0):
+                for keys in _pages(client):
+                    yield from _hashes(
+                        client, keys, source, is_absolute=is_absolute, fields_expire=fields_expire
+                    )
             check.at_end(client)
 
-        def read_all() -> Iterator[Entry]:
-            for entry in _all_strings(client, source, is_absolute=is_absolute):
-                yield replace(entry, key=stored(entry.key))
-            if hashes.KIND in kinds and source.remarks.pop("left out, of type hash", 0):
-                yield from read_hashes(None)
-            else:
-                check.at_end(client)
-
-        source.entries, source.read_hashes = read_all(), read_hashes
+        source.entries = (
+            replace(entry, key=stored_key(database, prefix + entry.key)) for entry in read()
+        )
         yield source
 
 
@@ -224,8 +228,11 @@ def _reported(name: str) -> Iterator[None]:
         raise connect_error(name, str(error).rstrip("."), remedy) from None
 
 
-def _describe(client: redis.Redis, database: int, source: Source) -> None:
-    """Note what INFO tells: the number of keys, and the keys that this import does not see."""
+def _describe(client: redis.Redis, database: int, source: Source) -> bool:
+    """Note what INFO tells: the number of keys, and the keys that this import does not see.
+
+    Return whether fields of hashes may have an expiry.
+    """
     if database:
         place = PREFIXES[database].decode()
         source.warnings.append(
@@ -238,12 +245,9 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
             "INFO was refused, so other databases or nodes may have more keys, "
             "and the source may be a stale replica"
         )
-        return
+        return True
     own = info.get(f"db{database}", {})
     source.count = own.get("keys")
-    # The names of Redis and of Valkey.
-    if expiring := own.get("subexpiry") or own.get("keys_with_volatile_items"):
-        source.remarks["hashes with expiring fields, which do not expire here"] = expiring
     if info.get("cluster_enabled"):
         source.warnings.append(
             "the source is one node of a Redis Cluster; import each of the other primaries, too"
@@ -256,6 +260,8 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
                 remedy = f"Vaylix has 0 to {DATABASE_COUNT - 1}; first move them there with SWAPDB"
             remark = f"left out, since they are in database {number} ({remedy})"
             source.remarks[remark] = facts["keys"]
+    # The names of Redis and of Valkey.
+    return bool(not own or own.get("subexpiry") or own.get("keys_with_volatile_items"))
 
 
 def _has_absolute_expiry(client: redis.Redis) -> bool:
@@ -320,8 +326,10 @@ def _strings(
                 source.remarks["HyperLogLogs, of no use here without PFADD and PFCOUNT"] += 1
             yield Entry(key, value, expiry)
     for kind in _each(client, b"TYPE", others):
-        is_gone = kind in {b"none", b"string"}
-        source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+        if kind in {b"none", b"string"}:
+            source.remarks[_GONE] += 1
+        else:
+            source.omissions[of_type(kind.decode())] += 1
 
 
 def _expiries(client: redis.Redis, keys: list[bytes], *, is_absolute: bool) -> list[int]:
@@ -332,7 +340,12 @@ def _expiries(client: redis.Redis, keys: list[bytes], *, is_absolute: bool) -> l
 
 
 def _hashes(
-    client: redis.Redis, keys: list[bytes], source: Source, *, is_absolute: bool
+    client: redis.Redis,
+    keys: list[bytes],
+    source: Source,
+    *,
+    is_absolute: bool,
+    fields_expire: bool,
 ) -> Iterator[Entry]:
     kinds = zip(keys, _each(client, b"TYPE", keys), strict=True)
     hash_keys = [key for key, kind in kinds if kind == b"hash"]
@@ -342,19 +355,38 @@ def _hashes(
     for start in range(0, len(hash_keys), _FETCH_HASHES):
         some = hash_keys[start : start + _FETCH_HASHES]
         for key, page in zip(some, _hash_pages(client, some, b"0"), strict=True):
-            found = _GONE if expiries[key] == _NO_KEY else _hash(client, key, page, expiries[key])
-            if isinstance(found, Entry):
-                yield found
+            found = None if expiries[key] == _NO_KEY else _hash(client, key, page, expiries[key])
+            if found is None:
+                source.remarks[_GONE] += 1
+            elif isinstance(found, Omission):
+                source.omissions[found] += 1
+            elif fields_expire and _has_expiring_fields(client, found):
+                source.omissions[EXPIRING_FIELDS] += 1
             else:
-                source.remarks[found] += 1
+                yield found
+
+
+def _has_expiring_fields(client: redis.Redis, entry: Entry) -> bool:
+    if entry.unread_bytes:
+        return False
+    names = list(hashes.decode_hash(entry.value))
+    arguments = (b"FIELDS", b"%d" % len(names), *names)
+    (times,) = _each(client, b"HPEXPIRETIME", [entry.key], *arguments, raises=False)
+    if not isinstance(times, Exception):
+        # A field that is gone by now may have expired since it was read.
+        return any(ms != _NO_EXPIRY for ms in times)
+    # Redis before 7.4 and Valkey before 9 have no expiry of fields.
+    if "unknown command" not in str(times):
+        raise times
+    return False
 
 
 def _hash_pages(client: redis.Redis, keys: list[bytes], cursor: bytes) -> list[Any]:
     return _each(client, b"HSCAN", keys, cursor, b"COUNT", _FETCH_FIELDS, raises=False)
 
 
-def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | str:  # noqa: ANN401
-    """Return the hash that begins with a reply to HSCAN, or why it is left out."""
+def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | Omission | None:  # noqa: ANN401
+    """Return the hash that begins with a reply to HSCAN, or its omission; None if it is gone."""
     fields: dict[bytes, bytes] = {}
     size = 0
     while not isinstance(page, Exception):
@@ -365,17 +397,17 @@ def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | st
             return Entry(key, b"", unread_bytes=size, kind=hashes.KIND)
         if cursor == b"0":
             if not fields:
-                return _GONE
+                return None
             return Entry(key, hashes.encode_hash(fields), expiry, kind=hashes.KIND)
         (page,) = _hash_pages(client, [key], cursor)
         # The rest of a hash that is gone is empty, which must not pass for its end.
         if page == [b"0", []] and _each(client, b"TYPE", [key]) != [b"hash"]:
-            return _GONE
+            return None
     if isinstance(page, redis.exceptions.NoPermissionError) or "unknown command" in str(page):
-        return "left out, of type hash, since the user may not run HSCAN"
+        return _NO_HSCAN
     if "WRONGTYPE" not in str(page):
         raise page
-    return _GONE
+    return None
 
 
 def _values(client: redis.Redis, keys: list[bytes]) -> list[bytes | None]:

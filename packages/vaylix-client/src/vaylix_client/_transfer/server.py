@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import vaylix_protocol as vtp
@@ -25,7 +24,6 @@ from vaylix_client.errors import (
     PermissionDeniedError,
     QuotaExceededError,
 )
-from vaylix_protocol import reasons
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -67,7 +65,6 @@ class Server:
             for name, text in info.items()
             if name.startswith("runtime.max_") and text.isdigit()
         }
-        self._has_info = bool(info)
         self._batch_keys = min(vtp.GUARDS_MAX, self._limits.get("keys_per_batch", vtp.GUARDS_MAX))
         self.now_ms = 0
         """The time of the server at the last read."""
@@ -75,17 +72,6 @@ class Server:
     def health(self) -> dict[str, str]:
         """Return the present reply to HEALTH; `first_health` has that of the start."""
         return text_entries(self._send(vtp.Health()))
-
-    def memory_bytes(self) -> tuple[int, float]:
-        """Return the memory in use, and its limit. HEALTH tells them only when a tenth is left."""
-        reply = self._send(vtp.Info() if self._has_info else vtp.Health())
-        assert isinstance(reply, vtp.Entries)
-        facts = dict(reply.pairs)
-        if b"storage.data_engine" in facts or b"data_engine" in facts:
-            return 0, inf
-        if (limit := facts.get(b"usage.memory_limit_bytes", b"")).isdigit():
-            return int(facts[b"usage.memory_bytes"]), int(limit)
-        return reasons.memory_use(facts.get(b"reason", b"").decode(errors="replace")) or (0, inf)
 
     def scan(self, prefix: bytes) -> Iterator[list[bytes]]:
         """Yield the keys below a literal prefix, in pages."""
@@ -98,28 +84,22 @@ class Server:
             if not (cursor := page.cursor):
                 return
 
-    def read(
-        self, keys: Sequence[bytes], skips: Callable[[bytes, ClientError], bool] | None = None
-    ) -> Iterator[vtp.Item]:
-        """Yield the item of each key, in order, except the refused keys that `skips` accepts."""
+    def read(self, keys: Sequence[bytes]) -> Iterator[vtp.Item]:
+        """Yield the item of each key, in order."""
         if not self.has_atomic:
             yield from self._read_singly(keys)
             return
         size = self._batch_keys
         batches = [keys[start : start + size] for start in range(0, len(keys), size)]
         for _, reply in self._exchange(
-            batches, lambda some: vtp.Read(tuple(some)), lambda key: key, skips
+            batches, lambda some: vtp.Read(tuple(some)), lambda key: key
         ):
             assert isinstance(reply, vtp.Items)
             self.now_ms = reply.now_ms
             yield from reply.items
 
     def write(
-        self,
-        entries: Sequence[Entry],
-        skips: Callable[[Entry, ClientError], bool],
-        *,
-        overwrites: bool,
+        self, entries: Sequence[Entry], *, overwrites: bool
     ) -> Iterator[tuple[Sequence[Entry], bool]]:
         """Yield each batch of the entries, and whether it was written.
 
@@ -142,7 +122,7 @@ class Server:
             return vtp.Atomic(tuple(guards), (*strings, *singles))
 
         batches = list(self._batches(entries))
-        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key, skips):
+        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
             if isinstance(reply, vtp.AtomicResult):
                 yield batch, reply.succeeded
             else:
@@ -239,7 +219,6 @@ class Server:
         batches: Sequence[Sequence[T]],
         command_of: Callable[[Sequence[T]], vtp.Command],
         key_of: Callable[[T], bytes],
-        skips: Callable[[T, ClientError], bool] | None = None,
     ) -> Iterator[tuple[Sequence[T], vtp.Reply]]:
         """Yield each batch with its reply, in order. A refused batch is sent again in halves.
 
@@ -253,12 +232,10 @@ class Server:
                     yield batch, self._settled(outcome, lambda: command_of(batch))  # noqa: B023
                 except (QuotaExceededError, PermissionDeniedError, InvalidCallError) as error:
                     if len(batch) == 1:
-                        if skips is not None and skips(batch[0], error):
-                            continue
                         error.hint = f"this concerns the key {shown_key(key_of(batch[0]))}"
                         raise
                     for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
-                        yield from self._exchange([half], command_of, key_of, skips)
+                        yield from self._exchange([half], command_of, key_of)
 
     def _settled(
         self, outcome: vtp.Reply | ClientError, command: Callable[[], vtp.Command]

@@ -25,6 +25,7 @@ Words = tuple[str, ...]
 
 DELETE_NAMES: Final = ("del", "delete", "unlink")
 _ALL_DATA: Final = "vaylix_client.all_data"
+_TYPED: Final = "vaylix_client.typed"
 # An argument with a leading # gets quotes, so that it causes no warning about a comment.
 _UNQUOTED_WORD: Final = re.compile(r"(?!#)[^\s\"']+")
 # Short flags may be joined, and -c to its command. A key such as `-cache` is no flag.
@@ -59,6 +60,8 @@ class ClientCommand(click.Command):
                 args[at] = "--ssl=true"
             at += 2 if args[at] in with_value else 1
         ctx.meta[_ALL_DATA] = args[at : at + 1] == ["--"]
+        start = at + ctx.meta[_ALL_DATA]
+        ctx.meta[_TYPED] = tuple(args[:start]), tuple(args[start:])
         if not ctx.resilient_parsing:
             refuse_missing_values(options, args[:at])
         return super().parse_args(ctx, args)
@@ -66,6 +69,12 @@ class ClientCommand(click.Command):
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer flags only before the command."""
         return [] if ctx.params.get("words") else super().shell_complete(ctx, incomplete)
+
+
+def typed_words() -> tuple[Words, Words]:
+    """Return the arguments of the running `vaylix-client`: its flags, and the command."""
+    flags, words = click.get_current_context().meta[_TYPED]
+    return flags, words
 
 
 def checked_words(words: Words, *, has_value: bool) -> Words:
