@@ -40,8 +40,8 @@ async def test_the_console_shows_each_warning_of_the_shell(tmp_path) -> None:
         leader, paused, _ = await cluster.roles()
         assert await paused.ask(vtp.PauseReplication()) == vtp.Ok()
         assert await leader.ask(vtp.Set(b"new", b"1")) == vtp.Ok()
-        unknown, warning = await remarks_of_shell(paused, f"export {tmp_path}/keys")
-        assert (unknown, OLD in warning) == (describe_reach(None), True)
+        stale = f"export --allow-stale-replica {tmp_path}/keys"
+        assert await remarks_of_shell(paused, stale) == [describe_reach(None)]
         for line in (f"export {tmp_path}/keys", "backup to new.json", "restore from new.json"):
             (reach,) = await remarks_of_shell(leader, line)
             assert reach.endswith("Z")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from contextlib import contextmanager, suppress
 from getpass import getpass
@@ -21,7 +20,7 @@ from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._fence import fence_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
-from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
+from vaylix_client.shell._input import GivenInput, PipedInput, split_at_cr
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._operands import piped_dump, read_value, with_empty_value
 from vaylix_client.shell._own_commands import (
@@ -296,8 +295,7 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
 
 
 def _split(text: str) -> list[str]:
-    first = "".join(text.partition("\n")[:2])
-    return re.split(r"\r\n?|\n", text) if ends_lines_with_cr(first) else text.split("\n")
+    return [line for part in text.split("\n") for line in split_at_cr(part)]
 
 
 def is_terminal() -> bool:

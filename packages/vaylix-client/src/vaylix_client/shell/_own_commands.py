@@ -37,7 +37,7 @@ _UNIT_SECONDS: Final = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d":
 _HOLDER_USAGE: Final = "holder <lock> | holder --prefix [prefix]"
 _TREE_USAGE: Final = "usage [prefix]"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
-_EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
+_EXPORT_USAGE: Final = "export [option ...] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
 _COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
 _SHELLS: Final = ("bash", "zsh", "fish")
@@ -114,20 +114,22 @@ watch {WATCH_OPERANDS}
 {_EXPORT_USAGE}
   Write keys as JSON lines, by default to standard output. Not at the prompt.
   An export is no snapshot while others write.
-    --prefix <prefix>  only the keys that begin with it; * and ? are plain characters
+    --prefix <prefix>      only the keys that begin with it; * and ? are plain characters
+    --allow-stale-replica  accept a node that is not up to date with its leader
   Example: vaylix-client export --prefix config/ config.jsonl""",
     "import": f"""\
 {_IMPORT_USAGE}
   Copy keys from a file, standard input, or a running Redis (strings, hashes). Not at the prompt.
-  A file is an export, a backup, the output of `etcdctl get -w json` or `consul kv export`,
-  a .env file or a JSON object, also with gzip. It is checked whole before the first write.
+  A file is JSON lines (.jsonl, and standard input), a dump or an export of etcd or Consul (.json),
+  or a .env file, also as .gz. The import copies what it can, and fails if keys are left over.
     --prefix <prefix>       put this before each key
-    --on-conflict <action>  for a key with another value: fail (default), skip or replace
-    --types <types>         string, hash, or string,hash (default)
+    --on-conflict <action>  for a key with another value or expiry: fail (default), skip or replace
+    --types <types>         import only these, and accept other types: string, hash, or string,hash
     --dry-run               report, and write nothing
-    --skip-oversized        list and leave out the keys that exceed a limit of the server
+    --skip-oversized        leave out the keys that exceed a limit of the server
+    --skip-ephemeral        leave out etcd's keys with a lease, and hashes with expiring fields
     --allow-stale-replica   accept a Redis replica that has no link to its primary
-    --format <format>       {", ".join(_FORMATS)}; default: by the content
+    --format <format>       {", ".join(_FORMATS)}; default: by the file's name
     --source-password-file <path>  the password of Redis; or set VAYLIX_SOURCE_PASSWORD
   Example: vaylix-client import --dry-run redis://127.0.0.1:6379/0""",
     "completion": f"""\
@@ -199,6 +201,7 @@ class ExportRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     file: str
     prefix: bytes
+    allows_stale: bool
 
 
 class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,9 +210,10 @@ class ImportRequest(msgspec.Struct, frozen=True, kw_only=True):
     source: str
     prefix: bytes
     on_conflict: str
-    kinds: frozenset[int]
+    kinds: frozenset[int] | None
     is_dry: bool
     skips_oversized: bool
+    skips_ephemeral: bool
     allows_stale: bool
     format_name: str | None
     password_file: str | None
@@ -326,9 +330,10 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
     """Parse `export` or `import`; return None for other commands. Raise `click.UsageError`."""
     name = words[0].lower() if words else ""
     prefix = click.Option(["--prefix"], type=_key_text, default="")
+    stale = click.Option(["--allow-stale-replica", "allows_stale"], is_flag=True)
     if name == "export":
         file = click.Argument(["file"], default="-")
-        return _parse(ExportRequest, [file, prefix], words[1:], _EXPORT_USAGE)
+        return _parse(ExportRequest, [file, prefix, stale], words[1:], _EXPORT_USAGE)
     if name != "import":
         return None
     actions = click.Choice(["fail", "skip", "replace"])
@@ -336,10 +341,11 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Argument(["source"]),
         prefix,
         click.Option(["--on-conflict"], type=actions, default="fail"),
-        click.Option(["--types", "kinds"], type=_kinds, default="string,hash"),
+        click.Option(["--types", "kinds"], type=_kinds),
         click.Option(["--dry-run", "is_dry"], is_flag=True),
         click.Option(["--skip-oversized", "skips_oversized"], is_flag=True),
-        click.Option(["--allow-stale-replica", "allows_stale"], is_flag=True),
+        click.Option(["--skip-ephemeral", "skips_ephemeral"], is_flag=True),
+        stale,
         click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
         click.Option(["--source-password-file", "password_file"]),
     ]
