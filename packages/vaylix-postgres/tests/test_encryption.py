@@ -159,6 +159,12 @@ async def test_a_key_file_for_clear_data_names_the_command(site):
     assert not other.exists()
 
 
+async def test_a_rewrap_to_the_same_key_fails(site):
+    await site.tool("encrypt")
+    (copy := site.path / "copy.key").write_bytes(site.key.read_bytes())
+    assert "the key would not change" in await site.tool("rewrap", "--add", str(copy), code=2)
+
+
 async def test_a_key_file_is_replaced_while_servers_run(site):
     await site.tool("encrypt")
     items, new = await site.items(site.key, WRITES), site.path / "new.key"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -181,7 +181,15 @@ async def _rewrap(
 ) -> None:
     store.expect_sealed()
     key, own = DataKey.unwrap(provider, await store.wrapped_keys())
-    await store.change_wrapped_keys(own, None if added is None else key.wrap(source.open(added)))
+    copy = None if added is None else key.wrap(source.open(added))
+    if copy is not None:
+        with suppress(EngineSetupError):
+            DataKey.unwrap(provider, [copy])
+            raise SettingsError(
+                f"{added} has the key of --data-engine-key-file, so the key would not change; "
+                "give --add a path that does not exist yet"
+            )
+    await store.change_wrapped_keys(own, copy)
 
 
 def _configured_engine() -> tuple[Settings, Plugins, DataEngine]:
