@@ -16,7 +16,7 @@ import pytest
 from vaylix_postgres import PostgresStore, vaylix_data_engines
 from vaylix_postgres._postgres.dialect import _LOCK
 from vaylix_postgres._postgres.dialect import Postgres as PostgresDialect
-from vaylix_server.interfaces import EngineKeys
+from vaylix_server.interfaces import EngineKeys, SharedRow
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry
 
@@ -212,3 +212,71 @@ async def test_a_role_that_may_not_ask_for_privileges_is_refused_each_function_o
             await store.read([b"a"])
             await store.close()
     assert proxy.round_trips == 4
+
+
+# A deferred trigger runs within COMMIT, so it sees the setting that decides.
+RECORDER = """
+CREATE TABLE commits (setting text);
+CREATE TABLE changes ();
+CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO commits VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$;
+CREATE CONSTRAINT TRIGGER record AFTER INSERT ON changes INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION record();
+CREATE FUNCTION note_ddl() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO changes DEFAULT VALUES; END $$;
+CREATE EVENT TRIGGER note_ddl ON ddl_command_end
+    WHEN TAG IN ('CREATE TABLE', 'ALTER TABLE') EXECUTE FUNCTION note_ddl()"""
+WATCH = """
+CREATE CONSTRAINT TRIGGER record AFTER INSERT OR UPDATE OR DELETE ON {} INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION record()"""
+
+
+async def pages():
+    yield {b"b": Entry(b"2", 1, 0)}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("configured", "expected"),
+    [("off", "on"), ("local", "local"), ("remote_apply", "remote_apply")],
+)
+async def test_each_write_turns_off_into_on_and_keeps_other_values_behind_a_pooler(
+    postgres, configured, expected
+):
+    def settings() -> set[str]:
+        return {each for (each,) in postgres.query("DELETE FROM commits RETURNING setting", url)}
+
+    async with proxy_for(postgres) as proxy:
+        database = proxy.url.partition("?")[0].rpartition("/")[2]
+        url = postgres.url(database)
+        setting = f"ALTER DATABASE {database} SET synchronous_commit = {configured}"
+        postgres.execute(RECORDER, setting, url=url)
+        store = PostgresStore(proxy.url)
+        try:
+            await store.read([b"a"])
+            assert settings() == {expected}, "creation and migration"
+            tables = ("entries", "shared", "care", "servers")
+            postgres.execute(*(WATCH.format(f"vaylix_{each}") for each in tables), url=url)
+            for write in (
+                lambda: store.transact([b"a"], lambda _: {b"a": Entry(b"1", 1, 0)}),
+                lambda: store.swap_shared(0, SharedRow(revision=1, content=b"users")),
+                lambda: store.replace_all(pages(), 0),
+                store.tend,
+            ):
+                await write()
+                assert settings() == {expected}
+            await store.report_server("a", b"report")
+            assert settings() == {"off"}, "no reply depends on a report"
+            postgres.execute(
+                "DROP TABLE vaylix_shared",
+                "ALTER TABLE vaylix_entries DROP kind, DROP kind_revision",
+                "DELETE FROM commits",
+                url=url,
+            )
+            await store.close()
+            store = PostgresStore(proxy.url)
+            await store.upgrade(lambda _: None)
+            assert settings() == {expected}, "upgrades"
+        finally:
+            await store.close()
+    assert proxy.left_behind == []

@@ -46,6 +46,7 @@ async def report_server(
         if content is None
         else Statement(_REPORT % now, (stored, content)),
         Statement(_REMOVE_OLD % (now, _KEPT_MS)),
+        is_durable=False,
     )
 
 

@@ -46,7 +46,8 @@ async def apply_upgrade(
     """Run one step. A new table appears together with its grants, or not at all."""
     if (table := upgrade.new_table) is None:
         for sql in upgrade.statements:
-            await connection.run(dialect.statement(sql))
+            # The statements of one round trip share a transaction.
+            await connection.run(dialect.statement(sql), *connection.make_durable)
         return
     if dialect.has_transactional_ddl:
         name, first, last = table, [b"BEGIN"], b"COMMIT"
@@ -57,8 +58,9 @@ async def apply_upgrade(
         await connection.run(Statement(sql.replace(table, name)))
     if copies_access:
         await dialect.copy_access(connection, name, to_all=False)
-    for sql in (*grants, last):
+    for sql in grants:
         await connection.run(Statement(sql))
+    await connection.run(*connection.make_durable, Statement(last))
 
 
 async def grants_to_writers(connection: Connection, dialect: Dialect, table: bytes) -> list[bytes]:
