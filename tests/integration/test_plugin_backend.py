@@ -4,6 +4,7 @@ import os
 import random
 import tomllib
 from dataclasses import replace
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -162,39 +163,47 @@ async def test_the_continuous_backup_is_restored(tmp_path, run, count):
         assert ended.code == 0, ended
     for name in (b"base", b"piece"):
         assert (await ask(tmp_path / "restored", "wal", vtp.Get(name)))[0] == VALUE
-    # With its old flags the server is empty. Its backup must not pass for the successor.
-    await ask(tmp_path / "restored", "sqlite", SET, **backup)
-    ended = run("backup", "restore", "--target-dir", tmp_path / "again", *flags)
-    assert ended.code != 0
-    assert "--database" in ended.err
+    with pytest.raises(StartupError, match="belong to --storage-backend wal"):
+        await ask(tmp_path / "restored", "sqlite", SET, **backup)
 
 
-@pytest.mark.parametrize(
-    ("old", "new"), [("wal", "sqlite"), ("wal", "memory"), ("sqlite", "memory")]
-)
-async def test_each_start_with_another_backend_warns_and_keeps_the_data(tmp_path, old, new):
-    for command in (SET, GET):
-        assert "does not serve" not in (await ask(tmp_path, old, command))[1]
+@pytest.mark.parametrize(("old", "new"), list(permutations(["wal", "sqlite", "of-test"], 2)))
+async def test_a_start_refuses_the_directory_of_another_backend_and_keeps_its_data(
+    tmp_path, old, new
+):
+    elsewhere = Backend(lambda _: sqlite.sqlite_storage(tmp_path / "elsewhere"))
+    await ask(tmp_path, old, SET, elsewhere)
     for _ in range(2):
-        reply, log = await ask(tmp_path, new, GET)
-        assert reply == vtp.NotFound()
-        assert f"{new} does not serve the data that --storage-backend {old} has kept" in log
-        assert "vaylix-client restore" in log
-    reply, log = await ask(tmp_path, old, GET)
-    assert reply == VALUE
-    assert ("does not serve" in log) == (new == "sqlite")
+        with pytest.raises(StartupError, match=f"belong to --storage-backend {old};"):
+            await ask(tmp_path, new, GET, elsewhere)
+    assert (await ask(tmp_path, old, GET, elsewhere))[0] == VALUE
+
+
+async def use_both_backends(tmp_path, *, is_marked=True):
+    """Make a directory as earlier releases could leave it; those up to 0.14 wrote no marker."""
+    await ask(tmp_path, "wal", SET)
+    await ask(tmp_path / "other", "sqlite", vtp.Set(b"k", b"other"))
+    for name in ("vaylix.db", "storage-backend")[: 1 + is_marked]:
+        (tmp_path / "other/data" / name).rename(tmp_path / "data" / name)
+
+
+@pytest.mark.parametrize("is_marked", [False, True])
+async def test_a_directory_that_both_backends_have_used_starts_with_each(tmp_path, is_marked):
+    await use_both_backends(tmp_path, is_marked=is_marked)
+    assert (await ask(tmp_path, "sqlite", GET))[0] == vtp.Value(b"other")
+    assert (await ask(tmp_path, "wal", GET))[0] == VALUE
+    assert (await ask(tmp_path, "memory", GET))[0] == vtp.NotFound()
 
 
 async def test_a_plugin_on_the_files_of_wal_is_no_other_backend(tmp_path, run):
     for name in ("of-test", "wal", "of-test"):
-        assert "does not serve" not in (await ask(tmp_path, name, SET, Backend(open_wal)))[1]
+        assert (await ask(tmp_path, name, SET, Backend(open_wal)))[0] == vtp.Ok()
     ended = run("storage", "verify", "--data-dir", tmp_path / "data")
     assert (ended.code, ended.err) == (0, "")
 
 
 async def test_a_tool_warns_if_it_reads_one_of_two_backends(tmp_path, run):
-    for name in ("wal", "sqlite"):
-        await ask(tmp_path, name, SET)
+    await use_both_backends(tmp_path)
     ended = run("storage", "verify", "--data-dir", tmp_path / "data")
     assert ended.code == 0
     assert "--storage-backend sqlite are ignored" in ended.err

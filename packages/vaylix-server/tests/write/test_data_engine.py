@@ -422,6 +422,7 @@ async def test_keys_of_the_directory_are_kept_and_named(tmp_path: Path) -> None:
         assert info[b"storage.data_engine"] == b"in-memory"
         assert info[b"storage.key_count"] == b"none"
         assert "1 keys in" in server.output.getvalue()
+    (tmp_path / "data" / "data-engine").unlink()
     async with serve_in_memory(tmp_path) as server:
         assert await (await server.login()).ask(vtp.Get(b"old")) == vtp.Value(b"1")
 
@@ -480,18 +481,6 @@ async def test_a_start_without_the_engine_is_refused_until_it_is_left_on_purpose
     marker.unlink()
     async with serve_in_memory(tmp_path) as server:
         assert await (await server.login()).ask(vtp.Set(b"a", b"1")) == vtp.Ok()
-
-
-async def test_a_directory_with_keys_of_its_own_leaves_its_engine_with_a_warning(tmp_path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        await (await server.login()).ask(vtp.Set(b"own", b"1"))
-    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[MemoryEngine()]):
-        pass
-    async with serve_in_memory(tmp_path) as server:
-        assert await (await server.login()).ask(vtp.GetDel(b"own")) == vtp.Value(b"1")
-        assert "last kept by --data-engine in-memory" in server.output.getvalue()
-    async with serve_in_memory(tmp_path) as server:
-        assert "--data-engine" not in server.output.getvalue()
 
 
 async def test_info_says_who_keeps_the_data_and_backup_names_export(tmp_path) -> None:

@@ -14,7 +14,11 @@ import errno
 import fcntl
 from typing import TYPE_CHECKING, Final
 
-from vaylix_server.app.backend_marker import plugin_backends, refuse_plugin_directory
+from vaylix_server.app.backend_marker import (
+    plugin_backends,
+    refuse_other_backend,
+    refuse_plugin_directory,
+)
 from vaylix_server.audit.opening import LOG_NAME
 from vaylix_server.errors import StartupError, refusal
 from vaylix_storage import RealVfs
@@ -41,8 +45,10 @@ _HELD_OR_READ_ONLY: Final = (errno.EAGAIN, errno.EACCES, errno.EROFS)
 
 def open_backend(backend: StorageBackend, request: StorageRequest, locks: ExitStack) -> Storage:
     """Open the storage; raises `StartupError`. Close `locks` after the storage."""
+    if backend.name == "wal":
+        refuse_plugin_directory(request.directory, "--storage-backend wal")
     if backend.name == "wal" or not backend.is_durable:
-        return _open(backend, request)
+        return backend.open(request)
     if _has_files(request.directory):
         locks.callback(_lock(request))
         return _open(backend, request)
@@ -96,11 +102,17 @@ def _may_share(directory: Path, audit_log: Path) -> bool:
 
 
 def _open(backend: StorageBackend, request: StorageRequest) -> Storage:
-    """If the backend refuses the files of another one, name that one."""
+    """Open the durable backend of a plugin, unless the directory is that of another backend."""
     try:
-        return backend.open(request)
+        storage = backend.open(request)
     except StartupError as error:
         is_foreign = error.code in {ForeignFormatError.code, MigrationRequiredError.code}
         if is_foreign and backend.name not in plugin_backends(request.directory):
             refuse_plugin_directory(request.directory, f"--storage-backend {backend.name}")
         raise
+    try:
+        refuse_other_backend(request.directory, backend.name, storage)
+    except StartupError:
+        storage.abandon()
+        raise
+    return storage

@@ -173,7 +173,7 @@ class DirectoryRecovery:
             adopt_backend(settings.data_dir, self.backend, storage.node_id, self.log)
         try:
             machine = rebuild(storage)
-            self._adopt_engine(machine, store)
+            self._adopt_engine(store)
             self._note_upgrade(machine)
             current = storage.snapshots.current
             snapshot_index = 0 if current is None else current.index
@@ -222,7 +222,7 @@ class DirectoryRecovery:
             restored_entry = machine.restored_entry or describe_state(machine)
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
-            self._adopt_engine(machine, None)
+            self._adopt_engine(None)
             self._note_upgrade(machine)
             if stored is not None:
                 own = with_secret(stored, machine, storage)
@@ -245,12 +245,12 @@ class DirectoryRecovery:
         for note in upgrade_notes(self.settings, machine):
             self.log.warning("server.startup", note)
 
-    def _adopt_engine(self, machine: StateMachine, store: EngineStore | None) -> None:
-        directory, has_keys = self.settings.data_dir, machine.keyspace.table.entry_count > 0
+    def _adopt_engine(self, store: EngineStore | None) -> None:
+        directory = self.settings.data_dir
         if self.backend.is_durable and directory.exists():
             if store is None or not declares(store, "shares_users"):
                 refuse_shared_directory(directory)
-            adopt_engine(directory, self.settings.data_engine, has_keys=has_keys, log=self.log)
+            adopt_engine(directory, self.settings.data_engine)
 
 
 def _make_backup_directory(path: Path) -> None:

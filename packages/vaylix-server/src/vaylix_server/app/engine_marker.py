@@ -1,10 +1,8 @@
 """A data directory remembers its data engine.
 
-A server that was started without it by mistake would be ready and empty, and would grant locks
-that clients of the other servers hold.
-
-A copy or a restore of such a directory has only the keys from before the engine, too. It may be
-meant for a server without the engine, so it gets another file, and its first start only warns.
+A server that was started without it by mistake would serve the keys from before the engine, and
+would grant locks that clients of the other servers hold. That also holds for a copy or a restore of
+the directory, so these take the markers along.
 """
 
 from __future__ import annotations
@@ -20,10 +18,9 @@ from vaylix_storage import RealVfs, replace_file_durably
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from vaylix_server.telemetry.event_log import EventLog
-
 
 _FILE_NAME: Final = "data-engine"
+# Earlier releases gave the marker this name in a copy or a restore.
 _ORIGIN_NAME: Final = "data-engine-origin"
 
 
@@ -39,9 +36,12 @@ def outdated_data_warning(directory: Path) -> str | None:
 
 
 def record_origin(source: Path, target: Path) -> None:
-    """Let a copy or a restore remember the engine of its source; raise OSError."""
+    """Give a copy or a restore the markers of its source; raise OSError."""
+    vfs = RealVfs()
     if (engine := _engine_of(source)) is not None:
-        replace_file_durably(RealVfs(), target / _ORIGIN_NAME, f"{engine}\n".encode())
+        replace_file_durably(vfs, target / _FILE_NAME, f"{engine}\n".encode())
+    if vfs.exists(shared := source / MARKER_NAME):
+        replace_file_durably(vfs, target / MARKER_NAME, shared.read_bytes())
 
 
 def _engine_of(directory: Path) -> str | None:
@@ -63,32 +63,20 @@ def refuse_shared_directory(directory: Path) -> None:
         raise StartupError(code.code, code.title, what, remedy)
 
 
-def adopt_engine(directory: Path, engine: str | None, *, has_keys: bool, log: EventLog) -> None:
+def adopt_engine(directory: Path, engine: str | None) -> None:
     """Record the engine of this start; raise `StartupError` if another is expected, or OSError."""
     path, vfs = directory / _FILE_NAME, RealVfs()
     if vfs.exists(origin := directory / _ORIGIN_NAME):
-        if engine is None and (warning := outdated_data_warning(directory)):
-            log.warning("server.startup", warning)
-        vfs.unlink(origin)
+        vfs.rename(origin, path)
     if not vfs.exists(path):
         if engine is not None:
             replace_file_durably(vfs, path, f"{engine}\n".encode())
-        return
-    before = path.read_text(encoding="utf-8", errors="replace").strip()
-    if engine == before:
-        return
-    what = f"the keys of {directory} were last kept by --data-engine {before}"
-    if engine is not None or not has_keys:
+    elif engine != (before := path.read_text(encoding="utf-8", errors="replace").strip()):
         code = ErrorCode.INVALID_ARGUMENTS
+        what = f"the keys of {directory} were last kept by --data-engine {before}"
         remedy = (
-            f"start with that flag and its URL; to leave the engine on purpose, copy the keys with "
-            f"`vaylix-client export`, and delete {path}"
+            "start with that flag and its URL; to leave the engine, run `vaylix-client export "
+            f"keys.jsonl` at one of its servers, delete {path}, start this server, and replace its "
+            "older keys with `vaylix-client clear` and `vaylix-client import keys.jsonl`"
         )
         raise StartupError(code.code, code.title, what, remedy)
-    log.warning(
-        "server.startup",
-        f"{what}; without that flag this server has only its own older keys, and shares no lock "
-        "with the servers of the engine",
-    )
-    vfs.unlink(path)
-    vfs.sync_directory(directory)
