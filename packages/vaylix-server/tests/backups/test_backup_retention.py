@@ -83,7 +83,8 @@ async def test_damaged_and_stale_dumps_do_not_displace_the_last_good_one(tmp_pat
     damaged.write_bytes(damaged.read_bytes()[::-1])
     async with serve_in_memory(tmp_path, Settings(backup_retain=1)) as server:
         server.server.services.diagnostics.cluster_reason = lambda: "no_leader"
-        assert await (await server.login()).ask(vtp.BackupTo("stale")) == Ok()
+        commands = [vtp.MaintenanceOn(), vtp.BackupTo("stale")]
+        assert await (await server.login()).ask_all(commands) == [Ok()] * 2
     assert await back_up(tmp_path, days) == ["good", "stale"]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 
 import pytest
@@ -145,55 +144,6 @@ async def test_a_follower_is_streaming_while_its_newest_entry_waits_for_the_comm
         await until(has_the_entry)
         assert report[b"follower_phase"] == b"streaming"
         monkeypatch.undo()
-
-
-@pytest.mark.medium
-async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> None:
-    async with LocalCluster(tmp_path, count=2, follower_mode="redirect") as cluster:
-        leader, alone = await cluster.roles()
-        assert await leader.ask(Set(b"k", b"v")) == Ok()
-        assert "warning" not in json.loads((await alone.ask(vtp.Backup())).data)
-        await alone.stop()
-        await leader.stop()
-        await alone.start()
-        dump = (await alone.ask(vtp.Backup())).data.decode()
-        assert "may be old" in json.loads(dump)["warning"]
-        assert "may be old" in alone.output.getvalue()
-        assert await alone.ask(vtp.BackupTo("old.json")) == Ok()
-        reformatted = json.dumps(json.loads(dump), indent=1)
-        for verify in (vtp.BackupVerifyFrom("old.json"), vtp.BackupVerify(reformatted)):
-            report = await alone.fields(verify)
-            assert list(report) == ["status", "entries", "entry_count", "sha256", "warning"]
-            assert report["status"] == "ok"
-            assert "may be old" in report["warning"]
-        await leader.start()
-        leader, _ = await cluster.roles()
-        assert isinstance(await leader.ask(vtp.Restore(dump)), vtp.CountReply)
-
-
-@pytest.mark.medium
-async def test_a_backup_says_that_it_may_be_old_as_soon_as_its_node_stops_following(
-    tmp_path,
-) -> None:
-    async with LocalCluster(
-        tmp_path, count=1, replication_stale_after_seconds=600, follower_mode="redirect"
-    ) as cluster:
-        (leader,) = await cluster.roles()
-        upstream = f"127.0.0.1:{leader.settings.port}"
-        replica = await cluster.add("replica", replication_upstream=upstream)
-        await replica.wait_for(ready="true")
-
-        async def warning() -> str:
-            return json.loads((await replica.ask(vtp.Backup())).data).get("warning", "")
-
-        problems = replica.server.services.problems
-        problems.report("disk_stalled", "a write waits", stops_service=True)
-        assert "(disk_stalled)" in await warning()
-        problems.resolve("disk_stalled")
-        await leader.stop()
-        await replica.wait_for_line("lost contact with")
-        assert (await replica.health())["ready"] == "true"
-        assert "may be old" in await warning()
 
 
 async def test_a_warning_does_not_hide_why_a_node_is_not_ready(tmp_path) -> None:

@@ -14,7 +14,6 @@ from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceeded
 from vaylix_client.hints import remedy_for
 from vaylix_client.internal import lockouts
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
-from vaylix_client.internal.reach import name_warning
 from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol import without_credentials
 from vaylix_protocol.grammar import (
@@ -351,15 +350,14 @@ class Operations:
         command = vtp.BackupTo(file)
         if not await self.consented(node, command, title, lines):
             return
-        if (written := await self.run_checked(self.target(node, command), command, title)) is None:
+        if await self.run(self.target(node, command), command, title) is None:
             return
         read = await self.run_checked(node, vtp.BackupVerifyFrom(file), f"Verify {file}")
         if read is None:
             return
-        shown = written if written.warning and not read.warning else read
-        verified = "" if shown.warning else " and verified"
+        verified = "" if read.warning else " and verified"
         text = f"backup {file} written at {node.name}{verified}, by {console.user}"
-        console.report(shown.with_remarks(text), shown.grade)
+        console.report(read.with_remarks(text), read.grade)
 
     def delete_prefix(self, prefix: str) -> None:
         """Count the keys that begin with a literal prefix, ask, and delete them."""
@@ -468,8 +466,7 @@ class Operations:
             where = "all nodes" if self._goes_to_all(command) else self.target(node, command).name
             return f"{_title(line, command)} at {where}"
 
-        warnings = filter(None, (*line_warnings(line), name_warning(command)))
-        cautions = [f"{Grade.WARNING.sign} {each}" for each in warnings]
+        cautions = [f"{Grade.WARNING.sign} {each}" for each in line_warnings(line)]
 
         def lines() -> list[str]:
             found = self._effects(self.target(node, command), command)

@@ -1,4 +1,4 @@
-"""Runs the checks of `internal.preflight` and `internal.reach`, each on a new connection."""
+"""Runs the checks of `internal.preflight`, each on a new connection."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ class Preflight:
         if (steps := preflight(command)) is None:
             return operand_warning(command)
         try:
-            return self.run(steps, TIMEOUT_SECONDS)
+            return self._run(steps)
         except ClientError as error:
             return unchecked_warning(command, error.message)
 
-    def run(self, steps: Steps[T], seconds: float = inf) -> T:
+    def _run(self, steps: Steps[T]) -> T:
         """Run steps at the server of the session; a `Client` would move to the leader.
 
         The first request connects, so steps without any cost nothing.
         """
-        deadline = time.monotonic() + seconds
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         link: SocketLink | None = None
 
         def perform(step: Send | Poll) -> object:
@@ -62,7 +62,7 @@ class Preflight:
                 raise self._last_failure
             call = cast("Send", step).call
             try:
-                link = link or self._dial(seconds)
+                link = link or self._dial()
                 (outcome,) = link.exchange_all([call], None, deadline)
                 if isinstance(outcome, ClientError):
                     raise outcome
@@ -79,9 +79,9 @@ class Preflight:
             if link is not None:
                 link.abort(Cause.io_error("the check has ended"))
 
-    def _dial(self, seconds: float) -> SocketLink:
+    def _dial(self) -> SocketLink:
         settings = self._connection.client_settings()
-        seconds = min(seconds, settings.connect_timeout_seconds)
+        seconds = min(TIMEOUT_SECONDS, settings.connect_timeout_seconds)
         return dial(replace(settings, connect_timeout_seconds=seconds), settings.login)
 
     def _on_failure(self, error: ClientError) -> None:

@@ -13,7 +13,7 @@ data command that is admitted needs no wait here: it is checked again when it is
 
 An operator can log in to a node without a majority, and work on it. Such a login gives access to no
 data, and changes nothing in the cluster, until a read index has shown that its password is still
-the current one.
+the current one. For any other login, the node's maintenance mode lets a dump do without that index.
 
 Behind a gap in the writes of the connection, all further ones are refused; see `Session`.
 """
@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_protocol.refusals import is_memory_limit, is_memory_quota
+from vaylix_server.backups.dumps.of_keyspace import TO_FORCE
 from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS, record_of
@@ -73,13 +74,8 @@ def _writes() -> frozenset[type[object]]:
 
 _WRITES: Final = _writes()
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
-_NEEDS_READ_INDEX: Final = _about_users() | {
-    vtp.ShowGrants,
-    vtp.Backup,
-    vtp.DumpDownload,
-    vtp.Wait,
-    vtp.ScanSizes,
-}
+_DUMPS: Final = frozenset((vtp.Backup, vtp.DumpDownload))
+_NEEDS_READ_INDEX: Final = _about_users() | _DUMPS | {vtp.ShowGrants, vtp.Wait, vtp.ScanSizes}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(
@@ -134,7 +130,8 @@ class Freshness:
             # The first part has fixed the state.
             return check(request)
         if kind in _ASKS_FIRST and (caller.login.is_authenticated or kind is vtp.Auth):
-            return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
+            is_forced = kind in _DUMPS and self._may_dump_old_keys()
+            return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX and not is_forced)
         if caller.login.is_unconfirmed and (kind in _CHANGES or _is_data(request)):
             if (failure := self._repeated_failure()) is not None:
                 return self._count_timeout(request, failure)
@@ -151,6 +148,8 @@ class Freshness:
         self.retried = None
         failure = self._failure
         if failure is not None and self._needs_index:
+            if type(request.command) in _DUMPS:
+                return ErrorReply(failure.code, failure.name, f"{failure.message}; {TO_FORCE}")
             return self._count_timeout(request, failure)
         action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
@@ -174,6 +173,10 @@ class Freshness:
             and caller.login.is_authenticated
             and caller.transaction is None
         )
+
+    def _may_dump_old_keys(self) -> bool:
+        caller = self._caller
+        return not (caller.services.maintenance.node_reason is None or caller.login.is_unconfirmed)
 
     def _is_covered(self) -> bool:
         return self._received_count == self._caller.received_count

@@ -123,6 +123,7 @@ class CheckedDump:
             sha256,
             self.header.warning or None,
             self.has_checksum,
+            self.header.created_at_ms,
         )
 
     def batches(self, restore_id: bytes) -> Iterator[list[Command]]:

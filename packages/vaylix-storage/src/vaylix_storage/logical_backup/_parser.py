@@ -108,7 +108,8 @@ class VerifyReport(msgspec.Struct, frozen=True):
 
     `entries` counts the unexpired entries, and `entry_count` all of them. `sha256` is the digest of
     the dump, and `warning` a note that its writer has left in it. `has_checksum` is false if the
-    dump has neither a checksum nor a sidecar, so only its form is checked.
+    dump has neither a checksum nor a sidecar, so only its form is checked. `created_at_ms` is the
+    Unix time at which the dump began.
     """
 
     entries: int
@@ -116,6 +117,7 @@ class VerifyReport(msgspec.Struct, frozen=True):
     sha256: str
     warning: str | None = None
     has_checksum: bool = True
+    created_at_ms: int | None = None
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return the report as pairs of name and value, in the order of the server's answer."""
@@ -126,6 +128,7 @@ class VerifyReport(msgspec.Struct, frozen=True):
             ("sha256", self.sha256),
             *([] if self.warning is None else [("warning", self.warning)]),
             *([] if self.has_checksum else [("checksum", "missing")]),
+            *([] if self.created_at_ms is None else [("created_at_ms", str(self.created_at_ms))]),
         ]
 
 
@@ -195,6 +198,7 @@ def verify_document(
         sha256(data).hexdigest(),
         document.header.warning or None,
         document.has_checksum or sidecar is not None,
+        document.header.created_at_ms,
     )
 
 

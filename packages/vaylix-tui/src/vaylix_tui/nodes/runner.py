@@ -18,7 +18,7 @@ from vaylix_client.internal.preflight import (
     preflight,
     unchecked_warning,
 )
-from vaylix_client.internal.reach import DumpCheck, name_warning
+from vaylix_client.internal.reach import DumpCheck
 from vaylix_client.reports import NodeReply
 from vaylix_client.tools import run
 from vaylix_protocol import ErrorReply, Ok, Wait
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Sequence
 
     from vaylix_client import Client
-    from vaylix_client.internal.reach import KnownDump
     from vaylix_protocol import Command, Reply
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
@@ -96,7 +95,6 @@ class Runner:
         self._idle_timers: dict[_Lane, asyncio.TimerHandle] = {}
         self._connect_locks: defaultdict[_Lane, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing: set[asyncio.Task[None]] = set()
-        self._known_dump: KnownDump | None = None
 
     async def run(self, address: str, command: Command) -> Reply:
         """Return the reply to a command, errors of the server too; raise other `ClientError`."""
@@ -108,13 +106,9 @@ class Runner:
         # The command connects first, so that the check cannot take the last connection slot.
         async with self._client((address, False)):
             warning = await self._warning(address, command)
-        check, self._known_dump = DumpCheck(command, self._known_dump), None
-        await self._run_check(address, check.before())
         reply = await self.run(address, command)
-        await self._run_check(address, check.after(reply, address))
-        self._known_dump = check.known
-        warnings = (name_warning(command), warning if isinstance(reply, Ok) else "", check.warning)
-        return CheckedReply(reply, "; ".join(filter(None, warnings)), check.reach)
+        outdated, reach = DumpCheck(command).remarks(reply)
+        return CheckedReply(reply, outdated or (warning if isinstance(reply, Ok) else ""), reach)
 
     async def run_at_all(self, cluster: ClusterFacts, command: Command) -> CheckedReply:
         """Run a command about lockouts at each node. The warning names those that fail."""

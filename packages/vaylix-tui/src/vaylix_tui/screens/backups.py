@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
+from vaylix_client.errors import ClientError
 from vaylix_client.reports import DumpRow, backups_report, dump_rows
 from vaylix_protocol import without_credentials
 from vaylix_tui.context import subject
@@ -169,7 +171,10 @@ class BackupsScreen(TableScreen):
         if check is None or not isinstance(check.reply, vtp.CountReply):
             return
         command, count = vtp.RestoreFrom(name), check.reply.value
-        remarks = f"{check.grade.sign} {check.remarks}"
+        # Only this reply has the time and the warning of the dump. It fails without a sidecar.
+        with suppress(ClientError):
+            check = await console.runner.run_checked(target().address, vtp.BackupVerifyFrom(name))
+        remarks = [f"{check.grade.sign} {check.remarks}"] if check.remarks else []
 
         def title() -> str:
             return f"Restore {shown} at {target().name}"
@@ -179,7 +184,7 @@ class BackupsScreen(TableScreen):
             handover = f"Only the leader can restore, so {at.name} becomes the leader first."
             return [
                 f"ALL KEYS OF {context} ARE REPLACED by the {number(count)} of this backup.",
-                remarks,
+                *remarks,
                 *shared_effects(at),
                 "Later writes are lost. Users and roles are kept.",
                 *[handover] * (at.role == "follower"),
@@ -190,9 +195,9 @@ class BackupsScreen(TableScreen):
         chosen = target()
         if chosen.role == "follower" and not await operations.transfer_leadership(chosen):
             return
-        if (restored := await operations.run_checked(chosen, command, title())) is not None:
+        if await operations.run(chosen, command, title()) is not None:
             text = f"{counted(count, 'key')} restored from {shown}, by {console.user}"
-            console.report(restored.with_remarks(text), Grade.WARNING)
+            console.report(check.with_remarks(text), Grade.WARNING)
 
 
 def _row(address: str, dump: DumpRow) -> Row:

@@ -1,14 +1,19 @@
-"""Dumps of the keys in memory, in slices of about a millisecond."""
+"""Dumps of the keys in memory, in slices of about a millisecond.
+
+A node that knows that it may lack writes of its cluster refuses a dump, which could otherwise
+replace a good one. Its own maintenance mode lifts that, for an operator who has no other node.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.write.reply_error import ReplyError
 from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
@@ -22,10 +27,17 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from vaylix_server.backups.dumps.ends import Client, Dump
+    from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.write.write_path import WritePath
+
+
+# The reasons that an election ends.
+_PASSING: Final = ("election_in_progress", "awaiting_leader", "catching_up")
+_POLL_SECONDS: Final = 0.05
+TO_FORCE: Final = "to dump the keys that it has, run MAINTENANCE ON at this node, then BACKUP TO"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +49,9 @@ class KeyspaceSource:
     iteration_lock: IterationLock
     # Why this node may lack writes of its cluster.
     stale_reason: Callable[[], str | None]
+    # How long a dump waits for the end of an election.
+    election_seconds: float
+    maintenance: Maintenance
     wall_ms: Callable[[], int]
     log: EventLog
 
@@ -47,15 +62,32 @@ class KeyspaceSource:
 
     async def backup_refusal(self) -> ErrorReply | None:
         """See `DumpSource`."""
-        gate = self.write_path.read_gate
-        # In this order: on a leader that is cut off, writes wait until their time limit.
-        if not gate.is_open:
-            answer: asyncio.Queue[int | ErrorReply] = asyncio.Queue(1)
-            self.write_path.read_barrier(answer.put_nowait)
-            if isinstance(await answer.get(), ErrorReply):
-                return gate.refusal or error_reply(ErrorCode.NOT_LEADER)
-        await self.write_path.wait_applied()
-        return gate.refusal
+        now, gate = asyncio.get_running_loop().time, self.write_path.read_gate
+        deadline = now() + self.election_seconds
+        while True:
+            # In this order: on a leader that is cut off, writes wait until their time limit.
+            is_current = gate.is_open or await self._confirm_leadership()
+            if is_current:
+                await self.write_path.wait_applied()
+            is_settled = is_current and self.stale_reason() not in _PASSING
+            if gate.refusal or is_settled or now() >= deadline:
+                break
+            await asyncio.sleep(_POLL_SECONDS)
+        unconfirmed = None if is_current else error_reply(ErrorCode.NOT_LEADER)
+        return gate.refusal or self._refuse_outdated() or unconfirmed
+
+    async def _confirm_leadership(self) -> bool:
+        answer: asyncio.Queue[int | ErrorReply] = asyncio.Queue(1)
+        self.write_path.read_barrier(answer.put_nowait)
+        return not isinstance(await answer.get(), ErrorReply)
+
+    def _refuse_outdated(self) -> ErrorReply | None:
+        if (reason := self.stale_reason()) is None or self.maintenance.node_reason is not None:
+            return None
+        return ErrorCode.NOT_LEADER.reply(
+            f"this node may lack writes of its cluster ({reason.partition(':')[0]}); take the dump "
+            f"at the leader; {TO_FORCE}"
+        )
 
     def exclusive(self) -> AbstractAsyncContextManager[None]:
         """Return the lock of all iterations over the keys."""
@@ -64,6 +96,9 @@ class KeyspaceSource:
     async def begin(self, client: Client, *, outlasts_lock: bool = False) -> Dump:
         """Sort the keys. Only that needs the lock, so a slow client need not hold it."""
         del client
+        # The node may have fallen behind while the dump waited for the lock.
+        if (refusal := self._refuse_outdated()) is not None:
+            raise ReplyError(refusal)
         keyspace, now_ms = self.machine.keyspace, self.write_path.read_time_ms()
         writer, key_count = DocumentWriter(self._header(now_ms)), keyspace.table.entry_count
         entries = SortedIterator(keyspace.begin_iteration(), now_ms)
