@@ -139,6 +139,8 @@ spec:
               value: /run/secrets/vaylix-replication/replication-password
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
             - {name: VAYLIX_KEY_FILE, value: /run/secrets/vaylix-key/key}
+            # Dumps are not encrypted, so they stay off the volume of the data.
+            - {name: VAYLIX_BACKUP_DIR, value: /var/backups/vaylix}
             # For `kubectl exec`, whose user can read the password anyway.
             - {name: VAYLIX_LOCAL_SOCKET, value: /var/lib/vaylix/server.sock}
             # README.md adds up what the volume holds.
@@ -171,12 +173,16 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaylix}
+            - {name: dumps, mountPath: /var/backups/vaylix}
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
             - {name: replication, mountPath: /run/secrets/vaylix-replication, readOnly: true}
             - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
             - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
             - {name: backup-key, mountPath: /run/secrets/vaylix-backup-key, readOnly: true}
       volumes:
+        # It ends with the pod. optional/backup.yaml keeps dumps on a lasting volume.
+        - name: dumps
+          emptyDir: {}
         - name: password
           secret: {secretName: vaylix, defaultMode: 0440}
         - name: replication

@@ -190,6 +190,9 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
     creation = re.search(r"```text\n(.*?)```", README, re.DOTALL)[1]
     creation = creation.replace("PASSWORD", "long-secret-42").splitlines()
     shell(pods, "vaylix-1", "set greeting hello", *creation)
+    # The commands of the console's `b`.
+    shell(pods, "vaylix-1", "backup to b.json", "backup verify from b.json")
+    assert list(pods.home.rglob("b.json")) == [pods.home / "vaylix-1/dumps/b.json"]
     pods.secrets["vaylix-backup"] = {"password": b"long-secret-42"}
     dumps = pods.home / "job/backups"
     dumps.mkdir(parents=True)

@@ -152,8 +152,18 @@ def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: 
     line = re.sub(r"([$%])\1", r"\1", unit["ExecStart"])
     line = line.replace("/usr/local/bin", str(Path(sys.executable).parent))
     command = shlex.split(line.replace("/var/lib/vaylix", str(tmp_path / "data")))
-    nightly = tmp_path / "data" / "backups" / "nightly"
-    with ServerProcess(tmp_path / "data", "--password=not the default"):
+    guide = (UNIT.parents[1] / "docs/guide/running.md").read_text(encoding="utf-8")
+    given = dict(re.findall(r'(?m)^(?:# )?(backup-dir|key-file|local-socket) = "(.*)"$', guide))
+    assert len(given) == 3
+    flags = [f"--{name}={path}" for name, path in given.items()]
+    for old, new in (
+        ("/var/lib/vaylix", "data"),
+        ("/var/backups/vaylix", "dumps"),
+        ("/etc/vaylix", ""),
+    ):
+        flags = [flag.replace(old, str(tmp_path / new)) for flag in flags]
+    nightly = tmp_path / "dumps" / "nightly"
+    with ServerProcess(tmp_path / "data", "--password=not the default", *flags):
         nightly.write_text("in the way")
         assert subprocess.run(command, capture_output=True, check=False).returncode == 1
         nightly.unlink()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import ErrorReply, Reply
+from vaylix_protocol import ErrorReply, Reply, without_credentials
 from vaylix_server.write.reply_error import ReplyError
 from vaylix_storage.errors import BackupError, StorageError
 
@@ -77,4 +77,4 @@ async def _run(
 
 def _engine_error(error: StorageError, message: str) -> ErrorReply:
     prefix = "engine failure: " if error.code.startswith("ENG") else ""
-    return ErrorReply(error.code, error.name, prefix + message)
+    return ErrorReply(error.code, error.name, prefix + without_credentials(message))

@@ -83,11 +83,7 @@ async def open_local_socket(
 
 def _opens_data(settings: Settings) -> bool:
     """Return whether a client of the socket may do more than ask for health."""
-    if settings.local_socket is not None:
-        return True
-    key = settings.key_file
-    is_inside = key is None or key.resolve().is_relative_to(settings.data_dir.resolve())
-    return settings.key_provider == "file" and is_inside
+    return settings.local_socket is not None or settings.has_key_in_data_dir
 
 
 class LocalSocket:

@@ -107,8 +107,15 @@ class BackupDirectory:
         """Return where the dump with the path `text` would be written. Creates nothing.
 
         Raises BackupPathError for a path outside, and for a symbolic link in the place of the dump
-        or of its sidecar; BackupNameError for the name of a sidecar or of an unfinished dump.
+        or of its sidecar; BackupNameError for a URL, and for the name of a sidecar or of an
+        unfinished dump.
         """
+        if "://" in text:
+            # Any part of a URL can be a secret, so the error has none of it.
+            raise BackupNameError(
+                "a dump is a file in the backup directory, so its name cannot be a URL; give a "
+                "file name, and copy the file with another program"
+            )
         path = self._locate(text)
         if STAGING.search(path.name):
             raise BackupNameError(
@@ -250,10 +257,7 @@ class BackupDirectory:
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)
         if data.startswith(b"\x1f\x8b"):
-            why = (
-                "the dump is compressed with gzip; unpack it, or use `vaylix-client restore < FILE`"
-            )
-            raise BackupFileError(why, path=path)
+            raise BackupFileError("the dump is compressed with gzip; unpack it first", path=path)
         decoder = getincrementaldecoder("utf-8")()
         try:
             text = as_utf8(data)
