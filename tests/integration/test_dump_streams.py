@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import io
 import json
 import os
@@ -17,7 +18,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.client_kinds import call, kinds, opened
 from vaylix_client.blocking import connect
-from vaylix_client.errors import BackupError, ClientError, NotLeaderError
+from vaylix_client.errors import BackupError, ClientError, ConfigurationError, NotLeaderError
 from vaylix_client.testing import toy_server_thread
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.testing import ClusterProcesses, ServerProcess
@@ -206,10 +207,10 @@ def test_a_failover_ends_an_upload_and_the_next_one_restores_all_nodes(tmp_path,
             client.clear()
 
             class Failing(io.BytesIO):
-                def read(self, size):
-                    if self.tell() == size:
+                def readinto(self, buffer):
+                    if self.tell() > len(dump) // 2 and len(cluster.nodes) == 3:
                         cluster.nodes.pop(cluster.wait_for_leader()).kill()
-                    return super().read(size)
+                    return super().readinto(buffer)
 
             with pytest.raises(ClientError):
                 client.restore_upload(Failing(dump))
@@ -222,3 +223,34 @@ def test_a_failover_ends_an_upload_and_the_next_one_restores_all_nodes(tmp_path,
             with pytest.raises(NotLeaderError):
                 follower.restore_upload(unread := io.BytesIO(dump))
             assert unread.tell() == 0
+
+
+@pytest.mark.medium
+def test_a_dump_whose_name_ends_in_gz_is_packed_and_unpacked(client, tmp_path):
+    client.backup_download(path := tmp_path / "dump.json.gz")
+    dump = gzip.decompress(path.read_bytes())
+    assert client.restore_upload(path) == len(entries(dump)) == KEYS
+    path.write_bytes(gzip.compress(dump.decode().encode("utf-16"), 1))
+    assert client.restore_upload(path) == KEYS
+    with gzip.open(path) as file:
+        assert (client.restore_upload(file), file.closed) == (KEYS, False)
+
+
+@pytest.mark.medium
+def test_a_dump_that_is_not_packed_as_its_name_says_gets_the_cause(url, tmp_path):
+    with connect(url) as client:
+        client.clear()
+        dump = fetched(client)
+        client.set("kept", "1")
+        packed = gzip.compress(dump)
+        for name, data, cause in (
+            ("a.gz", packed[:-1], "damaged or incomplete"),
+            ("a.gz", dump, "rename a plain one"),
+            ("a.json", packed, "is compressed.*unpack it"),
+        ):
+            (tmp_path / name).write_bytes(data)
+            with pytest.raises(ConfigurationError, match=cause):
+                client.restore_upload(tmp_path / name)
+        ended = shell(url, "restore", input=packed)
+        assert (ended.returncode != 0, b"gunzip -c FILE" in ended.stderr) == (True, True)
+        assert client.dbsize() == 1

@@ -6,17 +6,18 @@ server without the extensions gets one call with the whole dump, which limits it
 
 from __future__ import annotations
 
-import codecs
+import gzip
+import io
 import os
 import re
-from contextlib import nullcontext
+import zlib
+from contextlib import ExitStack, closing
 from hashlib import sha256
-from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
 
 from vaylix_client import _call as reply
-from vaylix_client._base.compressed_files import COMPRESSED_PATTERN, unpacked_blocks
+from vaylix_client._base.compressed_files import COMPRESSED_PATTERN
 from vaylix_client._base.output_file import replacing
 from vaylix_client._call import Call, call_of
 from vaylix_client._connection.steps import Pause, send
@@ -35,10 +36,10 @@ from vaylix_protocol import (
     RestoreCheck,
     error_reply,
 )
-from vaylix_protocol.text_files import marked_encoding
+from vaylix_protocol.text_files import text_stream
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from vaylix_client._connection.steps import Runtime, Steps
     from vaylix_protocol import BackupVerify, Reply
@@ -54,7 +55,13 @@ _WHOLE_DUMP_SECONDS: Final = 3600.0
 
 def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
     """Write a dump to an open file, or to a path, which gets it only as a whole."""
-    with replacing(Path(file)) if isinstance(file, str | os.PathLike) else nullcontext(file) as out:
+    with ExitStack() as stack:
+        if isinstance(file, str | os.PathLike):
+            path = Path(file)
+            file = stack.enter_context(replacing(path))
+            if path.suffix.lower() == ".gz":
+                file = cast("BinaryIO", stack.enter_context(gzip.GzipFile("", "wb", 6, file)))
+        out = file
 
         def write(data: bytes) -> None:
             # An unbuffered file may take only a part.
@@ -67,13 +74,13 @@ def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
 
 def restore_from(runtime: Runtime, file: DumpFile, *, check: bool) -> Steps[int]:
     """Restore or check the dump in an open file, or at a path."""
-    with (
-        Path(file).open("rb")
-        if isinstance(file, str | os.PathLike)
-        else nullcontext(file) as source
-    ):
-        kind = RestoreCheck if check else Restore
-        return (yield from upload(runtime, text_blocks(source, "the dump"), kind, reply.count))
+    with ExitStack() as stack:
+        if isinstance(file, str | os.PathLike):
+            path = Path(file)
+            opener = gzip.open if path.suffix.lower() == ".gz" else open
+            file = cast("BinaryIO", stack.enter_context(opener(path, "rb")))
+        blocks = stack.enter_context(closing(text_blocks(file, "the dump")))
+        return (yield from upload(runtime, blocks, RestoreCheck if check else Restore, reply.count))
 
 
 def download(
@@ -127,22 +134,22 @@ def upload(
     return (yield from _send(runtime, last, _WHOLE_DUMP_SECONDS))
 
 
-def text_blocks(file: BinaryIO, name: str) -> Iterator[bytes]:
+def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
     """Yield a text as UTF-8, without a byte order mark and the white space around it.
 
-    The file may be compressed with gzip.
     Raise `ConfigurationError` for another encoding than UTF-8 and marked UTF-16, and `OSError`.
     """
-    unpacked = unpacked_blocks(file, name, BLOCK_BYTES)
-    first = next(unpacked, b"")
-    if re.match(COMPRESSED_PATTERN, first):
-        raise unusable_file(f"{name} is compressed", "unpack it first")
-    encoding, mark_bytes = marked_encoding(first)
-    blocks = chain([first[mark_bytes:]], unpacked)
+    if isinstance(file, io.TextIOBase):
+        raise TypeError(f"{name} must be opened in binary mode")
     # White space that may turn out to be the end; None before the text has begun.
     held: str | None = None
+    buffered = io.BufferedReader(cast("io.RawIOBase", file))
     try:
-        for decoded in codecs.iterdecode(blocks, encoding):
+        if re.match(COMPRESSED_PATTERN, buffered.peek()):
+            remedy = "unpack it, as with `gunzip -c FILE`"
+            raise unusable_file(f"{name} is compressed", remedy)
+        stream = text_stream(buffered, newline="")
+        while decoded := stream.read(BLOCK_BYTES):
             if "\0" in decoded:
                 raise unusable_file(f"{name} contains NUL characters", "save it as UTF-8 text")
             text = decoded.lstrip() if held is None else held + decoded
@@ -150,9 +157,15 @@ def text_blocks(file: BinaryIO, name: str) -> Iterator[bytes]:
                 end = max(len(text.rstrip()), len(text) - BLOCK_BYTES)
                 held = text[end:]
                 yield text[:end].encode()
-    except UnicodeDecodeError:
-        why = f"{name} is not valid {encoding[:6].upper()}"
-        raise unusable_file(why, "save it as UTF-8") from None
+    except UnicodeError:
+        raise unusable_file(f"{name} is neither UTF-8 nor UTF-16", "save it as UTF-8") from None
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        why = f"{name} is not gzip, or is damaged or incomplete ({error})"
+        raise unusable_file(why, "use another copy, or rename a plain one without .gz") from None
+    finally:
+        # The file belongs to the caller, who may have closed it by now.
+        if not buffered.closed:
+            buffered.detach()
 
 
 def _begin(runtime: Runtime, call: Call[T], more_seconds: float = 0.0) -> Steps[T | None]:
