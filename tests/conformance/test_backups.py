@@ -42,8 +42,8 @@ def test_a_dump_has_a_sidecar_that_describes_it(admin):
     written = (directory / "table/a.json.manifest.json").read_text(encoding="utf-8")
     assert written == json.dumps(sidecar, indent=2)
     verified = admin.entries("backup verify from table/a.json")
-    assert list(verified) == ["status", "entries", "entry_count", "sha256", "created_at_ms"]
-    assert verified["created_at_ms"] == str(sidecar["created_at_ms"])
+    assert list(verified) == ["status", "entries", "entry_count", "sha256", "time_ms"]
+    assert verified["time_ms"] == str(sidecar["created_at_ms"])
     assert (verified["status"], verified["sha256"]) == ("ok", sidecar["sha256"])
     assert admin.say("set backups:1 two") == "OK"
     count = verified["entries"]
@@ -69,7 +69,7 @@ def test_live_entries_are_counted_and_only_verifying_needs_a_sidecar(node, admin
         *((b"status", b"ok"), (b"entries", b"1"), (b"entry_count", b"2")),
         (b"sha256", hashlib.sha256(dump.encode()).hexdigest().encode()),
         (b"checksum", b"missing"),
-        (b"created_at_ms", b"1"),
+        (b"time_ms", b"1"),
     )
     assert admin.ask(RestoreCheck(dump)) == CountReply(1)
     (node.data / "backups/bare.json").write_text(dump, encoding="utf-8")

@@ -33,5 +33,6 @@ async def test_the_steps_of_the_refusal_replace_the_older_keys(tmp_path, monkeyp
         await serve(alone)
     export, *replacing = re.findall(r"`vaylix-client (.*?)`", str(refusal.value))
     await serve(on_engine, export)
-    Path(re.search(r"delete (\S+),", str(refusal.value))[1]).unlink()
+    marker = Path(re.search(r"delete (\S+),", str(refusal.value))[1])
+    await asyncio.to_thread(marker.unlink)
     assert (await serve(alone, *replacing, "list")).strip() == "price=new"

@@ -155,7 +155,7 @@ def test_recorded_documents_are_read(recorded: RecordedDocument) -> None:
     recorded_at = document.header.created_at_ms
     assert check_document(document, recorded_at) == recorded.restore_check["value"]
     report = verify_document(data, recorded_at, (DATA / recorded.manifest).read_bytes())
-    assert dict(report.pairs()) == recorded.verify_from | {"created_at_ms": str(recorded_at)}
+    assert dict(report.pairs()) == recorded.verify_from | {"time_ms": str(recorded_at)}
     assert list(dict(report.pairs()))[:4] == ["status", "entries", "entry_count", "sha256"]
 
 
@@ -202,7 +202,7 @@ def test_recorded_verifications(case: RestoreCase) -> None:
     code, pairs = None, None
     try:
         pairs = dict(verify_document(case.document.encode(), NOW).pairs())
-        assert pairs.pop("created_at_ms") == str(json.loads(case.document)["created_at_ms"])
+        assert pairs.pop("time_ms") == str(json.loads(case.document)["created_at_ms"])
     except StorageError as error:
         code = error.code
     report = expected.entries and expected.entries | {"checksum": "missing"}
@@ -222,7 +222,7 @@ def test_recorded_sidecars(case: ManifestCase) -> None:
     message, pairs = None, None
     try:
         pairs = dict(verify_document(data, NOW, text.encode()).pairs())
-        del pairs["created_at_ms"]
+        del pairs["time_ms"]
     except BackupVerificationError as error:
         message = error.message
     assert pairs == case.result.entries

@@ -139,11 +139,11 @@ def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
 
     Raise `ConfigurationError` for another encoding than UTF-8 and marked UTF-16, and `OSError`.
     """
-    if isinstance(file, io.TextIOBase):
+    if not isinstance(file.read(0), bytes):
         raise TypeError(f"{name} must be opened in binary mode")
     # White space that may turn out to be the end; None before the text has begun.
     held: str | None = None
-    buffered = io.BufferedReader(cast("io.RawIOBase", file))
+    buffered: io.BufferedReader = io.BufferedReader(cast("io.RawIOBase", file))
     try:
         if re.match(COMPRESSED_PATTERN, buffered.peek()):
             remedy = "unpack it, as with `gunzip -c FILE`"

@@ -68,5 +68,5 @@ class DumpCheck:
         if warning := fields.get(b"warning", b"").decode(errors="replace"):
             # An outdated node stamps a dump with its clock, not with the age of its data.
             return f"{warning}; prefer a dump that was taken on the leader", describe_reach(None)
-        created = fields.get(b"created_at_ms", b"")
+        created = fields.get(b"created_at_ms") or fields.get(b"time_ms", b"")
         return "", describe_reach(int(created)) if created.isdigit() else ""

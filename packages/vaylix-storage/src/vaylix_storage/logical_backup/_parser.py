@@ -128,7 +128,8 @@ class VerifyReport(msgspec.Struct, frozen=True):
             ("sha256", self.sha256),
             *([] if self.warning is None else [("warning", self.warning)]),
             *([] if self.has_checksum else [("checksum", "missing")]),
-            *([] if self.created_at_ms is None else [("created_at_ms", str(self.created_at_ms))]),
+            # The shell sorts by name, and scripts may rely on the beginning of its line.
+            *([] if self.created_at_ms is None else [("time_ms", str(self.created_at_ms))]),
         ]
 
 
