@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
 
 from vaylix_client import _call as reply
-from vaylix_client._base.compressed_files import COMPRESSED_PATTERN
 from vaylix_client._base.output_file import replacing
 from vaylix_client._call import Call, call_of
 from vaylix_client._connection.steps import Pause, send
@@ -51,6 +50,8 @@ DumpFile: TypeAlias = str | os.PathLike[str] | BinaryIO
 BLOCK_BYTES: Final = 1000 * 1024
 # Added to the timeout of the call in which the server sorts all keys, or restores them.
 _WHOLE_DUMP_SECONDS: Final = 3600.0
+# The first bytes of gzip, Zstandard, xz, zip and bzip2. They only choose the message.
+_COMPRESSED: Final = rb"\x1f\x8b|\x28\xb5\x2f\xfd|\xfd7zXZ|PK\x03\x04|BZh\d1AY&SY"
 
 
 def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
@@ -145,7 +146,7 @@ def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
     held: str | None = None
     buffered: io.BufferedReader = io.BufferedReader(cast("io.RawIOBase", file))
     try:
-        if re.match(COMPRESSED_PATTERN, buffered.peek()):
+        if re.match(_COMPRESSED, buffered.peek()):
             remedy = "unpack it, as with `gunzip -c FILE`"
             raise unusable_file(f"{name} is compressed", remedy)
         stream = text_stream(buffered, newline="")

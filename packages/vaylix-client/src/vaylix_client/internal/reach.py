@@ -33,12 +33,6 @@ def outdated_cause(health: Mapping[str, str]) -> str:
     return "" if phase == "streaming" else phase
 
 
-def outdated_warning(result: str, cause: str) -> str:
-    """Return the warning for an "export", as a server words it in a dump."""
-    why = f"its node was not up to date with a leader ({cause})"
-    return f"this {result} may be old: {why}; take another on the leader"
-
-
 class DumpCheck:
     """Finds the time and the warning of the dump that one command sends, gets or verifies."""
 
