@@ -165,7 +165,10 @@ def _verify_copies(files: tuple[str, ...]) -> None:
     except (AuditError, OSError, EOFError, zlib.error) as error:
         raise click.ClickException(f"cannot read the copy: {error}") from None
     if not chains:
-        raise click.ClickException("no audit record found; lines must end with the JSON as sent")
+        raise click.ClickException(
+            "no audit record found; lines must end with the JSON as sent, and only a file whose "
+            "name ends in .gz or .bz2 may be compressed"
+        )
     for chain in chains:
         log = f"log={chain.log_id or '-'}"
         if chain.problem is not None:
