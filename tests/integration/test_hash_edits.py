@@ -17,8 +17,8 @@ from support.resp_random import SEED_COUNT, HashCommands, HashScripts, compare_s
 from vaylix_client import aio
 from vaylix_client.shell import main
 from vaylix_protocol.hashes import decode_hash
+from vaylix_protocol.times import time_text
 from vaylix_server import Settings, compose
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.testing import ClusterProcesses, free_ports
 from vaylix_storage.encoded import IS_NATIVE
 

@@ -17,9 +17,9 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import until
+from vaylix_protocol.times import time_text
 from vaylix_server import hookimpl
 from vaylix_server.app import housekeeping
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.recovery import shortfalls

@@ -12,7 +12,7 @@ import vaylix_protocol as vtp
 from support.backup_site import find_files, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.upload import full_store, source, writer
 from vaylix_server.backups.continuous.upload.retention import survey
 from vaylix_server.builtin.backup_directory import DirectoryStore

@@ -8,7 +8,7 @@ import pytest
 
 from support.backup_site import back_up
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.undo.deletions import (
     LOOKBACK_MS,
     OWN_PAUSE_MS,

@@ -16,7 +16,7 @@ from support.backup_origins import (
     write,
 )
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.files import Origin
 
 pytestmark = pytest.mark.medium

@@ -9,8 +9,8 @@ from support.backup_origins import cluster_of_one, write
 from support.backup_site import back_up, lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.reach import describe_reach
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous import files
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.suspects import mark_suspects

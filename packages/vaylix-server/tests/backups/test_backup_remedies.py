@@ -13,8 +13,8 @@ import vaylix_protocol as vtp
 from support.backup_site import health, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous import files
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.suspects import mark_suspects

@@ -11,7 +11,7 @@ import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.http_port import serve_http
 from support.resp import serve_resp
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 
 pytestmark = pytest.mark.medium
 

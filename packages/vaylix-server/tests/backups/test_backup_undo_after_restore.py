@@ -11,7 +11,7 @@ import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
 from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.cli import tools
 
 pytestmark = pytest.mark.medium

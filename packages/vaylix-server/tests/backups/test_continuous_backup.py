@@ -20,7 +20,7 @@ from support.backup_site import find_files, health, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
 from vaylix_protocol import hashes
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.upload import source, writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.cli.tools import backup as backup_tool

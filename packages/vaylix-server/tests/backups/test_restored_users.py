@@ -11,8 +11,8 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
+from vaylix_protocol.times import time_text
 from vaylix_server.access import AccessState, Grant, Permission, Role, User
-from vaylix_server.backups.continuous.catalog import time_text
 from vaylix_server.backups.continuous.files import BackupFiles, StoreError
 from vaylix_server.cli import tools
 from vaylix_server.cli.tools import _backup_restore

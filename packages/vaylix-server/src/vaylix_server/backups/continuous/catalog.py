@@ -7,7 +7,6 @@ from bisect import bisect_left
 from collections import defaultdict
 from copy import copy
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import StoredFile
 
 
-EPOCH = datetime.fromtimestamp(0, UTC)
 # A listed piece: serial, index, time, uptime and size. A week can have millions, and as objects
 # they would take six times the memory. Records sort by serial.
 _RECORD: Final = struct.Struct(">5Q")
@@ -429,9 +427,3 @@ def is_fork(earlier: FileName, later: str, origin: Origin, previous_uptime_ms: i
     went_back = earlier.last_index > origin.first_index
     # One upload of a killed process can arrive after the next start.
     return unseen > 1 or (went_back and (unseen > 0 or is_cluster(earlier.database)))
-
-
-def time_text(time_ms: int) -> str:
-    """Return a time as `--to-time` takes it."""
-    moment = EPOCH + timedelta(milliseconds=time_ms)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -12,7 +12,7 @@ import msgspec
 
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.request import Request
 from vaylix_server.backups.continuous.undo.deletions import Deletions

@@ -9,7 +9,7 @@ import click
 
 from vaylix_protocol.grammar import escape_controls
 from vaylix_protocol.reach import describe_reach
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.cli.tools._common import (
     emit,
     now_ms,

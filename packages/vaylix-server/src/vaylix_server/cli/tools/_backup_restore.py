@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.recovery.later_users import undone_in_backup
 from vaylix_server.backups.continuous.recovery.request import Request
 from vaylix_server.backups.continuous.undo.deletions import Deletions

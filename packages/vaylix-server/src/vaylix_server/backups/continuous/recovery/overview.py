@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.recovery.choice import candidates, lifetimes
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.catalog import fork_of, time_text
+from vaylix_protocol.times import time_text
+from vaylix_server.backups.continuous.catalog import fork_of
 from vaylix_server.backups.continuous.recovery.choice import choose, reaching
 from vaylix_server.backups.continuous.recovery.periods import parts_before, parts_of_predecessors
 from vaylix_server.backups.continuous.recovery.request import UnmetError

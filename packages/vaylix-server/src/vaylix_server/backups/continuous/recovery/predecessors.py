@@ -5,10 +5,9 @@ A restore begins a new database, whose backup has none of the earlier changes.
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, NamedTuple
 
-from vaylix_server.backups.continuous.catalog import EPOCH
+from vaylix_protocol.times import parse_time
 from vaylix_server.backups.continuous.recovery.choice import lifetimes
 
 if TYPE_CHECKING:
@@ -50,7 +49,6 @@ def _inherited_until(life: Lifetime, earlier: Lifetime) -> int | None:
         if origin.restored_index >= earlier.last_index:
             return None
         if origin.restored_time:
-            restored = datetime.fromisoformat(origin.restored_time)
-            return (restored - EPOCH) // timedelta(milliseconds=1)
+            return parse_time(origin.restored_time, now_ms=0)
     # `pitr restore` records no time, but it cannot have taken writes from after the first upload.
     return life.first_upload_ms if earlier.last_entry_ms > life.first_upload_ms else None

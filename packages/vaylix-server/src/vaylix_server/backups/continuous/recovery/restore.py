@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_server.backups.continuous.catalog import databases_in, time_text
+from vaylix_protocol.times import time_text
+from vaylix_server.backups.continuous.catalog import databases_in
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.recovery.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.recovery.planning import Planner

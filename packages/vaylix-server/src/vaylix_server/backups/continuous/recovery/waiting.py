@@ -6,7 +6,8 @@ import time
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from vaylix_server.backups.continuous.catalog import databases_in, time_text
+from vaylix_protocol.times import time_text
+from vaylix_server.backups.continuous.catalog import databases_in
 from vaylix_server.backups.continuous.recovery.restore import read_heads
 from vaylix_server.backups.continuous.recovery.shortfalls import wait_ms
 

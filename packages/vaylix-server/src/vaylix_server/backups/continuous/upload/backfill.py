@@ -13,7 +13,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.files import DamagedFileError, PieceHead, StoreError
 from vaylix_server.backups.continuous.upload.full_store import LARGE_GAP_BYTES
 from vaylix_server.backups.continuous.upload.gaps import is_in_log, read_entries

@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import reasons
-from vaylix_server.backups.continuous.catalog import Span, time_text
+from vaylix_protocol.times import time_text
+from vaylix_server.backups.continuous.catalog import Span
 from vaylix_server.backups.continuous.upload.retention import Survey
 
 if TYPE_CHECKING:

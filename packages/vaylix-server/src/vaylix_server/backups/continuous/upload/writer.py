@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_node.internal.system import timeouts
 from vaylix_node.internal.system.background import start_task
-from vaylix_server.backups.continuous.catalog import time_text
+from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.files import DamagedFileError, Origin, PieceHead, StoreError
 from vaylix_server.backups.continuous.names import FileName, chain_number
 from vaylix_server.backups.continuous.suspects import mark_suspects
