@@ -5,6 +5,7 @@ import os
 import re
 import secrets
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -266,7 +267,19 @@ def test_the_job_restores_a_cluster_that_has_lost_all_volumes(pods):
     for name in ADDRESSES:
         pods.lose(name)
     pods.secrets["vaylix-key"] = {"key": secrets.token_hex(32).encode() + b"\n"}
-    (pods.home / "vaylix-0/data/lost+found").mkdir(parents=True)
+    volume = pods.home / "vaylix-0/data"
+    (volume / "lost+found").mkdir(parents=True)
+    (container,) = RESTORE["spec"]["containers"]
+
+    def restore(*command):
+        return pods.run("job", RESTORE["spec"], container | {"command": list(command)})
+
+    short = restore(*container["command"], "--to-time=2999-01-01T00:00Z")
+    assert (short.returncode, [each.name for each in volume.iterdir()]) == (1, ["lost+found"])
+    restored = restore(*shlex.split(short.stderr.splitlines()[-1]))
+    assert restored.returncode == 0, restored.stderr
+    shutil.rmtree(volume)
+    (volume / "lost+found").mkdir(parents=True)
     restored = run(RESTORE)
     assert restored.returncode == 0, restored.stderr
     assert list(pods.home.glob("*/data/storage.key*")) == []

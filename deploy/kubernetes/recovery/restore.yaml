@@ -37,7 +37,7 @@ spec:
         - name: restore
           image: vaylix
           imagePullPolicy: IfNotPresent
-          # Add --to-time=TIME for an earlier state, and --database=NAME if the Job asks for it.
+          # Add --to-time=TIME for an earlier state, or the flags that a failed Job has printed.
           # A volume that holds data is refused.
           command:
             - vaylix

@@ -27,5 +27,3 @@ def test_the_first_problem_may_be_a_bare_name():
 def test_the_memory_use_keeps_its_released_form():
     low = reasons.describe(reasons.MEMORY_LOW, reasons.explain_memory(9, 10))
     assert low.startswith("memory_low: the process holds 9 of 10 bytes;")
-    assert reasons.memory_use(reasons.join(["catching_up", low])) == (9, 10)
-    assert reasons.memory_use("catching_up") is None

@@ -20,14 +20,12 @@ __all__ = [
     "explain_memory",
     "first",
     "join",
-    "memory_use",
     "split",
 ]
 
 BACKUP_FAILED: Final = "backup_failed"
 BACKUP_HISTORY_LOST: Final = "backup_history_lost"
 MEMORY_LOW: Final = "memory_low"
-_MEMORY_USE: Final = re.compile(r"the process holds (\d+) of (\d+) bytes")
 # An explanation may contain semicolons, so only one before the next name ends a problem.
 _BOUNDARY: Final = re.compile(r"; (?=\w+_\w+(?::|;|$))")
 
@@ -69,9 +67,3 @@ def explain_memory(held_bytes: int, limit_bytes: int) -> str:
         f"the process holds {held_bytes} of {limit_bytes} bytes; at the limit no key is added; "
         "remove keys, or raise --max-memory-bytes"
     )
-
-
-def memory_use(reason: str) -> tuple[int, int] | None:
-    """Return the server's memory use and limit in bytes; None unless `reason` has `MEMORY_LOW`."""
-    found = _MEMORY_USE.search(split(reason).get(MEMORY_LOW, ""))
-    return (int(found[1]), int(found[2])) if found else None

@@ -109,7 +109,7 @@ async def test_health_has_the_present_memory_use(tmp_path, held):
         client = await server.login()
         for held[0] in range(9 * MIB, 9 * MIB + 20):
             reason = dict((await client.ask(vtp.Health())).pairs)[b"reason"]
-            assert reasons.memory_use(reason.decode()) == (held[0], 10 * MIB)
+            assert reasons.explain_memory(held[0], 10 * MIB) in reason.decode()
 
 
 async def test_above_the_limit_growth_ends_when_the_process_rises(tmp_path, held):
