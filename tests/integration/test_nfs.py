@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
+import vaylix_protocol as vtp
 from support import nfs
 from support.processes import FORMAT_3, failure, vaylix
 from vaylix_audit import AuditLog, HmacSigner
 from vaylix_audit.errors import AuditLogInUseError
-from vaylix_server.testing import ServerProcess, free_ports
-from vaylix_storage import FileKeyProvider, RealVfs, Store
-from vaylix_storage.errors import DirectoryLockedError, FileSystemError
+from vaylix_node._forks import ForkSafeVfs
+from vaylix_server.testing import ServerProcess, free_ports, serve_in_memory
+from vaylix_storage import Engine, FileKeyProvider, RealVfs, Store
+from vaylix_storage.errors import DirectoryLockedError, FileSystemError, LogPoisonedError
 from vaylix_storage.format3 import MigrationOutcome, migrate
 from vaylix_storage.offline import Point, RestoreOptions, restore, verify_directory
 
@@ -241,3 +243,34 @@ def test_a_server_keeps_out_the_servers_and_tools_of_other_machines(tmp_path):
         copied = vaylix("storage", "copy", data, f"--target-dir={tmp_path / 'copy'}", **variables)
         assert copied.code == 0, copied
     assert vaylix("storage", "verify", data, **variables).code == 0
+
+
+def test_a_store_that_has_lost_its_lock_acknowledges_no_write(data, monkeypatch):
+    end_lease = nfs.with_lease(monkeypatch.setattr)
+    with Store.open(data) as store:
+        end_lease()
+        with pytest.raises(LogPoisonedError):
+            store.set(b"k", b"lost")
+    assert value_at(data) == b"value"
+
+
+@pytest.mark.medium
+async def test_a_server_that_has_lost_its_lock_acknowledges_no_write(tmp_path, monkeypatch):
+    end_lease = nfs.with_lease(monkeypatch.setattr)
+    async with serve_in_memory(tmp_path) as running:
+        client = await running.login()
+        assert await client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        end_lease()
+        assert isinstance(await client.ask(vtp.Set(b"k", b"lost")), vtp.ErrorReply)
+
+
+@pytest.mark.parametrize("vfs", [VFS, ForkSafeVfs()], ids=["server and store", "node"])
+def test_a_log_that_has_lost_its_lock_starts_no_segment(data, vfs, monkeypatch):
+    end_lease = nfs.with_lease(monkeypatch.setattr)
+    engine = Engine.open(data, vfs=vfs, provider=key_of(data), now_ms=1)
+    before = sorted((data / "wal").iterdir())
+    end_lease()
+    with pytest.raises(LogPoisonedError, match="lock of the directory may be lost"):
+        engine.log.reset(10, 0)
+    engine.abandon()
+    assert sorted((data / "wal").iterdir()) == before

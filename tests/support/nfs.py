@@ -6,6 +6,7 @@
   has no `flock`. It works with any descriptor, but other machines do not see it.
 - A file that is removed while it is open stays in its directory as `.nfsXXXX` until it is closed.
   So that directory cannot be removed or replaced. Only the files of this process count here.
+- After the end of its lease, each write through a descriptor that was locked before fails with EIO.
 
 This module needs only the standard library, so that any Python can load it.
 """
@@ -47,6 +48,31 @@ def imitate(patch=setattr, *, separate_machines=False):
     patch(fcntl, "flock", flock)
     patch(os, "rmdir", rmdir)
     patch(os, "rename", rename)
+
+
+def with_lease(patch):
+    """Record the locks of this process; return the function that ends their lease."""
+    real_flock, real_pwrite, real_close = fcntl.flock, os.pwrite, os.close
+    locked, lost = set(), set()
+
+    def flock(file, operation):
+        real_flock(file, operation)
+        locked.add(file if isinstance(file, int) else file.fileno())
+
+    def pwrite(descriptor, data, offset):
+        if descriptor in lost:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return real_pwrite(descriptor, data, offset)
+
+    def close(descriptor):
+        locked.discard(descriptor)
+        lost.discard(descriptor)
+        real_close(descriptor)
+
+    patch(fcntl, "flock", flock)
+    patch(os, "pwrite", pwrite)
+    patch(os, "close", close)
+    return lambda: lost.update(locked)
 
 
 def environment(directory, *, separate_machines=False):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_node._errors import NodeStoppedError
 from vaylix_storage import RealVfs
+from vaylix_storage.internal import check_lock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -62,6 +63,9 @@ class _ProcessLock:
         self._lock = lock
         # In a child, a release closes the descriptors and does not unlock them.
         _hooks.add(self.release)
+
+    def check(self) -> None:
+        check_lock(self._lock)
 
     def release(self) -> None:
         self._lock.release()

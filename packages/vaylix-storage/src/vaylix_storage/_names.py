@@ -20,6 +20,8 @@ MANIFEST_NAME: Final = "manifest.bin"
 SERVER_LOCK_NAME: Final = "server.lock"
 SNAPSHOTS_NAME: Final = "snapshots"
 WAL_NAME: Final = "wal"
+# Read-only folders in which a file server or ZFS shows earlier states of a volume.
+VOLUME_SNAPSHOT_NAMES: Final = frozenset({".snapshot", ".zfs"})
 
 SEGMENT_SUFFIX: Final = ".wal"
 SNAPSHOT_SUFFIX: Final = ".snapshot"

@@ -7,6 +7,8 @@ replacement gets the owner of the file that it replaces.
 On NFS, only the lock of a file reaches other machines; that of a directory is local. There an
 exclusive lock needs a file that is open for writing, and a shared lock one that is open for
 reading. A file that is removed while it is open keeps its directory from being removed or replaced.
+A machine that is cut off for longer than its lease loses its locks. It learns that only by EIO from
+a write through a locked descriptor ("Lost locks" in fcntl(2)).
 """
 
 from __future__ import annotations
@@ -22,10 +24,12 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from vaylix_storage._names import VOLUME_SNAPSHOT_NAMES
 from vaylix_storage._platform import sync_to_disk
 from vaylix_storage._vfs import (
     DIRECTORY_MODE,
     FILE_MODE,
+    NO_SPACE,
     DiskSpace,
     File,
     Lock,
@@ -102,9 +106,10 @@ class RealVfs:
             return sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
 
     def list_subdirectories(self, path: Path) -> list[str]:
-        """Return the names of the directories in a directory, sorted."""
+        """Return the sorted names of the subdirectories, except `.snapshot` and `.zfs`."""
         with os.scandir(path) as entries:
-            return sorted(entry.name for entry in entries if entry.is_dir(follow_symlinks=False))
+            names = {entry.name for entry in entries if entry.is_dir(follow_symlinks=False)}
+        return sorted(names - VOLUME_SNAPSHOT_NAMES)
 
     def list_special(self, path: Path) -> list[str]:
         """Return the names that the other two listings omit, such as symbolic links, sorted."""
@@ -269,6 +274,18 @@ class _RealLock:
     def is_at(self, path: Path) -> bool:
         return _RealFile(self._descriptors[-1]).is_at(path)
 
+    def check(self) -> None:
+        descriptor = self._descriptors[-1]
+        try:
+            # NFS may answer a read from its cache.
+            os.pwrite(descriptor, b"\n", 0)
+            sync_to_disk(descriptor)
+            os.ftruncate(descriptor, 0)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                reason = f"the lock of the directory may be lost: {error.strerror}"
+                raise OSError(error.errno, reason) from error
+
     def release(self) -> None:
         while self._descriptors:
             descriptor = self._descriptors.pop()
@@ -321,6 +338,9 @@ class _RealFile:
 
     def sync(self) -> None:
         sync_to_disk(self._descriptor)
+
+    def lock(self) -> None:
+        fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def is_at(self, path: Path) -> bool:
         status = _stat(path)

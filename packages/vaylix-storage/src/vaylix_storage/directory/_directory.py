@@ -30,7 +30,7 @@ from vaylix_storage._names import (
     SNAPSHOT_SUFFIX,
     SNAPSHOTS_NAME,
 )
-from vaylix_storage._vfs import Lock, Vfs, create_file_durably, read_file
+from vaylix_storage._vfs import Lock, Vfs, check_lock, create_file_durably, read_file
 from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
 from vaylix_storage.directory._vacancy import content_names, list_names
 from vaylix_storage.errors import (
@@ -235,6 +235,10 @@ class DataDirectory:
         with file_errors("cannot write", path):
             if not self._vfs.exists(path):
                 create_file_durably(self._vfs, path, b"the log in wal/ has begun\n")
+
+    def check_lock(self) -> None:
+        """Raise OSError if the lock was lost, as on NFS at the end of its lease."""
+        check_lock(self._lock)
 
     def close(self) -> None:
         """Release the lock."""

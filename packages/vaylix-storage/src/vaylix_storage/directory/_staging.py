@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import IDENTITY_NAME, WAL_NAME
-from vaylix_storage._vfs import Vfs, adopt_owner, create_file_durably, is_writable
+from vaylix_storage._vfs import Vfs, adopt_owner, create_file_durably, is_writable, list_special
 from vaylix_storage.directory._vacancy import (
     LOST_AND_FOUND,
     UNFINISHED_NAME,
@@ -165,7 +165,7 @@ def _clear_wal(path: Path, vfs: Vfs) -> None:
         if name == STAGING_NAME or parse_segment_name(name) is not None:
             vfs.unlink(wal / name)
     vfs.sync_directory(wal)
-    if not (is_separate_wal(path, vfs) or names_in(wal, vfs)):
+    if not (is_separate_wal(path, vfs) or names_in(wal, vfs) or list_special(vfs, wal)):
         vfs.remove_directory(wal)
 
 

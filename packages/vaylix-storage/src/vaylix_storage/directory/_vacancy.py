@@ -2,8 +2,9 @@
 
 A directory is *empty* if it holds only what an operator, a file system or a repair leaves in a
 directory without data: placeholders, `lost+found`, locks, links, the files that a repair has set
-aside, and a `wal/` without a log. A server starts in an empty directory, and each tool accepts one
-as its target. A server also accepts a few files that were prepared for it (`_directory`).
+aside, and a `wal/` without a log. `RealVfs` does not list the folders `.snapshot` and `.zfs`, so
+nothing counts or enters them. A server starts in an empty directory, and each tool accepts one as
+its target. A server also accepts a few files that were prepared for it (`_directory`).
 """
 
 from __future__ import annotations

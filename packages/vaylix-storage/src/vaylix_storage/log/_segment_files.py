@@ -11,6 +11,10 @@ The last step is done before the log is used: from then on, a directory whose ne
 sealed name has lost one.
 
 Only step 1 needs a free file descriptor, since `changing_names` keeps the directory open.
+
+On NFS, all locks of a machine end together with its lease, and only the writes to a locked file
+fail then. So each segment is locked, which costs an append nothing. A segment that is started after
+the loss would get a valid lock, so step 1 also checks the lock of the directory.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ from __future__ import annotations
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage._vfs import open_directory
+from vaylix_storage._vfs import lock_file, open_directory
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, lacks_descriptors
 from vaylix_storage.format._segment_format import SegmentCipher, encode_body, parse_body
 from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
@@ -52,6 +56,7 @@ class SegmentFiles:
     """Makes, names and reads the segments of one directory. All methods raise OSError."""
 
     __slots__ = (
+        "_check_lock",
         "_directory",
         "_keyring",
         "_next_number",
@@ -71,7 +76,9 @@ class SegmentFiles:
         timeline: bytes,
         random_bytes: Callable[[int], bytes],
         next_number: int,
+        check_lock: Callable[[], None],
     ) -> None:
+        self._check_lock = check_lock
         self._directory = directory
         self._vfs = vfs
         self._keyring = keyring
@@ -129,6 +136,8 @@ class SegmentFiles:
             if self._vfs.exists(staging):
                 self._vfs.unlink(staging)
             file = self._vfs.create(staging)
+            lock_file(file)
+            self._check_lock()
             writer = SegmentWriter(file, header, cipher)
             info = SegmentInfo(path, header, cipher, writer.position)
             self._fill(info, writer, hard_state, carried)
