@@ -196,20 +196,45 @@ def test_missing_segments_are_noticed(files: dict[str, bytes]) -> None:
     assert caught.value.remedy
 
 
-def test_entries_that_were_numbered_anew_after_the_sequence_went_back_are_reported() -> None:
-    contents = read(
-        {
-            "snapshot.bin": snapshot_of(3, updated_at_ms=1000, k=b"snapshot"),
-            "wal/active-2.wal": log_of(
-                entry(2, set_key("k", b"late"), created_at_ms=1001),
-                entry(3, created_at_ms=1002),
-                entry(4, set_key("l", b""), created_at_ms=1003),
-            ),
-        }
-    )
-    assert contents.entries == {b"k": StoredEntry(b"snapshot", 1, 0), b"l": StoredEntry(b"", 1, 0)}
-    [warning] = contents.warnings
-    assert "entries 2 to 3 were made after the snapshot of entry 3" in warning
+def increment(key: str) -> object:
+    return {"CheckInteger": {"key": key, "delta": 1}}
+
+
+def with_late_entries(*operations: object, snapshot_ms: int = 1000) -> dict[str, bytes]:
+    """Return a snapshot of entry 3, and a log that begins with entry 2 and is dated after it."""
+    entries = (entry(n, each, created_at_ms=1000 + n) for n, each in enumerate(operations, 2))
+    snapshot = snapshot_of(3, updated_at_ms=snapshot_ms, k=b"snapshot", n=b"5")
+    return {"snapshot.bin": snapshot, "wal/active-2.wal": log_of(*entries)}
+
+
+def values_of(contents: Format3Contents) -> dict[bytes, bytes]:
+    return {key: stored.value for key, stored in contents.entries.items()}
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_writes_that_were_numbered_anew_after_the_snapshot_are_migrated(count: int) -> None:
+    contents = read(with_late_entries(*(set_key("k", b"%d" % n) for n in range(1, count + 1))))
+    assert values_of(contents) == {b"k": b"%d" % count, b"n": b"5"}
+    assert contents.last_sequence == max(3, count + 1)
+    assert "dated after the snapshot of entry 3; they are applied" in contents.warnings[0]
+
+
+@pytest.mark.parametrize("proof", [set_key("k", b"late"), {"Delete": {"key": "k"}}])
+def test_a_late_increment_is_applied_if_the_snapshot_lacks_a_write_beside_it(proof: object) -> None:
+    assert values_of(read(with_late_entries(increment("n"), proof)))[b"n"] == b"6"
+
+
+def test_a_late_increment_that_the_snapshot_may_hold_needs_a_decision() -> None:
+    vfs = make(with_late_entries(increment("n"), set_key("k", b"snapshot")))
+    with pytest.raises(LogDamageError, match=r"entries 2 to 3 .* such as 'n'"):
+        read_directory(OLD, vfs=vfs)
+    assert values_of(read_directory(OLD, vfs=vfs, apply_late=False))[b"n"] == b"5"
+    assert values_of(read_directory(OLD, vfs=vfs, apply_late=True))[b"n"] == b"6"
+
+
+def test_a_snapshot_without_a_time_holds_the_entries_of_its_numbers() -> None:
+    contents = read(with_late_entries(increment("n"), set_key("k", b"old"), snapshot_ms=0))
+    assert (values_of(contents), contents.warnings) == ({b"k": b"snapshot", b"n": b"5"}, ())
 
 
 def test_an_empty_active_segment_with_a_wrong_number_is_checked() -> None:

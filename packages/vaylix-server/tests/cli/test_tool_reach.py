@@ -1,9 +1,14 @@
 """The tools for data directories say up to which time their result reaches."""
 
 import json
+import shlex
 import shutil
+import struct
+import zlib
+from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -12,7 +17,7 @@ from support.local_cluster import LocalCluster
 from support.sample_directory import NOW_MS, Sample
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.cli.command import root_command
-from vaylix_storage import RealVfs, Store
+from vaylix_storage import Batch, BatchKind, Engine, FileKeyProvider, RealVfs, Store
 from vaylix_storage.format3._reading import read_directory
 
 FORMAT_3 = Path(__file__).parents[3] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
@@ -42,7 +47,7 @@ def test_a_copy_reaches_up_to_its_last_write(sample, tmp_path, flags):
     [
         "storage dump --data-dir=data",
         "storage copy --data-dir=data --target-dir=new",
-        f"pitr restore --source-dir=data --target-dir=new --to-timestamp-ms={NOW_MS * 2000}",
+        f"pitr restore --source-dir=data --target-dir=new --no-strict --to-timestamp-ms={2**60}",
     ],
 )
 def test_a_write_that_is_dated_after_the_year_9999_fails_no_tool(tmp_path, monkeypatch, line):
@@ -88,3 +93,36 @@ async def test_the_recovery_of_a_cluster_reaches_up_to_the_last_entry_of_the_nod
     records = map(json.loads, run("storage dump --json", tmp_path / "n1").stdout.splitlines())
     reach = describe_reach(max(record.get("timestamp_ms", 0) for record in records))
     assert reach in run("cluster recover", tmp_path / "n1").stderr.splitlines()
+
+
+def test_a_dump_shows_the_writes_of_a_store_and_fails_on_an_entry_that_it_cannot_decode(tmp_path):
+    with Store.open(tmp_path) as store:
+        store.set(b"needle", b"v")
+    done = run("storage dump", tmp_path)
+    assert (done.exit_code, "needle" in done.stdout) == (0, True)
+    key = FileKeyProvider(tmp_path / "storage.key", vfs=RealVfs())
+    with closing(Engine.open(tmp_path, vfs=RealVfs(), provider=key, now_ms=1)) as engine:
+        fields = {"count": 1, "term": 0, "kind": BatchKind.KEYSPACE, "timestamp_ms": 2**41}
+        engine.log.append([Batch.create(first_index=3, payload=b"\xc1", **fields)])
+    done = run("storage dump", tmp_path)
+    assert (done.exit_code, "entry 3 cannot be decoded" in done.stdout) == (8, True)
+
+
+@pytest.mark.parametrize(("choice", "value"), [(-2, "5"), (-1, "6")], ids=["skip", "apply"])
+def test_a_migration_that_may_count_twice_fails_with_two_lines_that_work(tmp_path, choice, value):
+    data, increment = tmp_path / "old data", {"CheckInteger": {"key": "n", "delta": 1}}
+    data.mkdir()
+    metadata = {"updated_at_ms": 1000, "last_applied_sequence": 1}
+    state = {"data": {"n": {"value": b"5"}}, "metadata": metadata}
+    (data / "snapshot.bin").write_bytes(msgspec.msgpack.encode(state))
+    body = msgspec.msgpack.encode({"sequence": 1, "created_at_ms": 1001, "operations": [increment]})
+    (data / "wal.log").write_bytes(struct.pack("<II", len(body), zlib.crc32(body)) + body)
+    refused = run("storage migrate", data)
+    assert (refused.exit_code, list(tmp_path.iterdir())) == (8, [data])
+    _, *words = shlex.split(refused.stderr.splitlines()[choice])
+    assert CliRunner().invoke(root_command(), words).exit_code == 0
+    key = FileKeyProvider(data / "storage.key", vfs=RealVfs())
+    engine = Engine.open(data, vfs=RealVfs(), provider=key, now_ms=1)
+    with closing(engine), closing(engine.open_snapshot()) as reader:
+        (chunk,) = (plain for section, plain in reader.chunks() if section == "keyspace")
+    assert msgspec.msgpack.encode(value.encode()) in chunk

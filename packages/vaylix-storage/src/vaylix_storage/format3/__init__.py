@@ -6,6 +6,7 @@ the current format.
 
 from vaylix_storage.directory._builder import Section
 from vaylix_storage.format3._auth import Format3Auth, Format3Role
+from vaylix_storage.format3._late_entries import LateEntriesError
 from vaylix_storage.format3._reading import Format3Contents
 from vaylix_storage.format3.migration import MigrationHooks, MigrationOutcome, migrate
 
@@ -13,6 +14,7 @@ __all__ = [
     "Format3Auth",
     "Format3Contents",
     "Format3Role",
+    "LateEntriesError",
     "MigrationHooks",
     "MigrationOutcome",
     "Section",

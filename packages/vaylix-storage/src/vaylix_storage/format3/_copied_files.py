@@ -18,7 +18,7 @@ Inventory: TypeAlias = "dict[str, int]"
 
 _CARRIED_FILES: Final = ("audit.log", "maintenance.mode")
 _CARRIED_DIRECTORIES: Final = ("backups",)
-_CONVERTED: Final = frozenset(
+CONVERTED: Final = frozenset(
     {"keyring.bin", "snapshot.bin", "manifest.bin", "auth.bin", "wal", "wal.log"}
 )
 _STAGING_SUFFIX: Final = ".tmp"
@@ -37,7 +37,7 @@ def take_inventory(path: Path, vfs: Vfs) -> Inventory:
 def left_behind(inventory: Inventory) -> tuple[str, ...]:
     """Return the names at the top of the old directory that are neither converted nor copied."""
     names = {name.split("/")[0] for name in inventory if not name.endswith(_STAGING_SUFFIX)}
-    return tuple(sorted(names - _CONVERTED - {*_CARRIED_FILES, *_CARRIED_DIRECTORIES}))
+    return tuple(sorted(names - CONVERTED - {*_CARRIED_FILES, *_CARRIED_DIRECTORIES}))
 
 
 def carried_bytes(path: Path, vfs: Vfs) -> int:

@@ -32,6 +32,8 @@ from vaylix_storage.directory._vacancy import (
     has_outside_wal,
     is_separate_wal,
 )
+from vaylix_storage.errors import FileSystemError
+from vaylix_storage.format3._copied_files import CONVERTED
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -46,11 +48,8 @@ def is_migrated_within(path: Path, vfs: Vfs) -> bool:
     """Return whether the migration of a resolved path works within it. Raises OSError."""
     if not vfs.is_directory(path):
         return False
-    if vfs.is_mount_point(path) or not is_writable(vfs, path.parent) or _is_begun(path, vfs):
-        return True
-    # Other links are not moved down, so the original would lack their files.
-    links = {name for name in list_special(vfs, path) if vfs.resolve(path / name) != path / name}
-    return has_outside_wal(path, vfs) and links <= {WAL_NAME}
+    is_fixed = vfs.is_mount_point(path) or not is_writable(vfs, path.parent)
+    return is_fixed or has_outside_wal(path, vfs) or _is_begun(path, vfs)
 
 
 def _is_begun(path: Path, vfs: Vfs) -> bool:
@@ -63,7 +62,17 @@ def _is_begun(path: Path, vfs: Vfs) -> bool:
 
 
 def move_down(path: Path, original: Path, vfs: Vfs) -> None:
-    """Move all that lies in a directory into one below it. Raises OSError."""
+    """Move all that lies in a directory into one below it. Raises OSError.
+
+    Symbolic links stay, since a move would break relative ones. So a link to data that the
+    migration reads raises FileSystemError.
+    """
+    for name in CONVERTED.intersection(list_special(vfs, path)) - {WAL_NAME}:
+        raise FileSystemError(
+            "this is a symbolic link, which a migration within the directory cannot move",
+            path=path / name,
+            remedy="replace the link by a copy of its file, and start the migration again",
+        )
     begin_building(original, vfs)
     staying = _STAYING
     if is_separate_wal(path, vfs):

@@ -22,6 +22,7 @@ from vaylix_storage.errors import (
 from vaylix_storage.format3._auth import Format3Auth, load_auth
 from vaylix_storage.format3._envelope import Envelopes
 from vaylix_storage.format3._keyring import load_secrets
+from vaylix_storage.format3._late_entries import check_applicable
 from vaylix_storage.format3._log import (
     LEGACY_LOG_NAME,
     Record,
@@ -82,12 +83,14 @@ def read_directory(
     vfs: Vfs,
     warn: Callable[[str], None] = lambda _text: None,
     progress: Callable[[int, int], None] = lambda _done, _total: None,
+    apply_late: bool | None = None,
 ) -> Format3Contents:
     """Read a directory of format 3: state, users and roles. Nothing is created or changed.
 
     `warn` is called with each message of `Format3Contents.warnings` as it arises. `progress` is
     called periodically with the bytes of the log that are done, and their total. Raises subclasses
-    of StorageError, each with the file, the offset and the remedy.
+    of StorageError, each with the file, the offset and the remedy. `apply_late` is that of
+    `migrate`.
     """
     warnings: list[str] = []
 
@@ -104,11 +107,11 @@ def read_directory(
         snapshot, manifest = load_snapshot(path, vfs, envelopes, note)
         segments = _segments(path, vfs, note)
         records = read_segments(segments, vfs, envelopes, note)
-        log = _Log(path, vfs, segments, snapshot)
+        log = _Log(path, vfs, segments, snapshot, note, apply_late=apply_late)
         replay = Replay(snapshot.entries)
         for record in log.checked(records, progress):
             replay.apply(record)
-        log.check_end(note)
+        log.check_end()
         _check_manifest(manifest, log.last_sequence, path)
     return Format3Contents(
         entries=replay.entries,
@@ -154,15 +157,24 @@ class _Log:
     """Follows the entries of the log from where the snapshot ends."""
 
     def __init__(
-        self, directory: Path, vfs: Vfs, segments: list[Segment], snapshot: Snapshot
+        self,
+        directory: Path,
+        vfs: Vfs,
+        segments: list[Segment],
+        snapshot: Snapshot,
+        warn: Callable[[str], None],
+        *,
+        apply_late: bool | None,
     ) -> None:
         self._directory = directory
         self._vfs = vfs
         self._segments = segments
         self._snapshot_sequence = snapshot.last_sequence
-        self._snapshot_ms = snapshot.updated_at_ms
-        # Entries that the snapshot should hold, but that were made after it.
-        self._late: list[int] = []
+        self._snapshot = snapshot
+        self._warn = warn
+        self._apply_late = apply_late
+        # The entries that the snapshot should hold, from the first one that is dated after it.
+        self._late: list[Record] = []
         self._read_sequence = 0
         # The last file with a record.
         self._last_path: Path | None = None
@@ -197,28 +209,40 @@ class _Log:
             self.last_term = entry.term
             self.last_timestamp_ms = max(self.last_timestamp_ms, entry.created_at_ms)
             if entry.sequence > self._snapshot_sequence:
+                yield from self._take_late()
                 yield record
-            elif entry.created_at_ms > self._snapshot_ms:
-                self._late.append(entry.sequence)
+            elif self._late or entry.created_at_ms > self._snapshot.updated_at_ms > 0:
+                self._late.append(record)
+        yield from self._take_late()
 
-    def check_end(self, warn: Callable[[str], None]) -> None:
+    def _take_late(self) -> list[Record]:
+        """Return the late records that are to be applied, once. Raises LateEntriesError."""
+        late, self._late = self._late, []
+        if not late:
+            return []
+        if self._apply_late is None:
+            check_applicable(late, self._snapshot.entries)
+        is_skipped = self._apply_late is False
+        self._warn(
+            f"entries {late[0].entry.sequence} to {late[-1].entry.sequence} are dated after the "
+            f"snapshot of entry {self._snapshot_sequence}; they are "
+            + ("skipped" if is_skipped else "applied to it")
+        )
+        return [] if is_skipped else late
+
+    def check_end(self) -> None:
         """Check the end of the log against the segment names and the snapshot."""
-        if self._late:
-            warn(
-                f"entries {self._late[0]} to {self._late[-1]} were made after the snapshot of "
-                f"entry {self._snapshot_sequence}, which does not hold them: the clock or the "
-                "numbers of the old server went back; they are left out"
-            )
         active = self._segments[-1] if self._segments else None
         if active is None or active.last is not None:
-            warn(f"{self._directory / 'wal'} has no active segment; the log ends with the last one")
+            wal = self._directory / "wal"
+            self._warn(f"{wal} has no active segment; the log ends with the last one")
             return
         if self._last_path == active.path or not active.is_named_by_entries:
             return
         if active.first > self.last_sequence + 1:
             raise self._missing(active.path, 0, active.first)
         if active.first != self._read_sequence + 1 and self._read_sequence:
-            warn(
+            self._warn(
                 f"{active.path} is empty and its name does not follow on entry "
                 f"{self._read_sequence}; the snapshot holds all that could be missing"
             )

@@ -148,6 +148,7 @@ def migrate(
     now_ms: int,
     random_bytes: Callable[[int], bytes] = os.urandom,
     hooks: MigrationHooks | None = None,
+    apply_late: bool | None = None,
 ) -> MigrationReport:
     """Convert a directory of Vaylix 0.9 and keep the original, or resume such a conversion.
 
@@ -156,6 +157,10 @@ def migrate(
     `sections` gets the old directory's contents, and returns the sections that the first snapshot
     holds besides the keys, such as users and roles.
 
+    `apply_late` says whether to apply the log entries that the snapshot should hold by their
+    numbers, but that are dated after it. With None they are applied, unless that could increment a
+    counter twice; the call then raises LogDamageError.
+
     A directory of the current format is reported and left alone. Raises subclasses of StorageError,
     among them DirectoryLockedError, ForeignFormatError for a path that is not a data directory, and
     FileSystemError when space is short or a path that the migration needs, such as
@@ -163,7 +168,7 @@ def migrate(
     a second call does the rest.
     """
     with file_errors("cannot migrate", path, remedy="fix the cause, then start it again"):
-        migration = _Migration(path, vfs, hooks or MigrationHooks())
+        migration = _Migration(path, vfs, hooks or MigrationHooks(), apply_late=apply_late)
         state = migration.find_state()
         if state is _State.CURRENT:
             migration.confirm()
@@ -186,7 +191,10 @@ class _State(Enum):
 class _Migration:
     """One migration: the three names, and the callbacks."""
 
-    def __init__(self, path: Path, vfs: Vfs, hooks: MigrationHooks) -> None:
+    def __init__(
+        self, path: Path, vfs: Vfs, hooks: MigrationHooks, *, apply_late: bool | None
+    ) -> None:
+        self._apply_late = apply_late
         self._given_path = path
         # Beside what a link leads to, not beside the link.
         self._path = vfs.resolve(path)
@@ -314,7 +322,7 @@ class _Migration:
         if self._is_within:
             if has_outside_wal(self._path, vfs) and not vfs.exists(self._original):
                 # A refusal must come while the log is on its volume, where the old server needs it.
-                self._check_space(read_directory(self._path, vfs=vfs))
+                self._check_space(read_directory(self._path, vfs=vfs, apply_late=self._apply_late))
             self._source = self._original
             if not self._has_moved():
                 move_down(self._path, self._original, vfs)
@@ -324,6 +332,7 @@ class _Migration:
             vfs=vfs,
             warn=self.note,
             progress=lambda done, total: self._hooks.progress("reading", done, total),
+            apply_late=self._apply_late,
         )
         keyspace = keyspace_of(contents, self._source)
         extra = list(sections(contents))

@@ -16,7 +16,7 @@ import msgspec
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
-from vaylix_storage.errors import CorruptionError, StorageError
+from vaylix_storage.errors import CorruptionError, ForeignFormatError, StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
 from vaylix_storage.log._catalog import sealed_last_index
 from vaylix_storage.log._log import missing_log
@@ -251,7 +251,7 @@ def _dump_segment(
     scanner = SegmentScanner(info, counted)
     try:
         for frame, body in scanner.frames(vfs):
-            yield from _dump_frame(frame.position.offset, body, decode)
+            yield from _dump_frame(info.path, frame.position.offset, body, decode)
             if last_index is not None and scanner.next_index > last_index:
                 return
     except StorageError as error:
@@ -259,7 +259,7 @@ def _dump_segment(
 
 
 def _dump_frame(
-    offset: int, body: Body, decode: Callable[[Batch], Sequence[JsonValue]]
+    path: Path, offset: int, body: Body, decode: Callable[[Batch], Sequence[JsonValue]]
 ) -> Iterator[DumpRecord]:
     state = body.hard_state
     if state is not None:
@@ -269,6 +269,9 @@ def _dump_frame(
             values = list(decode(batch))
         except (ValueError, StorageError) as error:
             values = [f"cannot be decoded: {error}"]
+            reason = f"entry {batch.first_index} {values[0]}"
+            remedy = "dump the log with the release that wrote it"
+            yield DumpDamage(str(path), offset, ForeignFormatError.code, reason, remedy)
         kind = str(batch.kind)
         with suppress(ValueError):
             kind = BatchKind(batch.kind).name.lower()
