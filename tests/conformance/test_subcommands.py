@@ -56,8 +56,8 @@ def test_a_missing_directory_is_not_created(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def restore(source, target, point):
-    return vaylix("pitr", "restore", "--source-dir", source, "--target-dir", target, point)
+def restore(source, target, *point):
+    return vaylix("pitr", "restore", "--source-dir", source, "--target-dir", target, *point)
 
 
 def test_a_restore_includes_its_point(start, data, tmp_path):
@@ -65,12 +65,14 @@ def test_a_restore_includes_its_point(start, data, tmp_path):
     with start(data=tmp_path / "a").login() as client:
         assert client.ask(Get(b"k")) == Value(b"3")
     now = f"--to-timestamp-ms={time.time_ns() // 1_000_000}"
-    assert inspection(restore(data, tmp_path / "b", now))["newest_sequence"] == "4"
+    assert inspection(restore(data, tmp_path / "b", now, "--no-strict"))["newest_sequence"] == "4"
 
 
 def test_a_restore_needs_another_target_and_a_point_of_the_history(data, tmp_path):
     assert failure(restore(data, data, "--to-sequence=3")).startswith("[ENG-011]")
-    assert failure(restore(data, tmp_path / "a", "--to-sequence=5")).startswith("[ENG-012]")
+    refused = restore(data, tmp_path / "a", "--to-sequence=5")
+    assert (refused.code, refused.err[:9]) == (1, "[ENG-012]")
+    assert refused.err.endswith(" --to-sequence 4\n")
     assert list(tmp_path.iterdir()) == []
 
 

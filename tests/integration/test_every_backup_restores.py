@@ -305,10 +305,12 @@ class Operator:
             done = self.run(
                 *("pitr", "restore", f"--source-dir={source.path}", f"--key-file={key_file}"),
                 *(f"--target-dir={home / 'data'}", f"--wal-archive-dir={self.archive}"),
-                f"--to-timestamp-ms={time_ms}",
+                # A moment may lie after the last write of a server that was then killed.
+                *(f"--to-timestamp-ms={time_ms}", "--no-strict"),
             )
             if done.code == 0:
                 assert "mixes" not in done.err
+                (home / "data/storage.key").write_bytes(key)
                 return home
             errors.append(done.err)
         pytest.fail(f"no key recovers {source.path} to {time_ms} ms: {errors}")

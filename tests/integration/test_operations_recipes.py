@@ -628,6 +628,10 @@ def go_back(recipe: Recipe) -> None:
     with recipe.serve(VAYLIX_PASSWORD="vaylix") as server, server.client() as client:
         client.login("ann", "secret")
         assert get(client, b"n") == b"%d" % ((last_then - 1) // 2)
+    source = f"--source-dir {recipe.path('/backup/vaylix')}"
+    short = recipe.script(f"vaylix pitr restore {source} --target-dir 'a b' --to-time '0s ago'")
+    assert (short.returncode, recipe.path("a b").exists()) == (1, False)
+    assert values(recipe.script(short.stderr.splitlines()[-1]))["newest_sequence"] == "26"
     assert contents(recipe.path("/backup/vaylix")) == before
     ids = [json.loads(contents(path)["node.json"]) for path in (restored, recipe.path(DATA))]
     assert all(ids[0][name] != ids[1][name] for name in ("cluster_id", "node_id", "timeline"))
@@ -670,6 +674,7 @@ def keep_keys(recipe: Recipe) -> None:
     replaced = key.read_bytes()
     assert recipe.sh().returncode == 0
     assert key.read_bytes() != replaced
+    assert [old.read_bytes() for old in key.parent.glob("storage.key.replaced-*")] == [replaced]
     assert len(keys_of(data, f"--key-file={key}")) == 10
 
 

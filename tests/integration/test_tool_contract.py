@@ -355,7 +355,7 @@ def test_what_is_not_known_to_be_committed_is_said_and_restored_only_when_asked_
     refused = run(*restore, "--to-sequence=3")
     assert (refused.code, refused.out) == (1, "")
     assert "--include-unconfirmed" in refused.err
-    without = run(*restore, "--to-timestamp-ms=100")
+    without = run(*restore, "--to-timestamp-ms=100", "--no-strict")
     assert values(without.out)["newest_sequence"] == "2"
     assert "1 durable entries are not known to be committed" in without.err
     included = run(*restore, "--to-sequence=3", "--include-unconfirmed", "--force")

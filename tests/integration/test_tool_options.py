@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 from pathlib import Path
 
@@ -208,7 +209,7 @@ def test_the_present_key_file_is_no_new_one(
     before = contents(data)
     result = run("keys", "rewrap", f"--data-dir={data}", f"--new-key-file={key}", *flags)
     assert result.code == 2
-    assert "--new-key-file is the current key file" in result.err
+    assert "holds the same key as the current" in result.err
     assert contents(data) == before
 
 
@@ -263,6 +264,7 @@ def test_every_tool_takes_a_key_that_is_kept_elsewhere(
     flags = [f"--key-file={key}"]
     if is_variable:
         monkeypatch.setenv("VAYLIX_KEY_FILE", str(key))
+        monkeypatch.setenv("VAYLIX_DATA_DIR", str(data))
         flags = []
     result = run(*call(tool, data, *flags))
     assert result.code == 0, result
@@ -278,13 +280,9 @@ def check_target(tool: str, data: Path, key: Path, result: Ended, run: Run) -> N
     assert len(targets) == (tool in {"storage copy", "pitr restore"})
     if tool == "storage copy":
         assert "the key is stored elsewhere and was not copied" in result.err
-        assert not (targets[0] / "storage.key").exists()
-        assert run("storage", "verify", f"--data-dir={targets[0]}", f"--key-file={key}").code == 0
-    if tool == "pitr restore":
-        # It is another history, with a key of its own.
-        own = targets[0] / "storage.key"
-        assert own.read_bytes() != key.read_bytes()
-        assert run("storage", "verify", f"--data-dir={targets[0]}", f"--key-file={own}").code == 0
+    for target in targets:
+        assert not (target / "storage.key").exists()
+        assert run("storage", "verify", f"--data-dir={target}", f"--key-file={key}").code == 0
 
 
 @pytest.mark.medium
@@ -331,17 +329,33 @@ def test_the_key_of_a_restored_directory_goes_to_the_target_key_file(
     assert key.read_bytes() != (data / "storage.key").read_bytes()
 
 
-def test_a_recovery_with_a_key_file_opens_with_it_or_says_how_to_get_there(
-    data: Path, tmp_path: Path, run: Run
+@pytest.mark.parametrize("named_by", ["flag", "link"])
+def test_a_recovery_is_wrapped_with_a_key_that_lies_outside_its_source(
+    named_by: str, data: Path, tmp_path: Path, run: Run
 ) -> None:
     key = (data / "storage.key").rename(tmp_path / "outside.key")
-    named = run(*call("pitr restore", data, f"--key-file={key}", f"--target-key-file={key}"))
-    assert "warning" not in named.err
-    unnamed = run(*call("pitr restore", data, f"--key-file={key}"))
-    assert run(*unnamed.err.split("`")[-2].split()[1:]).code == 0
-    targets = list(tmp_path.glob("target*"))
-    verified = [run("storage", "verify", f"--data-dir={t}", f"--key-file={key}") for t in targets]
-    assert [result.code for result in verified] == [0, 0]
+    if named_by == "link":
+        (data / "storage.key").symlink_to(key)
+    result = run(*call("pitr restore", data, *[f"--key-file={key}"] * (named_by == "flag")))
+    assert f"needs --key-file {key}\n" in result.err
+    (target,) = tmp_path.glob("target*")
+    assert not (target / "storage.key").exists()
+    assert run("storage", "verify", f"--data-dir={target}", f"--key-file={key}").code == 0
+
+
+@pytest.mark.parametrize("holder", ["data/keys", "server", "target/keys"])
+def test_a_recovery_inherits_no_key_from_a_data_directory(
+    holder: str, data: Path, tmp_path: Path, run: Run
+) -> None:
+    server, target = (shutil.copytree(data, tmp_path / name) for name in ("server", "target"))
+    (tmp_path / holder).mkdir(exist_ok=True)
+    key = shutil.copy(data / "storage.key", tmp_path / holder / "key")
+    flags = f"--key-file={key}", f"--target-dir={target}", "--force"
+    result = run(*call("pitr restore", data, *flags))
+    assert f"needs --key-file {target / 'storage.key'}\n" in result.err
+    shutil.rmtree(data)
+    shutil.rmtree(server)
+    assert run("storage", "verify", f"--data-dir={target}").code == 0
 
 
 # Where the data and the archive are
@@ -425,9 +439,14 @@ def test_tools_that_read_the_archive_find_it_by_a_flag_or_a_variable(
         assert result.out.count(" dropped") == 1
 
 
-def test_a_rewrap_warns_if_the_new_key_is_an_old_one(data, tmp_path, run):
+def test_a_rewrap_refuses_the_same_key_and_warns_of_an_old_one(data, tmp_path, run, monkeypatch):
     same, other = shutil.copy(data / "storage.key", tmp_path / "same"), tmp_path / "other"
-    assert "still opens all data" in run(*call("keys rewrap", data, f"--new-key-file={same}")).err
+    monkeypatch.setenv(NEW_KEY, same.read_text())
+    before = contents(tmp_path)
+    for flag in (f"--new-key-file={same}", "--new-key-provider=env"):
+        refused = run(*call("keys rewrap", data, flag))
+        assert (refused.code, "the same key" in refused.err) == (2, True)
+    assert contents(tmp_path) == before
     assert "warning" not in run(*call("keys rewrap", data, f"--new-key-file={other}")).err
     back = f"--key-file={other}", f"--new-key-file={data / 'storage.key'}"
     assert "rewrap once more" in run(*call("keys rewrap", data, *back)).err
@@ -504,12 +523,12 @@ def test_an_inherited_file_does_not_change_a_complete_command(
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("named_by", ["file", "variable", "both", "flag"])
+@pytest.mark.parametrize("named_by", ["file", "variable"])
 def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
     named_by, tmp_path, run, monkeypatch
 ):
     data, key, config = (tmp_path / name for name in ("server", "key", "vaylix.toml"))
-    named = {"file": data, "both": tmp_path / "overridden"}.get(named_by)
+    named = data if named_by == "file" else None
     lines = [f'key-file = "{key}"', f'audit-log-path = "{tmp_path}/audit.log"']
     lines += [f'wal-archive-dir = "{tmp_path}/archive"', "wal-retain-segments = 0"]
     lines += ["snapshot-retain = 1", f'data-dir = "{named}"' if named else ""]
@@ -532,7 +551,7 @@ def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
 
     without = {each: window(each, f"--key-file={key}") for each in (data, *copies)}
     monkeypatch.setenv("VAYLIX_CONFIG", str(config))
-    if named_by in {"variable", "both"}:
+    if named_by == "variable":
         monkeypatch.setenv("VAYLIX_DATA_DIR", str(data))
     assert window(data) == window(data, f"--config={config}") != without[data]
     for copy in copies:
@@ -540,27 +559,54 @@ def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
         assert run("keys", "rewrap", f"--data-dir={copy}").code == 2
     for directory in (data, other):
         assert run("audit", "verify", f"--data-dir={directory}").code == 0
-    (other / "storage.key").write_bytes((copies[0] / "node.json").read_bytes())
-    assert str(other / "storage.key") in run("storage", "verify", f"--data-dir={other}").err
-    if named_by != "both":
-        before = key.read_bytes()
-        assert run("keys", "rewrap", f"--data-dir={data}").code == 0
-        assert key.read_bytes() != before
+    before = key.read_bytes()
+    assert run("keys", "rewrap", f"--data-dir={data}").code == (0 if named else 2)
+    assert (key.read_bytes() != before) == bool(named)
 
 
 @pytest.mark.parametrize("is_asked", [False, True], ids=["variable", "flag"])
-def test_only_the_flag_chooses_the_key_of_a_named_migration(is_asked, data, run, monkeypatch):
+def test_a_migration_takes_the_key_of_the_configuration(is_asked, data, run, monkeypatch):
     old = source_of("storage migrate", data)
     key, config = data.with_name("key"), data.with_name("vaylix.toml")
     config.write_text(f'data-dir = "{old}"\nkey-file = "{key}"\n')
     monkeypatch.setenv("VAYLIX_CONFIG", str(config))
-    result = run(*call("storage migrate", old, *[f"--config={config}"] * is_asked))
-    assert result.code == 0
-    assert (key.exists(), (old / "storage.key").exists()) == (is_asked, not is_asked)
-    assert ("pass --config" in result.err) != is_asked
+    assert run(*call("storage migrate", old, *[f"--config={config}"] * is_asked)).code == 0
+    assert (key.exists(), (old / "storage.key").exists()) == (True, False)
 
 
-def test_a_rewrap_of_a_copy_does_not_replace_the_key_of_the_server(data, config, tmp_path, run):
+@pytest.mark.parametrize("named_by", ["--config", "VAYLIX_CONFIG", "VAYLIX_KEY_FILE"])
+@pytest.mark.parametrize("has_data_dir", [False, True])
+def test_a_rewrap_of_a_copy_does_not_replace_the_key_of_the_server(
+    named_by, has_data_dir, data, config, tmp_path, run, monkeypatch
+):
+    copy, key = shutil.copytree(data, tmp_path / "copy"), tmp_path / "key"
+    if not has_data_dir:
+        config.write_text(f'key-file = "{key}"')
+    flags = [f"--config={config}"] * (named_by == "--config")
+    if not flags:
+        monkeypatch.setenv(named_by, str(config if named_by == "VAYLIX_CONFIG" else key))
+    before = contents(tmp_path)
+    assert run(*call("keys rewrap", copy, *flags)).code == 2
+    assert contents(tmp_path) == before
+    assert run(*call("keys rewrap", copy, *flags, f"--new-key-file={tmp_path}/own")).code == 0
+    assert run(*call("storage verify", data, *flags)).code == 0
+
+
+def test_a_refused_rewrap_of_the_server_names_a_line_that_works(data, config, tmp_path, run):
+    config.write_text(f'key-file = "{tmp_path}/key"')
+    before = (tmp_path / "key").read_bytes()
+    refused = run(*call("keys rewrap", data, f"--config={config}"))
+    assert run(*shlex.split(refused.err.splitlines()[-1])[1:]).code == 0
+    assert (tmp_path / "key").read_bytes() != before
+
+
+@pytest.mark.usefixtures("config")
+def test_a_rewrap_keeps_the_old_key_of_a_file_that_other_directories_share(data, tmp_path, run):
     copy = shutil.copytree(data, tmp_path / "copy")
-    assert run(*call("keys rewrap", copy, f"--config={config}")).code == 2
-    assert run("storage", "verify", f"--config={config}").code == 0
+    done = run(*call("keys rewrap", copy, f"--key-file={tmp_path}/key"))
+    (kept,) = tmp_path.glob("key.replaced-*")
+    assert f"the old key is kept in {kept}\n" in done.err
+    assert kept.stat().st_mode & 0o777 == 0o600
+    assert run(*call("storage verify", data, f"--key-file={kept}")).code == 0
+    assert run(*call("keys rewrap", data, f"--key-file={tmp_path}/key")).code == 1
+    assert list(tmp_path.glob("key.*")) == [kept]

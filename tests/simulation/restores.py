@@ -10,6 +10,8 @@ from simulation.rules import require
 from simulation.timeouts import timeouts
 from simulation.world.loop import unix_time
 from simulation.world.syslog import receiver
+from vaylix_storage import RealVfs
+from vaylix_storage._vfs import create_file_durably
 
 
 async def check_stopped_site(site):
@@ -122,6 +124,9 @@ def pitr_restore(site, directory, key_flags, *point):
     target = site.new_path("restored")
     flags = ("--source-dir", directory, "--target-dir", target, *key_flags, *archive_flags(site))
     tool("pitr", "restore", *flags, *point)
+    if key_flags:
+        # The target has inherited the source's key, but the new node is started without that flag.
+        create_file_durably(RealVfs(), target / "storage.key", Path(key_flags[1]).read_bytes())
     return target
 
 
@@ -144,7 +149,9 @@ async def pitr_gives_a_checkpoint(site, node):
     checkpoint, point = site.checkpoints[-1], ("--to-sequence", latest)
     if reachable:
         checkpoint = site.draw.choice(reachable)
-        points = ("--to-sequence", checkpoint.index), ("--to-time", checkpoint.log_time)
+        # A log need not cover the time of a checkpoint after which nothing was written.
+        by_time = "--to-time", checkpoint.log_time, "--no-strict"
+        points = ("--to-sequence", checkpoint.index), by_time
         point = site.draw.choice(points)
     target = pitr_restore(site, node.directory, node.key_flags, *point)
     await directory_has(site, target, checkpoint, "pitr restore")

@@ -149,6 +149,8 @@ def restore_to(
         random_bytes=counting_random_bytes(50),
         force=force,
         dry_run=dry_run,
+        # These histories are about which entries a point means, not about whether it is covered.
+        strict=False,
         include_unconfirmed=include_unconfirmed,
         free_bytes=free_bytes,
     )

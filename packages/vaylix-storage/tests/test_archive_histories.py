@@ -35,7 +35,6 @@ from vaylix_storage.offline import (
     rewrap_keys,
     rotate_keys,
 )
-from vaylix_storage.offline.internal import is_behind_archive
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash
 
 pytestmark = pytest.mark.long
@@ -369,17 +368,6 @@ def test_an_archive_that_is_mounted_after_the_start_is_compared_then() -> None:
     assert node.engine.archive_set_aside is not None
     node.close()
     node.assert_recovers(copy, abandoned[:5] + wanted[:5])
-
-
-def test_files_that_were_set_aside_do_not_make_a_directory_look_outdated() -> None:
-    node = Node()
-    node.write(b"kept", 4)
-    copy = node.copy("copy")
-    node.write(b"abandoned", 24)
-    node.go_back(copy)
-    assert not is_behind_archive(SOURCE, ARCHIVE, vfs=node.vfs)
-    assert is_behind_archive(copy, ARCHIVE, vfs=node.vfs)
-    node.close()
 
 
 def test_a_segment_that_was_archived_twice_leads_to_the_entries_before_it() -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_storage import Store
+from vaylix_storage import FileKeyProvider, RealVfs, Store
 from vaylix_storage.errors import RestorePointError
 
 
@@ -53,3 +53,32 @@ def test_revisions_grow_past_those_of_a_clock_that_was_ahead(tmp_path: Path, seq
     with Store.open(target) as store:
         store.set(b"k", b"other")
         assert store.read(b"k").revision > lost
+
+
+def test_a_time_after_the_last_write_fails_and_names_what_restores_all(tmp_path: Path) -> None:
+    source, later_ms = tmp_path / "data", int(time.time() + 60) * 1000
+    with Store.open(source) as store:
+        store.set(b"k", b"v")
+        last = store.sequence
+    with pytest.raises(RestorePointError) as caught:
+        Store.restore_to_point(source, tmp_path / "new", timestamp_ms=later_ms)
+    assert list(tmp_path.iterdir()) == [source]
+    name, number = caught.value.remedy.split()[0].split("=")
+    assert Store.restore_to_point(source, tmp_path / "new", **{name: int(number)}) == last
+    lenient = Store.restore_to_point(source, tmp_path / "all", timestamp_ms=later_ms, strict=False)
+    assert lenient == last
+
+
+@pytest.mark.parametrize(("name", "is_inherited"), [("outside.key", True), ("data/key", False)])
+def test_a_restored_store_has_the_key_of_its_source_if_that_lies_outside(
+    tmp_path: Path, name: str, *, is_inherited: bool
+) -> None:
+    source, target = tmp_path / "data", tmp_path / "restored"
+    key = FileKeyProvider(tmp_path / name, vfs=RealVfs())
+    with Store.open(source, key_provider=key) as store:
+        store.set(b"k", b"v")
+        last = store.sequence
+    Store.restore_to_point(source, target, sequence=last, key_provider=key)
+    assert (target / "storage.key").exists() != is_inherited
+    with Store.open(target, key_provider=key if is_inherited else None) as store:
+        assert store.get(b"k") == b"v"

@@ -1,9 +1,11 @@
-"""`pitr restore` says how far it reaches, and warns if its source may not cover the time."""
+"""`pitr restore` says how far it reaches, and fails if its source may not cover the time."""
 
 from __future__ import annotations
 
 import json
 import re
+import shlex
+import shutil
 import time
 from contextlib import closing
 from pathlib import Path
@@ -14,7 +16,7 @@ from click.testing import CliRunner, Result
 import vaylix_protocol as vtp
 from support.local_cluster import until
 from vaylix_protocol.reach import describe_reach
-from vaylix_server.cli import tools
+from vaylix_server.cli.command import root_command
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import (
     Batch,
@@ -51,36 +53,48 @@ def write_log(path: Path, *, commit: int | None = None, snapshot_at_ms: int | No
 
 def restore(path: Path, *flags: object, source: str = "data", target: str = "new") -> Result:
     words = ("restore", "--source-dir", path / source, "--target-dir", path / target, *flags)
-    return CliRunner().invoke(tools.pitr, list(map(str, words)), catch_exceptions=False)
+    return run("pitr", *words)
+
+
+def run(*words: object) -> Result:
+    return CliRunner().invoke(root_command(), list(map(str, words)), catch_exceptions=False)
+
+
+def paste_line(refused: Result) -> Result:
+    program, *words = shlex.split(refused.stderr.splitlines()[-1])
+    assert (program, refused.exit_code) == ("vaylix", 1)
+    return run(*words)
 
 
 def assert_covers(path: Path, time_ms: int | None, *flags: object) -> None:
-    done = restore(path, "--strict", "--dry-run", "--force", *flags)
+    done = restore(path, "--dry-run", "--force", *flags)
     assert (done.exit_code, done.stdout, "warning" in done.stderr) == (0, "", False), done.stderr
     assert describe_reach(time_ms) in done.stderr.splitlines()
 
 
-def warning_for(path: Path, time_ms: int, *flags: object, reached_ms: int) -> str:
-    """Return the warning of a restore, after checking that `--strict` fails with its text."""
+def refusal_for(path: Path, time_ms: int, *flags: object, reached_ms: int) -> str:
+    """Return the refusal of a restore, after checking its line and `--no-strict`."""
     flags = (f"--to-timestamp-ms={time_ms}", *flags)
-    done = restore(path, *flags)
-    assert done.exit_code == 0
+    done = restore(path, *flags, "--no-strict")
+    assert (done.exit_code, "warning" in done.stderr) == (0, False)
     assert describe_reach(reached_ms) in done.stderr.splitlines()
-    (warning,) = re.findall("^warning: (.*)", done.stderr, re.MULTILINE)
     before = sorted(path.rglob("*"))
-    for target in ("new", "other"):
-        refused = restore(path, *flags, "--strict", "--force", target=target)
-        assert (refused.exit_code, refused.stdout) == (1, "")
-        assert re.match(rf"\[ENG-012\].*{re.escape(warning)}", refused.stderr)
+    for target in ("new", "other target"):
+        refused = restore(path, *flags, "--force", target=target)
+        assert (refused.exit_code, refused.stdout, refused.stderr[:9]) == (1, "", "[ENG-012]")
     assert sorted(path.rglob("*")) == before
-    return warning
+    window = run("pitr", "inspect", "--data-dir", path / "data").stdout
+    latest = re.search(r"latest_sequence=(\d+)", window)[1]
+    assert f"restored up to entry {latest} " in paste_line(refused).stderr
+    shutil.rmtree(path / "other target")
+    return refused.stderr
 
 
-def flag_in(warning: str) -> list[str]:
-    return re.search(r"--to-[\w-]+ \S+", warning)[0].split()
+def flag_in(refusal: str) -> list[str]:
+    return re.search(r"--to-[\w-]+ \S+", refusal)[0].split()
 
 
-def test_a_point_within_the_source_is_reached_without_a_warning(tmp_path: Path) -> None:
+def test_a_point_within_the_source_is_reached(tmp_path: Path) -> None:
     write_log(tmp_path)
     assert_covers(tmp_path, ZERO + 1500, f"--to-timestamp-ms={ZERO + 1500}")
     assert_covers(tmp_path, ZERO + 2000, "--to-sequence=2")
@@ -92,32 +106,31 @@ def test_a_point_within_the_source_is_reached_without_a_warning(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("time_ms", "has_archive", "cause"),
     [
-        (ZERO + 3001, False, "no --wal-archive-dir was given"),
+        (ZERO + 3001, False, "no archive was given"),
         (ZERO + 3001, True, "an archive gets a file only when the server removes it"),
         (ZERO * 10**6, False, "in the future"),
     ],
 )
-def test_a_time_after_the_end_warns_and_names_one_that_passes(
+def test_a_time_after_the_end_fails_and_names_the_cause(
     tmp_path: Path, time_ms: int, cause: str, *, has_archive: bool
 ) -> None:
     write_log(tmp_path)
     archive = [f"--wal-archive-dir={tmp_path / 'archive'}"] if has_archive else []
-    warning = warning_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
-    assert cause in warning
-    assert "up to entry 3 " in restore(tmp_path, *flag_in(warning), target="same").stderr
-    assert_covers(tmp_path, ZERO + 3000, *flag_in(warning))
+    refusal = refusal_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
+    assert cause in refusal
+    assert_covers(tmp_path, ZERO + 3000, *flag_in(refusal))
 
 
-def test_a_time_before_the_first_write_warns_that_the_result_is_empty(tmp_path: Path) -> None:
+def test_a_time_before_the_first_write_fails(tmp_path: Path) -> None:
     write_log(tmp_path)
-    assert "the result is empty" in warning_for(tmp_path, ZERO, reached_ms=ZERO)
+    assert "the result would be empty" in refusal_for(tmp_path, ZERO, reached_ms=ZERO)
 
 
-def test_seconds_instead_of_milliseconds_are_corrected_by_the_warning(tmp_path: Path) -> None:
+def test_seconds_instead_of_milliseconds_are_corrected_by_the_refusal(tmp_path: Path) -> None:
     write_log(tmp_path)
     seconds = ZERO // 1000 + 2
-    warning = warning_for(tmp_path, seconds, reached_ms=seconds)
-    assert_covers(tmp_path, ZERO + 2000, *flag_in(warning))
+    refusal = refusal_for(tmp_path, seconds, reached_ms=seconds)
+    assert_covers(tmp_path, ZERO + 2000, *flag_in(refusal))
 
 
 def test_seconds_are_also_corrected_if_the_log_lacks_its_beginning(tmp_path: Path) -> None:
@@ -127,10 +140,18 @@ def test_seconds_are_also_corrected_if_the_log_lacks_its_beginning(tmp_path: Pat
     assert (refused.exit_code, flag_in(refused.stderr)[1]) == (1, str(ZERO))
 
 
-def test_unconfirmed_entries_warn_only_if_the_time_needs_them(tmp_path: Path) -> None:
+def test_a_point_outside_the_window_fails_with_a_line_that_restores_all(tmp_path: Path) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    done = paste_line(restore(tmp_path, "--to-sequence=4"))
+    assert (done.exit_code, "restored up to entry 3 " in done.stderr) == (0, True)
+    done = paste_line(restore(tmp_path, f"--to-timestamp-ms={ZERO}", source="new", target="other"))
+    assert (done.exit_code, "restored up to entry 3 " in done.stderr) == (0, True)
+
+
+def test_unconfirmed_entries_fail_only_if_the_time_needs_them(tmp_path: Path) -> None:
     write_log(tmp_path, commit=2)
     assert_covers(tmp_path, ZERO + 2000, f"--to-timestamp-ms={ZERO + 2000}")
-    assert "--include-unconfirmed" in warning_for(tmp_path, ZERO + 3000, reached_ms=ZERO + 2000)
+    assert "--include-unconfirmed" in refusal_for(tmp_path, ZERO + 3000, reached_ms=ZERO + 2000)
     assert_covers(
         tmp_path, ZERO + 3000, f"--to-timestamp-ms={ZERO + 3000}", "--include-unconfirmed"
     )
@@ -139,7 +160,7 @@ def test_unconfirmed_entries_warn_only_if_the_time_needs_them(tmp_path: Path) ->
 def test_a_later_snapshot_shows_that_a_standalone_server_was_idle(tmp_path: Path) -> None:
     write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
     assert_covers(tmp_path, ZERO + 8000, f"--to-timestamp-ms={ZERO + 8000}")
-    assert "the source ends at" in warning_for(tmp_path, ZERO + 9001, reached_ms=ZERO + 9000)
+    assert "the source ends at" in refusal_for(tmp_path, ZERO + 9001, reached_ms=ZERO + 9000)
 
 
 def test_a_time_that_only_a_later_snapshot_covers_gets_a_note_on_the_last_write(
@@ -153,23 +174,23 @@ def test_a_time_that_only_a_later_snapshot_covers_gets_a_note_on_the_last_write(
     assert "note" not in written.stderr
 
 
-def test_the_warning_for_an_idle_server_does_not_call_its_directory_a_copy(tmp_path: Path) -> None:
+def test_the_refusal_for_an_idle_server_does_not_call_its_directory_a_copy(tmp_path: Path) -> None:
     write_log(tmp_path)
-    warning = warning_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
-    assert "either the server was idle" in warning
-    assert "if the source is a copy, give the server's own" in warning
+    refusal = refusal_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
+    assert "either the server was idle" in refusal
+    assert "if the source is a copy, give the server's own" in refusal
 
 
 def test_a_later_snapshot_of_a_cluster_node_shows_nothing(tmp_path: Path) -> None:
     write_log(tmp_path, commit=3, snapshot_at_ms=ZERO + 9000)
-    assert "the source ends at" in warning_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
+    assert "the source ends at" in refusal_for(tmp_path, ZERO + 8000, reached_ms=ZERO + 3000)
 
 
 def test_the_snapshot_that_a_restore_has_written_shows_nothing(tmp_path: Path) -> None:
     write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
     assert restore(tmp_path, "--to-sequence=3", target="restored/data").exit_code == 0
-    warning = warning_for(tmp_path / "restored", ZERO + 8000, reached_ms=ZERO + 3000)
-    assert "the source ends at" in warning
+    refusal = refusal_for(tmp_path / "restored", ZERO + 8000, reached_ms=ZERO + 3000)
+    assert "the source ends at" in refusal
 
 
 @pytest.mark.medium

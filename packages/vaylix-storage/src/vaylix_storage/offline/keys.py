@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_storage._names import KEYRING_NAME
+from vaylix_storage._vfs import adopt_owner, create_file_durably, read_file
 from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._keys_in_use import key_ids_in_use, key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
 from vaylix_storage.errors import file_errors
-from vaylix_storage.keys._key_providers import NextFileKeyProvider
+from vaylix_storage.keys._key_providers import FileKeyProvider, NextFileKeyProvider
 from vaylix_storage.keys._keyring_changes import (
     drop_keys,
     rewrap_keyring,
@@ -54,11 +55,13 @@ class KeyStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The storage keys of a directory, oldest first, and the ids that `rotate_keys` removed.
 
     `loose_modes` has a message for each file or directory that other users can access.
+    `old_key_file` is where `rewrap_keys` has kept a wrapping key that it has replaced.
     """
 
     keys: tuple[KeyUse, ...]
     dropped: tuple[str, ...] = ()
     loose_modes: tuple[str, ...] = ()
+    old_key_file: str | None = None
 
 
 def key_status(
@@ -128,10 +131,18 @@ def rewrap_keys(
 
     No key is dropped. After an interruption, repeat the call to complete it. `now_ms` dates the new
     key; the default is the system's time.
+
+    Copies and restored directories share a key file that lies outside the directory. So if `new`
+    replaces the key in such a file, the old key is kept beside it as `NAME.replaced-TIME`.
     """
     created_at_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
 
+    kept: Path | None = None
+
     def change() -> tuple[str, ...]:
+        nonlocal kept
+        if isinstance(new, NextFileKeyProvider):
+            kept = _keep_shared_key(path, new.in_place(), vfs, created_at_ms)
         rewrap_keyring(
             path / KEYRING_NAME,
             vfs=vfs,
@@ -143,7 +154,21 @@ def rewrap_keys(
 
     # A key that replaces another under its name is, by then, what the old provider reads.
     reader = old if isinstance(new, NextFileKeyProvider) else new
-    return _locked(path, vfs, reader, None, change)
+    status = _locked(path, vfs, reader, None, change)
+    return msgspec.structs.replace(status, old_key_file=None if kept is None else str(kept))
+
+
+def _keep_shared_key(path: Path, provider: FileKeyProvider, vfs: Vfs, now_ms: int) -> Path | None:
+    """Copy a key file that lies outside the directory; return the copy."""
+    key_file = provider.path
+    if key_file.is_relative_to(vfs.resolve(path)):
+        return None
+    # A wrong key fails here, and leaves no copy.
+    load_keyring(path, vfs=vfs, provider=provider)
+    kept = key_file.with_name(f"{key_file.name}.replaced-{now_ms}")
+    create_file_durably(vfs, kept, read_file(vfs, key_file))
+    adopt_owner(vfs, kept, key_file)
+    return kept
 
 
 def _locked(

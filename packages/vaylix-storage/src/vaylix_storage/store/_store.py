@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
 
-from vaylix_storage._names import KEY_NAME
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage.commands import (
     Clear,
@@ -26,7 +25,6 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.errors import DirectoryLockedError
-from vaylix_storage.keys._key_providers import FileKeyProvider
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
@@ -52,7 +50,7 @@ from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
 from vaylix_storage.store._items import StoreItem, StoreSum, check_guards, read_keys, read_prefix
 from vaylix_storage.store._lock import CallLock
-from vaylix_storage.store._state import load, recovery_epilogue
+from vaylix_storage.store._state import load
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -393,36 +391,36 @@ class Store:
         key_provider: KeyProvider | None = None,
         target_key_provider: KeyProvider | None = None,
         archive_directory: Path | str | None = None,
+        strict: bool = True,
     ) -> int:
         """Create the store `target` with the data that the closed store `source` once held.
 
         Give either `sequence`, an earlier value of `Store.sequence`, or `timestamp_ms`, a Unix
         time. The result is the sequence that was restored. The source is not changed; the target is
-        an independent store with its own log. Without key providers each directory's own
-        `storage.key` is used. Raises RestorePointError for a point that the kept snapshots and log
-        do not cover, and other subclasses of StorageError.
+        an independent store with its own log.
+
+        Without `target_key_provider`, the target is wrapped with the key of the source. If that key
+        is a file in the source, as by default, the target gets a `storage.key` of its own.
+
+        Raises RestorePointError for a point that the kept snapshots and log do not cover, and other
+        subclasses of StorageError. A source that ends before `timestamp_ms` may be an old copy, so
+        it does not cover that time; `strict=False` then restores all that it has.
         """
-        from vaylix_storage.offline import pitr  # noqa: PLC0415 - slow to import
+        from vaylix_storage.store._recovery import restore_store  # noqa: PLC0415 - slow to import
 
         for name, number in (("sequence", sequence), ("timestamp_ms", timestamp_ms)):
             if number is not None:
                 check_number(name, number)
-        archive = None if archive_directory is None else Path(archive_directory)
-        vfs, source = RealVfs(), Path(source)
-        now_ms = system_clock_ms()
-        epilogue = partial(recovery_epilogue, now_ms=now_ms)
-        result = pitr.restore(
-            source,
+        return restore_store(
+            Path(source),
             Path(target),
-            pitr.Point(sequence, timestamp_ms),
-            vfs=vfs,
-            provider=key_provider or FileKeyProvider(source / KEY_NAME, vfs=vfs),
-            target_provider=lambda path: (
-                target_key_provider or FileKeyProvider(path / KEY_NAME, vfs=vfs)
-            ),
-            options=pitr.RestoreOptions(now_ms=now_ms, archive=archive, epilogue=epilogue),
+            sequence=sequence,
+            timestamp_ms=timestamp_ms,
+            provider=key_provider,
+            target_provider=target_key_provider,
+            archive=None if archive_directory is None else Path(archive_directory),
+            strict=strict,
         )
-        return result.sequence
 
     @property
     def sequence(self) -> int:

@@ -10,13 +10,26 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from vaylix_storage.errors import RestorePointError
+from vaylix_storage.offline.pitr._options import Point
+
 if TYPE_CHECKING:
-    from vaylix_storage.offline.pitr._options import Point, RestoreOptions
+    from pathlib import Path
+
+    from vaylix_storage.offline.pitr._options import RestoreOptions
     from vaylix_storage.offline.pitr.history import History
 
 # As seconds, these are the years 2001 to 2286. As milliseconds, they are days of 1970.
 _PLAUSIBLE_SECONDS: Final = range(10**9, 10**10)
+# The end of the year 9999, after which a time has no text.
+_LAST_MS: Final = 253_402_300_799_999
 _IDLE_OR_OLD: Final = "either the server was idle, or the source is an older copy"
+
+
+class ShortSourceError(RestorePointError):
+    """The source does not cover the request. A restore to `whole` gives all that it has."""
+
+    whole: Point
 
 
 class Shortfall(NamedTuple):
@@ -50,9 +63,23 @@ def coverage_of(history: History, index: int, point: Point, options: RestoreOpti
         return Coverage(entry_ms or None, _unconfirmed(history.last_index - index))
     if reached_ms == requested_ms:
         return Coverage(reached_ms, notes=(_idle_note(entry_ms),) if entry_ms < reached_ms else ())
-    return Coverage(
-        reached_ms or None, _too_late(history, index, reached_ms, requested_ms, options)
-    )
+    return Coverage(reached_ms or None, _too_late(history, reached_ms, requested_ms, options))
+
+
+def refusal_of(
+    shortfall: Shortfall, source: Path, history: History, point: Point, options: RestoreOptions
+) -> ShortSourceError:
+    """Return the error for a request that a source with restorable points does not cover."""
+    limit = history.last_index if options.include_unconfirmed else history.committed_index
+    last = history.intervals(limit)[-1]
+    # A time also chooses among the branches of an archive. But the entries that are left out may
+    # have the same time as the last one.
+    is_timed = point.timestamp_ms is not None and last.latest == history.last_index
+    error = ShortSourceError(shortfall.reason, path=source, remedy=shortfall.remedy)
+    error.whole = Point(sequence=last.latest)
+    if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS:
+        error.whole = Point(timestamp_ms=last.latest_timestamp_ms)
+    return error
 
 
 def remedy_for_seconds(timestamp_ms: int) -> str | None:
@@ -87,17 +114,17 @@ def _idle_until(history: History, index: int) -> int:
 
 def _idle_note(entry_ms: int) -> str:
     return (
-        f"the last write of the source is at {_time_text(entry_ms)}, and only a later snapshot "
+        f"the last write of the source is at {time_text(entry_ms)}, and only a later snapshot "
         "shows that none followed; if the source is a copy on which a server has run, it lacks the "
         "later writes of the original"
     )
 
 
 def _too_early(history: History, index: int, requested_ms: int) -> Shortfall:
-    first = _time_text(_time_of(history, index + 1))
+    first = time_text(_time_of(history, index + 1))
     return Shortfall(
         f"the requested time is before the first write in the log, at {first}"
-        + ("" if index else ", so the result is empty"),
+        + ("" if index else ", so the result would be empty"),
         remedy_for_seconds(requested_ms) or "check the date, and its UTC offset",
     )
 
@@ -112,20 +139,18 @@ def _unconfirmed(count: int) -> Shortfall:
 
 
 def _too_late(
-    history: History, index: int, reached_ms: int, requested_ms: int, options: RestoreOptions
+    history: History, reached_ms: int, requested_ms: int, options: RestoreOptions
 ) -> Shortfall:
-    reached = _time_text(reached_ms)
-    end = f"the source ends at {reached if reached_ms else 'an unknown time'}"
-    point = f"--to-time {reached}" if reached_ms else f"--to-sequence {index}"
+    end = f"the source ends at {time_text(reached_ms) if reached_ms else 'an unknown time'}"
     if requested_ms > options.now_ms:
         return Shortfall(
             f"the requested time is in the future, and {end}",
-            f"check the time, its unit and this machine's clock; {point} restores the whole source",
+            "check the time, its unit and this machine's clock",
         )
     if history.problems:
         cause = f"a file is unusable ({history.problems[-1]})"
     elif options.archive is None:
-        cause = f"{_IDLE_OR_OLD} and no --wal-archive-dir was given"
+        cause = f"{_IDLE_OR_OLD} and no archive was given"
     else:
         cause = (
             f"{_IDLE_OR_OLD} and an archive gets a file only when the server removes it from its "
@@ -134,15 +159,13 @@ def _too_late(
     return Shortfall(
         f"{end}, before the requested time, so later writes may be missing: {cause}",
         "if the source is a copy, give the server's own data directory, or a newer copy, as "
-        "--source-dir; if the server took no later write, nothing is missing, and you can "
-        f"pass {point} for the same data",
+        "--source-dir; if the server took no later write, nothing is missing",
     )
 
 
-def _time_text(time_ms: int) -> str:
+def time_text(time_ms: int) -> str:
     """Return a time as `--to-time` takes it, or as a number if it is after the year 9999."""
-    try:
-        moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
-    except OverflowError:
+    if time_ms > _LAST_MS:
         return str(time_ms)
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

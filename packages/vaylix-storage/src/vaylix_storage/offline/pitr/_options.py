@@ -50,8 +50,6 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     the new directory are None.
 
     The result has all writes up to `reached_ms`, a Unix time, which is None if it is not known.
-    `warning` gives the likely cause and a remedy if the source is not known to cover the requested
-    time, or if that time precedes the first write.
     """
 
     source: Path
@@ -67,7 +65,6 @@ class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     timeline: str | None = None
     notes: tuple[str, ...] = ()
     reached_ms: int | None = None
-    warning: str | None = None
 
 
 def cut_store_batch(batch: Batch, count: int) -> bytes:
@@ -84,7 +81,8 @@ class RestoreOptions:
       used if the point lies inside a batch.
     - `include_unconfirmed`: also restore entries that are durable but not known to be committed.
     - `force`: accept an existing target, and keep it beside the new one under another name.
-    - `strict`: raise RestorePointError rather than return a result with a `warning`.
+    - `strict`: raise RestorePointError if the source is not known to cover the requested time, or
+      if that time precedes the first write. Otherwise the restore takes what there is.
     - `free_bytes`: returns the free space of the file system that holds a path.
     - `epilogue`: gets the batches that the restore discards, and returns kind and payload of
       entries to append to the target.
@@ -99,7 +97,7 @@ class RestoreOptions:
     include_unconfirmed: bool = False
     force: bool = False
     dry_run: bool = False
-    strict: bool = False
+    strict: bool = True
     random_bytes: Callable[[int], bytes] = os.urandom
     free_bytes: Callable[[Path], int] | None = None
     progress: Progress = no_progress

@@ -20,12 +20,11 @@ from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
     KeyringError,
-    RestorePointError,
     StorageError,
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline.pitr._coverage import remedy_for_seconds
+from vaylix_storage.offline.pitr._coverage import Shortfall, refusal_of, remedy_for_seconds
 from vaylix_storage.offline.pitr._inspection import window_of
 
 if TYPE_CHECKING:
@@ -248,12 +247,12 @@ class RestorePlan:
             remedy = remedy_for_seconds(point.timestamp_ms) or remedy
         if index is not None and limit < index <= self._history.last_index:
             remedy = "the entry is durable but not known to be committed: --include-unconfirmed"
-        return RestorePointError(
+        reason = (
             f"{what} cannot be restored; the window is {window}, from "
-            f"{window.earliest_timestamp_ms} to {window.latest_timestamp_ms} ms",
-            path=self._source,
-            remedy=remedy,
+            f"{window.earliest_timestamp_ms} to {window.latest_timestamp_ms} ms"
         )
+        shortfall = Shortfall(reason, remedy)
+        return refusal_of(shortfall, self._source, self._history, point, self._options)
 
 
 def _note(digest: hashlib._Hash, batch: Batch) -> None:
