@@ -424,7 +424,8 @@ async def test_a_copy_recovers_the_writes_in_its_archive(archive: Path, tmp_path
     last = run_tool("pitr", "inspect", f"--data-dir={copy}", *flags)["latest_sequence"]
     places = (f"--source-dir={copy}", f"--target-dir={target}")
     run_tool("pitr", "restore", *places, *flags, f"--to-sequence={last}")
-    async with serve_in_memory(target.parent, Settings(password=ADMIN_PASSWORD)) as server:
+    settings = Settings(password=ADMIN_PASSWORD, key_file=tmp_path / "storage.key")
+    async with serve_in_memory(target.parent, settings) as server:
         client = await admin_of(server)
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
