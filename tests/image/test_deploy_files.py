@@ -116,11 +116,12 @@ def test_the_entry_point_gives_data_and_backups_to_the_user_that_serves(tmp_path
     data.mkdir()
     elsewhere.touch()
     (data / "link").symlink_to(elsewhere)
+    (data / ".snapshot").mkdir()
     directories = {"VAYLIX_DATA_DIR": str(data), "VAYLIX_BACKUP_DIR": str(backups)}
     ended = entry_point("id", "-u", **directories, VAYLIX_RUNTIME_UID="12345")
     assert (ended.returncode, ended.stdout) == (0, "12345\n"), ended.stderr
     assert {path.lstat().st_uid for path in (data, data / "link", backups)} == {12345}
-    assert elsewhere.stat().st_uid == 0
+    assert elsewhere.stat().st_uid == (data / ".snapshot").stat().st_uid == 0
     ended = entry_point("id", **directories, VAYLIX_RUNTIME_UID="nobody")
     assert ended.returncode == 1
     assert "must be numbers" in ended.stderr

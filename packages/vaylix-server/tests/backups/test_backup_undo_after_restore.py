@@ -81,7 +81,8 @@ async def test_a_point_in_time_recovery_names_the_database_of_its_source(site) -
     await serve(site, "a", b"app/old")
     (site.path / "b").mkdir()
     directories = f"--source-dir={site.path / 'a/data'}", f"--target-dir={site.path / 'b/data'}"
-    done = CliRunner().invoke(tools.pitr, ["restore", *directories, "--to-time=2999-01-01T00:00Z"])
+    point = "--to-time=2999-01-01T00:00Z", "--no-strict"
+    done = CliRunner().invoke(tools.pitr, ["restore", *directories, *point])
     assert done.exit_code == 0, done.output
     await serve(site, "b", b"app/new")
     assert keys_of_each_line(site) == [["app/new"], ["app/old"]]

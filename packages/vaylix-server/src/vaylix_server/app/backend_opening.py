@@ -19,6 +19,7 @@ from vaylix_server.audit.opening import LOG_NAME
 from vaylix_server.errors import StartupError, refusal
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import DirectoryLockedError, ForeignFormatError, MigrationRequiredError
+from vaylix_storage.internal import VOLUME_SNAPSHOT_NAMES
 from vaylix_storage.offline.internal import SERVER_LOCK_NAME
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 # How the names of the server's own files begin. Any other file may belong to the backend.
 _OWN_PREFIXES: Final = (
     *("audit", "backups", "lost+found", "maintenance.mode", "storage-backend"),
-    *(SERVER_LOCK_NAME, "server.sock"),
+    *(SERVER_LOCK_NAME, "server.sock", *VOLUME_SNAPSHOT_NAMES),
     # Kubernetes keeps the versions of a mounted secret under such names.
     "..",
 )

@@ -15,6 +15,7 @@ from urllib.parse import unquote
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import BackupScheme, StoredFile
 from vaylix_storage import RealVfs
+from vaylix_storage.internal import VOLUME_SNAPSHOT_NAMES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -25,6 +26,7 @@ _READ_BYTES: Final = 1024 * 1024
 _LISTED_FILES: Final = 16_384
 # A file is written here and then renamed.
 _STAGING: Final = ".uploads"
+_SKIPPED_FOLDERS: Final = VOLUME_SNAPSHOT_NAMES | {_STAGING, "lost+found"}
 _STAGED_NAME: Final = re.compile(r"[0-9a-f]{32}\.tmp")
 _ABANDONED_SECONDS: Final = 86_400
 
@@ -94,7 +96,7 @@ class DirectoryStore:
                     except FileNotFoundError:
                         continue
                     yield StoredFile(name, stat.st_size, stat.st_mtime_ns // 1_000_000)
-                elif entry.is_dir(follow_symlinks=False) and name not in (_STAGING, "lost+found"):
+                elif entry.is_dir(follow_symlinks=False) and entry.name not in _SKIPPED_FOLDERS:
                     yield from self._walk(f"{name}/")
 
     def delete(self, name: str) -> None:

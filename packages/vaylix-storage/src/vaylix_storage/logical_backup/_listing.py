@@ -48,7 +48,7 @@ def list_backups(base: Path, vfs: Vfs) -> list[StoredBackup]:
     if not vfs.exists(base):
         return []
     found: list[StoredBackup] = []
-    for path in sorted(_readable_files(base, vfs)):
+    for path in sorted(readable_files(base, vfs)):
         if path.name.endswith((SIDECAR_SUFFIX, ".tmp")):
             continue
         try:
@@ -63,11 +63,12 @@ def list_backups(base: Path, vfs: Vfs) -> list[StoredBackup]:
     return found
 
 
-def _readable_files(directory: Path, vfs: Vfs) -> list[Path]:
+def readable_files(directory: Path, vfs: Vfs) -> list[Path]:
+    """Return the files below a directory, except in folders that cannot be read."""
     files = [directory / name for name in vfs.list_directory(directory)]
     for name in vfs.list_subdirectories(directory):
         with suppress(*_INACCESSIBLE):
-            files += _readable_files(directory / name, vfs)
+            files += readable_files(directory / name, vfs)
     return files
 
 

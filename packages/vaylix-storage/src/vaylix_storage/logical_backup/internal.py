@@ -2,6 +2,7 @@
 
 from vaylix_storage.logical_backup._checked_dump import CheckedDump
 from vaylix_storage.logical_backup._files import STAGING
+from vaylix_storage.logical_backup._listing import readable_files
 from vaylix_storage.logical_backup._sorted_iterator import backup_entry
 
-__all__ = ["STAGING", "CheckedDump", "backup_entry"]
+__all__ = ["STAGING", "CheckedDump", "backup_entry", "readable_files"]

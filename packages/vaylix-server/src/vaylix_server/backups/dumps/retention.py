@@ -17,7 +17,7 @@ import msgspec
 
 from vaylix_storage import RealVfs
 from vaylix_storage.logical_backup import BackupDirectory, list_backups
-from vaylix_storage.logical_backup.internal import STAGING
+from vaylix_storage.logical_backup.internal import STAGING, readable_files
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -70,7 +70,7 @@ class DumpRetention:
             old = [path for path in old if path != good]
         files = BackupDirectory(base, vfs=RealVfs())
         old = [path for path in old if files.remove(str(path), own[path])]
-        for path in base.rglob("*.tmp"):
+        for path in readable_files(base, RealVfs()):
             with suppress(FileNotFoundError):
                 is_abandoned = now_ms / 1000 - path.lstat().st_mtime > _ABANDONED_SECONDS
                 if is_abandoned and STAGING.search(path.name):

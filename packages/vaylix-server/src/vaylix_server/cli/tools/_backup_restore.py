@@ -40,7 +40,6 @@ from vaylix_server.cli.tools._common import (
     parse_time,
     progress,
 )
-from vaylix_server.cli.tools._moved_wal import warn_if_wal_moved
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -108,7 +107,6 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     warn_if_other_backend(storage_backend)
     if replaced is not None:
         say(f"the old target is kept in {replaced}")
-        warn_if_wal_moved(replaced, target_dir)
     show_state(restored)
     if time_ms is not None:
         seconds_max = max(LATER_USERS_SECONDS, time.monotonic() - began)
