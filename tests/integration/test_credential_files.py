@@ -82,9 +82,10 @@ async def test_a_pem_file_that_openssl_would_misread_is_refused_with_the_cause(f
             await round_trip(**{option: "flawed"})
 
 
-async def test_pem_files_may_have_crlf_and_text_between_their_blocks():
+@pytest.mark.parametrize("text", [b"", b"subject=CN=ca\n"])
+async def test_pem_files_may_have_a_byte_order_mark_crlf_and_text_between_their_blocks(text):
     for file in map(Path, ("cert", "key", "ca")):
-        pem = file.read_bytes().replace(b"-----BEGIN", b"subject=CN=ca\n-----BEGIN")
+        pem = file.read_bytes().replace(b"-----BEGIN", text + b"-----BEGIN")
         file.write_bytes(b"\xef\xbb\xbf" + pem.replace(b"\n", b"\r\n"))
     assert await round_trip() == b"1"
 

@@ -80,7 +80,10 @@ def written(tmp_path: Path) -> Written:
 
 
 def iso(timestamp_ms: int) -> str:
-    return datetime.fromtimestamp(timestamp_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    return (
+        datetime.fromtimestamp(timestamp_ms / 1000, UTC).isoformat(timespec="milliseconds")[:-6]
+        + "Z"
+    )
 
 
 def test_there_is_something_of_each_kind(written: Written) -> None:

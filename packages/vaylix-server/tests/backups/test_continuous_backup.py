@@ -357,7 +357,7 @@ async def test_export_takes_a_literal_prefix_and_a_relative_time(site, monkeypat
         done = site.tool("export", "--to-time", time, "--prefix", "a*")
         assert done.stdout == '{"key":"a*","value":"good"}\n'
     for time in ("1h", "5 ago", " ago", "-1h ago", "1M ago"):
-        assert "nor like '1h30m ago'" in site.tool("export", "--to-time", time).stderr
+        assert "or '1h30m ago'" in site.tool("export", "--to-time", time).stderr
     assert "does not reach" in site.tool("export", "--to-time", "9999999999d ago").stderr
 
 

@@ -137,7 +137,7 @@ def swap_key(files: Files, key_type=trustme.KeyType.ECDSA) -> None:
 
 
 def mark_bytes(files: Files) -> None:
-    files.cert.write_bytes(b"\xef\xbb\xbf" + files.cert.read_bytes())
+    files.cert.write_bytes(files.cert.read_text().encode("utf-16"))
 
 
 @pytest.mark.parametrize(

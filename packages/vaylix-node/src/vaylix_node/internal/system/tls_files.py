@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _BYTES_MAX: Final = 16 * 1024 * 1024
 # OpenSSL says only "PEM lib" about these files, or skips a certificate in silence.
 _FLAWS: Final = {
-    rb"\A(\xff\xfe|\xfe\xff)|\xef\xbb\xbf-----BEGIN": (
+    rb"\A(\xff\xfe|\xfe\xff)|(?!\A)\xef\xbb\xbf-----BEGIN": (
         "has a byte order mark in line {}; save it as plain ASCII, without the mark"
     ),
     rb"-----END [A-Z0-9 ]{1,64}-----[ \t\r]*+[!-~]": (
