@@ -7,6 +7,7 @@ from pathlib import Path
 from simulation import audit_records
 from simulation.node import tool, try_tool
 from simulation.rules import require
+from simulation.site import BACKUP_FLAGS
 from simulation.timeouts import timeouts
 from simulation.world.loop import unix_time
 from simulation.world.syslog import receiver
@@ -22,7 +23,7 @@ async def check_stopped_site(site):
         tool("storage", "verify", "--data-dir", node.directory, *node.key_flags)
         log_reaches_its_window(site, node)
     await pitr_gives_a_checkpoint(site, site.draw.choice([*site.nodes.values()]))
-    tool("backup", "verify", *site.backup_flags)
+    tool("backup", "verify", *site.verify_flags)
     target = site.new_path("restored")
     tool("backup", "restore", *site.backup_flags, "--target-dir", target)
     await directory_has(site, target, site.checkpoints[-1], "backup restore")
@@ -44,8 +45,7 @@ def backup_has_no_gap(site, checkpoint):
 async def restore_keeps_writes_beside_a_copy(site, checkpoint):
     """The source has acknowledged and uploaded a checkpoint after the first upload of a copy."""
     target = site.new_path("restored")
-    words = ("backup", "restore", *site.backup_flags, "--target-dir", target)
-    result = try_tool(*words)
+    result = try_tool("backup", "restore", *BACKUP_FLAGS, "--target-dir", target)
     if result.exit_code == 0:
         await directory_has(site, target, checkpoint, "a restore beside a copy")
     else:
