@@ -1,8 +1,10 @@
-"""Keeps the secrets of URLs out of standard error. Only for the other Vaylix packages."""
+"""Keeps secrets and control characters out of standard error. Only for other Vaylix packages."""
 
 from __future__ import annotations
 
 import io
+import os
+import shlex
 import sys
 from typing import TextIO
 
@@ -16,6 +18,19 @@ def hide_credentials_on_stderr() -> None:
     """
     if sys.stderr is not None:
         sys.stderr = _Filtered(sys.stderr)
+
+
+def shell_word(word: str) -> str:
+    """Return a word for a command line that an error proposes, safe from escaping and redaction.
+
+    A word with a secret becomes a placeholder that no shell runs.
+    """
+    if without_credentials(word) != word:
+        return "(as typed)"
+    if word.isprintable():
+        return shlex.quote(word)
+    escaped = (chr(b) if bytes([b]).isalnum() else f"\\x{b:02x}" for b in os.fsencode(word))
+    return f"$'{''.join(escaped)}'"
 
 
 class _Filtered(io.TextIOBase):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 
 import pytest
 from click.testing import CliRunner
@@ -97,6 +98,21 @@ async def test_a_trial_with_one_write_is_not_taken_instead_of_production(site) -
     await serve(site, "production", b"order")
     await serve(site, "trial")
     await assert_asks(site, b"probe", b"order")
+    # Only the trial reaches this time.
+    last = re.findall(r"restorable from \S+ to (\S+)", site.tool("list").stdout)
+    lines = lines_in(site.restore("--to-time", max(last)))
+    assert {await site.restored_value(*line) for line in lines} == {b"probe", b"order"}
+
+
+async def test_a_restore_after_a_start_from_an_older_copy_continues_its_database(site) -> None:
+    await serve(site, "a", b"old")
+    shutil.copytree(site.path / "a", site.path / "copy")
+    for value in (b"abandoned", b"abandoned too"):
+        await serve(site, "a", value)
+    await serve(site, "copy")
+    assert site.restore(name="b").exit_code == 0
+    await serve(site, "b", b"new")
+    await assert_taken(site, b"new")
 
 
 @pytest.mark.parametrize("way", ["pitr", "backup", "writes in a base", "first upload pruned"])

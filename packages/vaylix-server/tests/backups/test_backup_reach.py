@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import subprocess
+
 import pytest
 
 import vaylix_protocol as vtp
 from support.backup_origins import cluster_of_one, write
-from support.backup_site import back_up, lines_in
+from support.backup_site import back_up, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.reach import describe_reach
-from vaylix_protocol.times import time_text
+from vaylix_protocol.times import parse_time, time_text
 from vaylix_server.backups.continuous import files
 from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.backups.continuous.recovery import shortfalls, waiting
 from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.suspects import mark_suspects
 from vaylix_server.backups.continuous.upload import source
@@ -104,6 +109,63 @@ async def test_the_line_for_an_export_of_the_newest_state_keeps_its_locks(site, 
     pass_time(monkeypatch, 25)
     (line,) = lines_in(site.tool("export"))
     assert site.exported(*line).keys() == {"a", "lock"}
+
+
+async def test_a_line_has_no_relative_time(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"1")
+        await site.write(client, b"2")
+    first = site.tool("list").stdout.split()[4]
+    ago_ms = source.wall_ms() - parse_time(first, 0) - 20
+    for line in lines_in(site.tool("export", f"--deleted-since={ago_ms}ms ago")):
+        assert "ago" not in " ".join(line)
+
+
+@pytest.mark.parametrize("prefix", ["tab\t/", "line\n", "é \udcff'\\", "redis://u:secret@h/"])
+async def test_a_line_keeps_an_odd_prefix_or_cannot_run(site, monkeypatch, prefix) -> None:
+    await back_up(site, [b"a"])
+    pass_time(monkeypatch, 25)
+    line = site.tool("export", "--prefix", prefix).stderr.splitlines()[-1]
+    script = f'vaylix() {{ while [ "$1" != --prefix ]; do shift; done; printf %s "$2"; }}\n{line}'
+    done = await asyncio.to_thread(subprocess.run, ["bash", "-c", script], capture_output=True)
+    assert (done.returncode, done.stdout) == (
+        (2, b"") if "@" in prefix else (0, os.fsencode(prefix))
+    )
+    assert "secret" not in line
+
+
+async def test_an_export_waits_for_the_log_file_after_a_new_snapshot(site, monkeypatch) -> None:
+    def list_again(*arguments, real=waiting.databases_in):
+        site.fault = lambda: None
+        return real(*arguments)
+
+    def fail() -> None:
+        raise OSError("down")
+
+    monkeypatch.setattr(waiting, "databases_in", list_again)
+    monkeypatch.setattr(shortfalls, "GRACE_MS", 10_000)
+    async with site.server() as client:
+        await site.write(client, b"old")
+        site.fault = fail
+        await wait_for_reason(client, "down")
+        assert await client.ask(vtp.Set(b"k", b"new")) == vtp.Ok()
+        backup = site.running.server.services.diagnostics.backup
+        with monkeypatch.context() as once:
+            once.setattr(backup._files, "_store", DirectoryStore(site.store))
+            once.setattr(backup._files, "put", put_only_bases(backup._files.put))
+            draft = backup._chain.base._replace(serial=backup._chain.next_serial + 1)
+            await backup._put_base(draft, "maintenance")
+        done = await asyncio.to_thread(site.tool, "export")
+    assert ("waiting" in done.stderr, '"new"' in done.stdout) == (True, True), done.stderr
+
+
+def put_only_bases(put):
+    def put_base(file, sealed) -> None:
+        if not file.is_base:
+            raise files.StoreError("down")
+        put(file, sealed)
+
+    return put_base
 
 
 async def test_a_newer_snapshot_that_cannot_be_restored_fails_until_its_node_uploads(site) -> None:

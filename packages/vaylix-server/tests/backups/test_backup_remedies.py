@@ -81,8 +81,12 @@ async def test_a_second_restore_names_the_database_that_has_the_time(site) -> No
         await site.write(client, b"3")
     again = "--to-time", times[1]
     for done in (site.restore(*again), site.tool("export", *again)):
-        assert await site.restored_value(*lines_in(done)[0]) == b"1"
-    assert "--database" not in lines_in(site.restore("--to-time", "2001-01-01T00:00Z"))[0]
+        (line,) = lines_in(done)
+        assert await site.restored_value(*line) == b"1"
+    early = site.restore("--to-time", "2001-01-01T00:00Z")
+    (earliest,) = lines_in(early)
+    assert "later than the requested time" in early.stderr
+    assert earliest[earliest.index("--to-time") + 1] <= times[0]
 
 
 async def test_the_first_time_that_a_refusal_names_restores(site) -> None:

@@ -7,6 +7,7 @@ from itertools import pairwise
 
 from vaylix_client.shell._words import typed_words
 from vaylix_protocol import without_credentials
+from vaylix_protocol.internal import shell_word
 
 
 def repeat_with(*options: str) -> str:
@@ -23,7 +24,7 @@ def repeat_with(*options: str) -> str:
         for before, word in pairwise(["", *words[:end]])
         if before not in names and word.partition("=")[0] not in names
     ]
-    line = shlex.join(["vaylix-client", *flags, *kept, *options, *words[end:]])
+    line = " ".join(map(shell_word, ["vaylix-client", *flags, *kept, *options, *words[end:]]))
     has_password = any(flag.partition("=")[0] == "--password" for flag in flags)
     # A blank in the password of a URL would hide the `@` behind it.
     joined = " ".join("".join(word.split()) for word in (*flags, *words))

@@ -216,7 +216,7 @@ def history_command(
 
     Replays the whole backup, and needs as much memory as the server.
     """
-    request = Request(database=database)
+    request = Request(database=database, chain=chain)
     with errors_reported(), alternatives_as_lines(request):
         files = open_backup(backup_url, backup_key_file)
         databases = list_databases(files)

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
-
 import click
 from click.core import ParameterSource
 
+from vaylix_protocol.internal import shell_word
 from vaylix_server.cli.tools._config_file import config_path
 
 
@@ -32,7 +31,7 @@ def line_with(**changes: str | bool | None) -> str:
             words += param.opts[:1] if value else param.secondary_opts[:1]
         else:
             words += param.opts[0], str(value)
-    return shlex.join([*words, "--", *operands] if operands else words)
+    return " ".join(map(shell_word, [*words, "--", *operands] if operands else words))
 
 
 def _subcommands(context: click.Context) -> list[str]:

@@ -66,7 +66,7 @@ class Lifetime:
             first_upload_ms = max(first_upload_ms, self.origin.ancestry.made_ms)
         self.first_upload_ms = first_upload_ms
         self.first_index = min(origin.first_index for origin in origins)
-        self.last_index = database.last_index
+        self.last_index = database.serving(None).last_index
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
             max(head.origin.written_ms, _written_ms(chains[name], head.origin.first_index))
@@ -147,8 +147,11 @@ class Lifetime:
 
     def retires(self, other: Lifetime) -> bool:
         """Return whether it has outlived the other for as long as both were in use."""
-        if not (self.source or self.is_related(other)) and self.begun_ms > other.begun_ms:
-            # A replacement that began empty must not hide the loss.
+        has_taken_over = (self.source or self.is_related(other)) and (
+            self.follows(other) or max(self.begun_ms, self.written_ms) > other.uploaded_ms
+        )
+        if self.begun_ms > other.begun_ms and not has_taken_over:
+            # Neither an idle drill nor a replacement that began empty may hide a failure.
             return False
         is_kin = other.source == self.database.name or self.source == other.database.name
         # An unrelated database has data of its own, even if it takes no writes.
@@ -201,16 +204,6 @@ def in_use(databases: Mapping[str, Database]) -> list[str]:
     return [name for name in names if name not in ended]
 
 
-def reaching(
-    databases: Mapping[str, Database], time_ms: int, *, other_than: str | None
-) -> list[str]:
-    """Return the databases that reach a time: those related to the excluded one, if any."""
-    lives = lifetimes(databases)
-    own = lives.pop(other_than or "", None)
-    names = [name for name in lives if any(a <= time_ms <= b for a, b in databases[name].spans())]
-    return [name for name in names if own and own.is_related(lives[name])] or names
-
-
 def choose(databases: Mapping[str, Database], request: Request) -> Database:
     """Return the named database, or the only candidate; raises UnmetError."""
     if request.database is None:
@@ -219,8 +212,8 @@ def choose(databases: Mapping[str, Database], request: Request) -> Database:
             return databases[names[0]]
         error = RestorePointError(
             f"this URL has the databases {', '.join(names)}, and none has all writes of the others",
-            remedy="name the one in use with --database; once you no longer need the others, move "
-            "their folders out of the store",
+            remedy="name the one in use with --database; once you need no other, move all "
+            "other folders out of the store",
         )
     elif request.database in databases:
         return databases[request.database]
@@ -228,4 +221,4 @@ def choose(databases: Mapping[str, Database], request: Request) -> Database:
         names = list(databases)
         reason = f"this URL has no database {request.database}"
         error = RestorePointError(reason, remedy=f"name one of {', '.join(names)}")
-    raise UnmetError(error, (replace(request, database=name) for name in names))
+    raise UnmetError(error, (replace(request, database=name, in_use=name) for name in names))

@@ -6,14 +6,20 @@ All of this follows from the listing, so a command fails before it has downloade
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.catalog import fork_of
-from vaylix_server.backups.continuous.recovery.choice import choose, reaching
+from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.periods import parts_before, parts_of_predecessors
+from vaylix_server.backups.continuous.recovery.predecessors import predecessors
 from vaylix_server.backups.continuous.recovery.request import UnmetError
-from vaylix_server.backups.continuous.recovery.shortfalls import newest_shortfall, wait_ms
+from vaylix_server.backups.continuous.recovery.shortfalls import (
+    later_base,
+    newest_shortfall,
+    wait_ms,
+)
 from vaylix_server.backups.continuous.suspects import avoid_suspects, last_sound_ms
 from vaylix_storage.errors import CorruptionError, RestorePointError
 
@@ -51,21 +57,14 @@ class Planner:
         # By database: whether the upload has come for which the command has waited.
         self._has_come: dict[str, bool] = {}
 
-    def choose(self, request: Request) -> Database:
-        """Return the named database, or the default; raises UnmetError."""
-        try:
-            return choose(self.databases, request)
-        except UnmetError as unmet:
-            unmet.alternatives = self._others_with_time(request, None) or unmet.alternatives
-            raise
-
     def awaited_ms(self, request: Request, database: Database) -> int | None:
         """Return the time that a request needs, if only an announced upload will reach it."""
         offered, time_ms = database.only(request.chain), request.time_ms
         if database.name in self._has_come or not (within_ms := wait_ms(offered, self._now_ms)):
             return None
         if time_ms is None:
-            return None if request.since_ms is None else self._now_ms
+            is_short = request.is_strict and later_base(offered.serving(None), request.chain)
+            return self._now_ms if is_short or request.since_ms is not None else None
         return time_ms if offered.end_ms < time_ms < self._now_ms + within_ms else None
 
     def note_wait(self, database: Database, *, has_come: bool) -> None:
@@ -77,7 +76,7 @@ class Planner:
 
         If the request has yet to wait for an upload, the plan ends at the newest state.
         """
-        database = self.choose(request)
+        database = choose(self.databases, request)
         offered, is_pending = database.only(request.chain), self.awaited_ms(request, database)
         time_ms, since_ms = None if is_pending else request.time_ms, request.since_ms
         until_ms = request.time_ms or max(offered.end_ms + 1, self._now_ms)
@@ -135,6 +134,8 @@ class Planner:
             ends.append(route.last.time_ms + 1)
         if before := [end for end in ends if time_ms is None or end < time_ms]:
             nearest = request.ending_at(before[-1])
+        elif time_ms and (earlier := next(predecessors(self.databases, offered.name), None)):
+            nearest = [replace(request, database=earlier.database.name, chain=None)]
         else:
             nearest = [replace(request, time_ms=span.first_ms) for span in spans[:1]]
         what = "the newest state" if time_ms is None else time_text(time_ms)
@@ -145,7 +146,7 @@ class Planner:
             return UnmetError(CorruptionError(reason, remedy=_PUT_BACK), nearest)
         remedy = "`vaylix backup list` shows the times that it has"
         error = RestorePointError(f"{offered.name} does not reach {what}", remedy=remedy)
-        return UnmetError(error, self._others_with_time(request, offered.name) + nearest)
+        return UnmetError(error, nearest)
 
     def _missing_changes(
         self, request: Request, offered: Database, first_ms: int, suspects: Container[FileName]
@@ -157,23 +158,12 @@ class Planner:
         )
         remedy = "export the parts that exist, and import them in order, with --on-conflict skip"
         error = self._damage_in(offered, reason) or RestorePointError(reason, remedy=remedy)
-        return UnmetError(
-            error,
-            [
-                replace(request, since_ms=first_ms),
-                *parts_before(request, offered, first_ms, suspects),
-                *parts_of_predecessors(request, self.databases, offered.name, self._suspects_of),
-            ],
+        parts = chain(
+            [replace(request, since_ms=first_ms)],
+            parts_before(request, offered, first_ms, suspects),
+            parts_of_predecessors(request, self.databases, offered.name, self._suspects_of),
         )
-
-    def _others_with_time(self, request: Request, other_than: str | None) -> list[Request]:
-        if request.time_ms is None:
-            return []
-        unchained = replace(request, chain=None)
-        names = reaching(self.databases, request.time_ms, other_than=other_than)
-        if other_than is None:
-            names += [n for n, each in self.databases.items() if self.awaited_ms(unchained, each)]
-        return [replace(unchained, database=name) for name in names]
+        return UnmetError(error, parts)
 
     def _damage_in(self, database: Database, effect: str) -> CorruptionError | None:
         for error in self.damage:

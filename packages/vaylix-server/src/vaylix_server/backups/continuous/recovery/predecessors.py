@@ -25,9 +25,9 @@ class Predecessor(NamedTuple):
 
 
 def predecessors(
-    databases: Mapping[str, Database], name: str, since_ms: int
+    databases: Mapping[str, Database], name: str, since_ms: int | None = None
 ) -> Iterator[Predecessor]:
-    """Yield the predecessors of a database that have entries from a time on, the nearest first."""
+    """Yield those of a database, the nearest first; with `since_ms`, those with later entries."""
     lives, until_ms = lifetimes(databases), None
     life, left = lives.get(name), set(lives) - {name}
     while life is not None and (names := sorted(left & life.ancestry)):
@@ -37,7 +37,7 @@ def predecessors(
         ends = (until_ms, _inherited_until(life, earlier))
         until_ms = min((end for end in ends if end is not None), default=None)
         # The time of a piece can be a millisecond before that of its last entry.
-        if earlier.has_own_entries and earlier.last_entry_ms + 1 >= since_ms:
+        if since_ms is None or (earlier.has_own_entries and earlier.last_entry_ms + 1 >= since_ms):
             yield Predecessor(earlier.database, until_ms)
         life = earlier
 

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from vaylix_storage.errors import StorageError
+
+
+# Each needs a plan over all chains, and a node that crashes in a loop leaves thousands of gaps.
+ALTERNATIVES_MAX: Final = 40
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +25,8 @@ class Request:
     since_ms: int | None = None
     # False accepts a newest state that may lack writes, and a suspect base of a named chain.
     is_strict: bool = True
+    # Only in an alternative: the database that must be the one in use for it to be right.
+    in_use: str | None = None
 
     def ending_at(self, time_ms: int) -> list[Request]:
         """Return what is left of it if the backup lacks the changes after a time.
@@ -36,4 +42,4 @@ class UnmetError(Exception):
 
     def __init__(self, cause: StorageError, alternatives: Iterable[Request] = ()) -> None:
         super().__init__(cause.reason)
-        self.cause, self.alternatives = cause, list(alternatives)
+        self.cause, self.alternatives = cause, alternatives

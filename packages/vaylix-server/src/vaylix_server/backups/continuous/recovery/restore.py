@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
@@ -17,9 +17,10 @@ import msgspec
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.catalog import databases_in
 from vaylix_server.backups.continuous.files import DamagedFileError
+from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.fetching import AHEAD_BYTES, concurrently
 from vaylix_server.backups.continuous.recovery.planning import Planner
-from vaylix_server.backups.continuous.recovery.request import UnmetError
+from vaylix_server.backups.continuous.recovery.request import ALTERNATIVES_MAX, UnmetError
 from vaylix_server.backups.continuous.suspects import find_suspects
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.restore_report import RestoreReport
@@ -110,7 +111,7 @@ def rebuild(
 
     planner, reached_ms = Planner(databases, suspects_of, wall_ms()), 0
     try:
-        database = planner.choose(request)
+        database = choose(databases, request)
         if (awaited_ms := planner.awaited_ms(request, database)) is not None:
             database, has_come = wait(database, awaited_ms)
             planner.note_wait(database, has_come=has_come)
@@ -120,7 +121,8 @@ def rebuild(
             files, planner, request, progress, apply or apply_batch
         )
     except UnmetError as unmet:
-        unmet.alternatives = list(planner.working(unmet.alternatives, {request}))
+        working = planner.working(unmet.alternatives, {request})
+        unmet.alternatives = list(islice(working, ALTERNATIVES_MAX))
         raise
     # Any other database may have served the same applications meanwhile.
     heads = [head for each in planner.databases.values() for head in each.heads.values()]

@@ -41,10 +41,11 @@ def wait_ms(database: Database, now_ms: int) -> int:
 def newest_shortfall(database: Database, chain: str | None, now_ms: int) -> str | None:
     """Return the clearest sign that the newest state lacks writes."""
     newest = database.only(chain).serving(None)
-    return _later_base(newest, chain) or _upload_lag(newest) or _old_end(newest, now_ms)
+    return later_base(newest, chain) or _upload_lag(newest) or _old_end(newest, now_ms)
 
 
-def _later_base(newest: Database, chain: str | None) -> str | None:
+def later_base(newest: Database, chain: str | None) -> str | None:
+    """Return the sign that a base with later entries lacks its piece, which may be under way."""
     # A single server can go back, and an abandoned chain then has more entries, but older ones.
     since_ms, index = 0 if is_cluster(newest.name) else newest.end_ms, newest.last_index
     bases = (base for base in newest.listed_bases if chain in {None, base.chain})
