@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -234,6 +235,12 @@ def test_a_dump_whose_name_ends_in_gz_is_packed_and_unpacked(client, tmp_path):
     assert client.restore_upload(path) == KEYS
     with gzip.open(path) as file:
         assert (client.restore_upload(file), file.closed) == (KEYS, False)
+
+
+@pytest.mark.medium
+def test_a_dump_comes_from_any_object_that_can_read(client):
+    source = SimpleNamespace(read=io.BytesIO(fetched(client)).read)
+    assert client.restore_upload(source) == KEYS
 
 
 @pytest.mark.medium

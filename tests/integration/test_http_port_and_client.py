@@ -112,6 +112,12 @@ async def test_an_import_from_consul_brings_flags_and_keeps_holders(tmp_path):
         assert "Imported 151 keys" in output
         assert "got their flags: 151" in output
         assert "keep their other flags: 1" in output
+        dump.with_name("one.json").write_text('[{"key":"other flags","flags":1,"value":"dg=="}]')
+        dry = await imported(server, http, dump.with_name("one.json"), "--dry-run", code=1)
+        assert (dry[0], "keep their other flags: 1" in dry[1]) == (flags, True)
+        assert (await imported(server, http, dump, "--dry-run", "--on-conflict=replace"))[
+            0
+        ] == flags
         assert (await imported(server, http, dump, "--on-conflict=replace"))[0] == wanted
         assert (await http.entry("held"))["Session"] == session
 

@@ -122,8 +122,9 @@ def test_an_option_without_its_value_is_a_usage_error(client, shell, tmp_path, m
     assert "needs a value" in errors
 
 
-def test_an_export_fails_if_its_file_name_was_taken_as_the_prefix(shell):
-    code, out, errors = shell("export", "--prefix", "keys.jsonl")
+@pytest.mark.parametrize("name", ["keys.jsonl", "keys.JSON", "keys.ndjson", "keys.jsonl.gz"])
+def test_an_export_fails_if_its_file_name_was_taken_as_the_prefix(shell, name):
+    code, out, errors = shell("export", "--prefix", name)
     assert (code, out, "no file was written" in errors) == (2, "", True)
 
 

@@ -309,8 +309,11 @@ def test_a_private_ca_is_trusted_through_its_variable(
     monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
     with pytest.raises(PermanentStoreError, match=r"InvalidCertificate.*AWS_CA_BUNDLE"):
         list(open_store(url).list(""))
-    joined_without_newline = trustme.CA().cert_pem.bytes().strip() + authority.cert_pem.bytes()
-    (tmp_path / "ca.pem").write_bytes(joined_without_newline)
+    first, second = trustme.CA().cert_pem.bytes(), authority.cert_pem.bytes()
+    (tmp_path / "ca.pem").write_bytes(first.strip() + second)
+    with pytest.raises(PermanentStoreError, match=r"AWS_CA_BUNDLE.*a line break"):
+        list(open_store(url).list(""))
+    (tmp_path / "ca.pem").write_bytes(first + second)
     open_store(url).put("file", [b"x"])
     assert open_store(url).has_file("file")
 

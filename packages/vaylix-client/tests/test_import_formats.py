@@ -94,15 +94,56 @@ def test_the_name_of_a_file_gives_its_format(run, toy, name, form, suffix, pack)
     assert (result.exit_code, result.stderr, toy.store.values) == (0, "", {b"a": VALUE})
 
 
-@pytest.mark.parametrize(
-    ("name", "form"),
-    [*[("my keys", form) for form in FILES], ("a.json", "json"), ("a.json", "jsonl")],
-)
-def test_any_other_file_needs_the_line_in_its_error(run, toy, name, form):
-    result = run(name, FILES[form])
+@pytest.mark.parametrize("form", FILES)
+def test_any_other_file_needs_an_option_that_its_error_lists(run, toy, form):
+    result = run("my keys", FILES[form])
     assert (result.exit_code, toy.store.values) == (2, {})
-    (line,) = re.findall(f"run: vaylix-client (.* --format {form})\n", result.stderr)
-    assert (invoke(*shlex.split(line)).exit_code, toy.store.values) == (0, {b"a": VALUE})
+    assert f"--format {form} " in result.stderr
+    assert run("my keys", FILES[form], "--format", form).exit_code == 0
+    assert toy.store.values == {b"a": VALUE}
+
+
+@pytest.mark.parametrize(
+    ("text", "values"),
+    [
+        (FILES["json"], {b"a": VALUE}),
+        (FILES["jsonl"], {b"a": VALUE}),
+        ('{"a[0]": 1}', {b"a[0]": b"1"}),
+        ('{"version": 1}', {b"version": b"1"}),
+    ],
+)
+def test_a_json_file_that_is_no_export_gets_the_one_line_that_reads_it(run, toy, text, values):
+    result = run("my keys.json", text)
+    assert (result.exit_code, toy.store.values) == (2, {})
+    (line,) = re.findall("run: vaylix-client (.*)\n", result.stderr)
+    assert (invoke(*shlex.split(line)).exit_code, toy.store.values) == (0, values)
+
+
+@pytest.mark.parametrize("name", ["appendonly.aof", "snap.db"])
+def test_a_file_of_another_server_gets_its_remedy_and_no_line(run, name):
+    errors = run(name, b"\0\xff").stderr
+    assert ("start a server on it" in errors, "run:" in errors) == (True, False)
+
+
+def test_a_json_line_with_a_wrong_type_is_offered_no_other_format(run):
+    result = run("a.jsonl", '{"key":"n1","value":1}')
+    assert (result.exit_code, "--format" in result.stderr) == (2, False)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs /dev/fd")
+def test_no_line_names_a_pipe_that_is_gone_when_it_is_pasted(toy):
+    toy.store.values = {b"a": b"other"}
+    reader, writer = os.pipe()
+    with os.fdopen(reader):
+        with os.fdopen(writer, "wb") as pipe:
+            pipe.write(GOOD)
+        result = invoke("--port", str(toy.port), "import", "--format=jsonl", f"/dev/fd/{reader}")
+    assert "repeat the command with --on-conflict skip" in result.stderr
+
+
+def test_an_object_without_fields_is_refused_like_other_empty_input(run):
+    result = run("a", "{}", "--format=json")
+    assert (result.exit_code, "has no keys" in result.stderr) == (2, True)
 
 
 def test_a_list_without_flags_may_hold_text_and_so_needs_its_format(run, toy):
@@ -113,7 +154,7 @@ def test_a_list_without_flags_may_hold_text_and_so_needs_its_format(run, toy):
 
 
 def test_the_line_keeps_a_name_behind_two_dashes(run):
-    assert " import --format env -- -keys\n" in run("-keys", "a=1", "--").stderr
+    assert " import --format json -- -a.json\n" in run("-a.json", FILES["json"], "--").stderr
 
 
 @pytest.mark.parametrize(
@@ -126,8 +167,8 @@ def test_the_line_keeps_a_name_behind_two_dashes(run):
 )
 def test_the_line_is_not_shown_if_it_has_a_password(run, toy, flags):
     flags = ["--disable-auth", *(each.format(address=f"127.0.0.1:{toy.port}") for each in flags)]
-    result = run("keys", "a=1", flags=flags)
-    assert ", repeat the command with --format env\n" in result.stderr
+    result = run("a.json", FILES["json"], flags=flags)
+    assert ", repeat the command with --format json\n" in result.stderr
     assert "hunter2" not in result.output
 
 
@@ -135,8 +176,7 @@ def test_the_line_is_not_shown_if_it_has_a_password(run, toy, flags):
 def test_the_standard_input_is_json_lines_unless_a_format_is_named(toy, monkeypatch, capsys, form):
     toy.store.values, data = {}, FILES[form].encode()
     assert through_a_pipe(toy, monkeypatch, data)[0] == (0 if form == "jsonl" else 2)
-    advice = f"pipe the same input into: vaylix-client --port {toy.port} import - --format {form}\n"
-    assert (advice in capsys.readouterr().err) == (form != "jsonl")
+    assert (f"--format {form} " in capsys.readouterr().err) == (form != "jsonl")
     assert through_a_pipe(toy, monkeypatch, data, "--format", form)[0] == 0
     assert toy.store.values == {b"a": VALUE}
 
@@ -188,7 +228,8 @@ BAD_FILES = {
     "cut UTF-16.jsonl": (GOOD.decode().encode("utf-16")[:-1], "incomplete UTF-16"),
     "indented.jsonl": (b'{\n"key": "a",\n"value": "1"\n}\n' * 2, "jq -c"),
     "packed.jsonl": (gzip.compress(GOOD, mtime=0), "unpack it if it is compressed"),
-    "plain.jsonl.gz": (GOOD, "is no gzip file"),
+    "plain.jsonl.gz": (GOOD, "rename a plain one"),
+    "lifetime.jsonl": (GOOD + b'{"key":"b","value":"","expires_at_ms":3600}', "a lifetime"),
     "cut.jsonl.gz": (gzip.compress(GOOD)[:-1], "damaged or incomplete"),
     "quote.env": (b'A=1\n\nB="secret\n', "line 3: expected NAME=value"),
     "name.env": (b"A=1\n\n\nsecret+/\n", "line 4: expected NAME=value"),
@@ -254,6 +295,12 @@ def test_a_dump_that_may_be_old_says_so(run):
 def test_a_line_has_a_bound(run, monkeypatch):
     monkeypatch.setattr("vaylix_client._transfer.files._LINE_CHARACTERS_MAX", 20)
     assert "line 1: the line is longer" in run("a.jsonl", GOOD).stderr
+
+
+def test_the_line_for_the_standard_input_asks_for_the_same_input(toy, monkeypatch, capsys):
+    toy.store.values = {b"a": b"other"}
+    assert through_a_pipe(toy, monkeypatch, GOOD)[0] == 1
+    assert "pipe the same input into: vaylix-client --port" in capsys.readouterr().err
 
 
 def test_a_pipe_is_refused_at_its_first_bad_line(toy, monkeypatch):

@@ -96,12 +96,22 @@ def test_a_value_that_cannot_be_used_writes_nothing(server, words, size, message
     assert message in result.stderr
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("end", ["", "\r", "\n"])
-def test_a_script_with_cr_line_ends_runs(server, encoding, end):
-    script = f'# a 5" disk\rset a 1\r\rdel b\rget a{end}'
-    assert on(server, "-q", stdin=script.encode(encoding)).stdout == "OK\n0\n1\n"
-    assert on(server, "-c", script).stdout == "OK\n0\n1\n"
+@pytest.mark.parametrize(
+    "line",
+    [
+        "set a new\r nx ex 60\n",
+        "# note\rdel a\n",
+        '# a 5" disk\rdel a "\n',
+        "del a\rdel b\r",
+        'set a "1\r2"\r nx\r\n',
+        "\rdel a\r",
+    ],
+)
+def test_nothing_runs_of_a_line_with_a_cr_outside_of_quotes(server, line):
+    server.store.values = {b"a": b"old"}
+    for result in (on(server, "--fail", stdin=line.encode()), on(server, "-c", line)):
+        assert (result.exit_code, server.store.values) == (2, {b"a": b"old"})
+        assert "save the script with LF or CRLF" in result.output
 
 
 def test_a_script_with_cr_line_ends_that_is_longer_than_a_line_does_not_run(server, monkeypatch):
@@ -114,6 +124,12 @@ def test_a_script_that_is_cut_within_a_character_of_utf16_fails(server):
     result = on(server, "-q", stdin="set a 12".encode("utf-16")[:-1])
     assert (result.exit_code, b"a" in server.store.values) == (1, False)
     assert "incomplete UTF-16" in result.stderr
+
+
+def test_a_damaged_utf16_script_names_the_first_line_that_has_not_run(server):
+    script = f"incr n{' ' * 1000}\n".encode("utf-16-le") * 20
+    result = on(server, "-q", stdin=b"\xff\xfe" + script + b"\x00\xd8" + script)
+    assert f"before line {int(server.store.values[b'n']) + 1};" in result.stderr
 
 
 @pytest.mark.parametrize("script", [b'set a "1\rget a"', b"ping\r\nset a '1\rget a'\r\n"])

@@ -81,10 +81,14 @@ def test_the_contract_of_authenticators_holds(issuer, check):
     check(AuthenticatorUnderTest(opened(issuer.url), lambda sub, at: issuer.token(sub=sub, exp=at)))
 
 
-@pytest.mark.parametrize("start", [b"", b"# the second CA\n"])
-def test_ca_files_may_be_joined_without_a_newline(issuer, api, tmp_path, start):
+@pytest.mark.parametrize("start", [b"", b"# the second CA\n", b"\n\xef\xbb\xbf"])
+def test_badly_joined_ca_files_get_the_cause(issuer, api, tmp_path, start):
     file = tmp_path / "ca.crt"
-    file.write_bytes(trustme.CA().cert_pem.bytes().strip() + start + file.read_bytes())
+    first, second = trustme.CA().cert_pem.bytes(), file.read_bytes()
+    file.write_bytes(first.strip() + start + second)
+    with pytest.raises(OSError, match="needs a line break"):
+        opened(api.url).verify(issuer.token())
+    file.write_bytes(first + second)
     assert opened(api.url).verify(issuer.token()).name == POD
 
 

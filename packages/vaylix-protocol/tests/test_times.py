@@ -63,6 +63,13 @@ def test_other_text_is_no_time(text):
         parse_time(text, NOW_MS)
 
 
+@pytest.mark.parametrize("time", ["10.30", "10,30", "10:30.5", "1030.5", "10:30+01.5"])
+def test_only_seconds_have_a_fraction(time):
+    with pytest.raises(ValueError, match="is not a time"):
+        parse_time(f"2027-01-05 {time}", NOW_MS)
+    assert parse_time("19700101T000001,5Z", NOW_MS) == 1500
+
+
 @given(st.integers(0, 253_402_300_799_999))
 def test_a_written_time_is_read_back_to_the_millisecond(time_ms):
     assert parse_time(time_text(time_ms), NOW_MS) == time_ms

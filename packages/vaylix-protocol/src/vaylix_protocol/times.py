@@ -18,6 +18,8 @@ _PART: Final = rf"([0-9]{{1,20}})(?:\.([0-9]{{1,{_DECIMALS}}}))? ?({'|'.join(_UN
 # `fromisoformat` takes any character behind the date. It would read the offset of
 # `2027-01-05+01:00`, or the end of a Unix time, as the time of day.
 _LOCAL: Final = r"[0-9W-]{7,10}(?:[Tt ].*)?"
+# It would also read `10.30` as 10:00:00.30.
+_EARLY_FRACTION: Final = r"(?<!:\d\d:\d\d)(?<![Tt ]\d{6})[.,]"
 
 
 def parse_duration(text: str) -> int | None:
@@ -46,7 +48,7 @@ def parse_time(text: str, now_ms: int, tell: Callable[[str], object] | None = No
     if text.endswith(" ago") and duration_ms is not None:
         return max(0, now_ms - duration_ms)
     try:
-        given = datetime.fromisoformat(text)
+        given = None if re.search(_EARLY_FRACTION, text) else datetime.fromisoformat(text)
     except ValueError:
         given = None
     if given is None or not (given.tzinfo or re.fullmatch(_LOCAL, text)):

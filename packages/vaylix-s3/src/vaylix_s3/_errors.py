@@ -41,6 +41,7 @@ def as_os_errors() -> Iterator[None]:
         kind = next((kind for pattern, kind in _KINDS if re.search(pattern, text)), other)
         if ": InvalidCertificate" in text:
             text += "; for a private CA, AWS_CA_BUNDLE must name a readable PEM file"
+            text += " with a line break behind each -----END CERTIFICATE-----"
         raise _with_errno(kind(with_variable_hint(f"S3: {text}"))) from None
     except BaseException as error:
         # The library panics at an invalid header or URL. These classes cannot be imported.

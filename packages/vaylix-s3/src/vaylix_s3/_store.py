@@ -197,8 +197,6 @@ def _client(bucket: str, prefix: str, config: S3Config) -> S3Store:
         with suppress(OSError, ValueError, BaseError):
             with Path(bundle).open("rb") as file:
                 roots = file.read(_CA_BUNDLE_BYTES_MAX)
-            # Certificates may have been joined without a newline.
-            roots = roots.replace(b"END CERTIFICATE-----", b"END CERTIFICATE-----\n")
             return build(cast("ClientConfig", {**options, "root_certificate": roots}))
     return build(None)
 

@@ -6,18 +6,16 @@ server without the extensions gets one call with the whole dump, which limits it
 
 from __future__ import annotations
 
-import gzip
 import io
 import os
 import re
-import zlib
 from contextlib import ExitStack, closing
 from hashlib import sha256
-from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar
 
 from vaylix_client import _call as reply
 from vaylix_client._base.local_paths import local_path
-from vaylix_client._base.output_file import replacing
+from vaylix_client._base.named_files import GZIP_ERRORS, bad_gzip, open_named
 from vaylix_client._call import Call, call_of
 from vaylix_client._connection.steps import Pause, send
 from vaylix_client.errors import (
@@ -40,6 +38,8 @@ from vaylix_protocol.text_files import text_stream
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
+    from _typeshed import WriteableBuffer
+
     from vaylix_client._connection.steps import Runtime, Steps
     from vaylix_protocol import BackupVerify, Reply
 
@@ -58,10 +58,7 @@ def download_to(runtime: Runtime, file: DumpFile) -> Steps[None]:
     """Write a dump to an open file, or to a path, which gets it only as a whole."""
     with ExitStack() as stack:
         if isinstance(file, str | os.PathLike):
-            path = local_path(file, "the dump")
-            file = stack.enter_context(replacing(path))
-            if path.suffix.lower() == ".gz":
-                file = cast("BinaryIO", stack.enter_context(gzip.GzipFile("", "wb", 6, file)))
+            file = stack.enter_context(open_named(local_path(file, "the dump"), "wb"))
         out = file
 
         def write(data: bytes) -> None:
@@ -77,9 +74,7 @@ def restore_from(runtime: Runtime, file: DumpFile, *, check: bool) -> Steps[int]
     """Restore or check the dump in an open file, or at a path."""
     with ExitStack() as stack:
         if isinstance(file, str | os.PathLike):
-            path = local_path(file, "the dump")
-            opener = gzip.open if path.suffix.lower() == ".gz" else open
-            file = cast("BinaryIO", stack.enter_context(opener(path, "rb")))
+            file = stack.enter_context(open_named(local_path(file, "the dump"), "rb"))
         blocks = stack.enter_context(closing(text_blocks(file, "the dump")))
         return (yield from upload(runtime, blocks, RestoreCheck if check else Restore, reply.count))
 
@@ -144,7 +139,7 @@ def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
         raise TypeError(f"{name} must be opened in binary mode")
     # White space that may turn out to be the end; None before the text has begun.
     held: str | None = None
-    buffered: io.BufferedReader = io.BufferedReader(cast("io.RawIOBase", file))
+    buffered = io.BufferedReader(_Borrowed(file))
     try:
         if re.match(_COMPRESSED, buffered.peek()):
             remedy = "unpack it, as with `gunzip -c FILE`"
@@ -160,13 +155,21 @@ def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
                 yield text[:end].encode()
     except UnicodeError:
         raise unusable_file(f"{name} is neither UTF-8 nor UTF-16", "save it as UTF-8") from None
-    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-        why = f"{name} is not gzip, or is damaged or incomplete ({error})"
-        raise unusable_file(why, "use another copy, or rename a plain one without .gz") from None
-    finally:
-        # The file belongs to the caller, who may have closed it by now.
-        if not buffered.closed:
-            buffered.detach()
+    except GZIP_ERRORS as error:
+        raise bad_gzip(name, error) from None
+
+
+class _Borrowed(io.RawIOBase):
+    """A file of the caller, which needs only `read`, and stays open."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        return io.BytesIO(self._file.read(memoryview(buffer).nbytes)).readinto(buffer)
 
 
 def _begin(runtime: Runtime, call: Call[T], more_seconds: float = 0.0) -> Steps[T | None]:

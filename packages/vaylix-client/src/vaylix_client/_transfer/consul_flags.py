@@ -25,31 +25,37 @@ _DENIED: Final = Omission(f"{_NOT_KEPT} that needs read and write on KEY*")
 _TOO_LARGE: Final = Omission(f"{_NOT_KEPT} KEY␛meta exceeds --max-key-bytes or the memory limit")
 
 
-def store_flags(server: Server, entries: list[Entry], source: Source, *, overwrites: bool) -> None:
+def store_flags(
+    server: Server, entries: list[Entry], source: Source, *, overwrites: bool, is_dry: bool
+) -> None:
     """Store the flags of entries, and count the outcomes in the source. Raise `ClientError`."""
     if not server.has_atomic:
         # Nothing is lost: only the HTTP port shows flags, and it needs revisions, too.
         source.remarks[f"{_NOT_KEPT} the server stores no revisions"] += len(entries)
         return
     try:
-        _store_all(server, entries, source, overwrites=overwrites)
+        _store_all(server, entries, source, overwrites=overwrites, is_dry=is_dry)
     except (PermissionDeniedError, QuotaExceededError) as error:
         if len(entries) == 1:
             is_denied = isinstance(error, PermissionDeniedError)
             source.omissions[_DENIED if is_denied else _TOO_LARGE] += 1
             return
         for entry in entries:
-            store_flags(server, [entry], source, overwrites=overwrites)
+            store_flags(server, [entry], source, overwrites=overwrites, is_dry=is_dry)
 
 
-def _store_all(server: Server, entries: list[Entry], source: Source, *, overwrites: bool) -> None:
+def _store_all(
+    server: Server, entries: list[Entry], source: Source, *, overwrites: bool, is_dry: bool
+) -> None:
     conflicts = 0
     while entries:
         items = list(server.read([each.key + end for each in entries for end in (b"", META)]))
         changes = {}
         for entry, item, stored in zip(entries, items[::2], items[1::2], strict=True):
             meta = meta_of(stored.value) or Meta(0, 0, was_held=False)
-            if item.value != entry.value or meta.flags == entry.flags:
+            # A dry run has not stored the value, but flags can outlast their key.
+            has_value = item.value == entry.value or (is_dry and item.value is None)
+            if not has_value or meta.flags == entry.flags:
                 continue
             if meta.flags and not overwrites:
                 conflicts += 1
@@ -59,6 +65,6 @@ def _store_all(server: Server, entries: list[Entry], source: Source, *, overwrit
                 tuple([vtp.RevisionGuard(each.key, each.revision) for each in (item, stored)]),
                 (vtp.Set(stored.key, value, keep_ttl=True),),
             )
-        entries = list(server.commit(changes))
+        entries = [] if is_dry else list(server.commit(changes))
         source.remarks["keys that got their flags"] += len(changes) - len(entries)
     source.omissions[_OTHER_FLAGS] += conflicts

@@ -12,25 +12,33 @@ from vaylix_client.errors import configuration_error
 from vaylix_protocol import hashes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Collection, Iterable, Sequence
 
     from vaylix_client.errors import ConfigurationError
 
 
 # By the names that Redis has for them.
 KINDS: Final = {"string": 0, "hash": hashes.KIND}
+FORMATS: Final = {
+    "jsonl": "JSON lines",
+    "backup": "a dump of Vaylix",
+    "etcd": "the output of `etcdctl get -w json`",
+    "consul": "the output of `consul kv export`",
+    "env": "a .env file",
+    "json": "one JSON object with a key for each field",
+}
 _SHOWN_CHARACTERS: Final = 80
 
 
 class FormatError(ValueError):
     """A file breaks the rules of its format. `line` is 0 if the error has no single place.
 
-    `other_formats` are those in which the file may have been meant.
+    `formats` are those in which the file may have been meant.
     """
 
-    def __init__(self, line: int, why: str, other_formats: Sequence[str] = ()) -> None:
+    def __init__(self, line: int, why: str, formats: Collection[str] = ()) -> None:
         super().__init__(why)
-        self.line, self.other_formats = line, other_formats
+        self.line, self.formats = line, formats
 
 
 class Omission(NamedTuple):

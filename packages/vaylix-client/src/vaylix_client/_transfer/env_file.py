@@ -6,6 +6,7 @@ import io
 import re
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._base.named_files import without_marks
 from vaylix_client._transfer.entries import Entry, FormatError, missing_extra
 
 if TYPE_CHECKING:
@@ -37,10 +38,7 @@ def read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
     if blanks := _TOO_MANY_BLANKS.search(text):
         why = f"more than {_BLANKS_MAX} blanks in a row; remove them, or use JSON lines"
         raise FormatError(text.count("\n", 0, blanks.start()) + 1, why)
-    # Files that were joined have a byte order mark each.
-    for name, value, original, is_error in parse_stream(
-        io.StringIO(text.replace("\n\ufeff", "\n"))
-    ):
+    for name, value, original, is_error in parse_stream(io.StringIO(without_marks(text))):
         statement = original.string.lstrip()
         line = original.line + original.string.removesuffix(statement).count("\n")
         # The parser takes any word for a name, also `[table]` of TOML, and JSON before a `=`.

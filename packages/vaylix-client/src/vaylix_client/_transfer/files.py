@@ -10,20 +10,19 @@ on disk finds the others.
 
 from __future__ import annotations
 
-import gzip
 import sqlite3
 import sys
 import tempfile
-import zlib
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TextIO, cast
 
+from vaylix_client._base.named_files import GZIP_ERRORS, bad_gzip, open_named
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import env_file, formats
-from vaylix_client._transfer.entries import Entry, FormatError, Source
+from vaylix_client._transfer.entries import FORMATS, Entry, FormatError, Source
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_protocol.text_files import text_stream
@@ -33,14 +32,10 @@ if TYPE_CHECKING:
     from io import BufferedReader
 
 
-_DESCRIPTIONS: Final = {
-    "jsonl": "JSON lines",
-    "backup": "a dump of Vaylix",
-    "etcd": "an export of etcd",
-    "consul": "an export of Consul, with values in base64",
-    "env": "a .env file",
-    "json": "a JSON object with a key for each field",
-}
+_UNKNOWN_NAME: Final = (
+    "the name tells no format; for an append-only file of Redis, or a snapshot of etcd or Consul, "
+    "start a server on it, and import from that"
+)
 _RDB: Final = (
     "an RDB file of Redis or Valkey needs a server; load it with `valkey-server --port 6390 "
     "--dir DIRECTORY --dbfilename FILE`, and import redis://127.0.0.1:6390"
@@ -75,13 +70,16 @@ def open_file(
     offer = None if format_name else repeat_with
     with ExitStack() as stack:
         with _reported(source.name, offer):
-            file = sys.stdin.buffer if path == "-" else stack.enter_context(Path(path).open("rb"))
+            file = (
+                sys.stdin.buffer
+                if path == "-"
+                else stack.enter_context(open_named(Path(path), "rb"))
+            )
             format_name = format_name or _format_of(path)
-            unpacked = gzip.open(file) if path.lower().endswith(".gz") else file  # noqa: SIM115
-            text = text_stream(cast("BufferedReader", unpacked), errors="surrogateescape")
+            text = text_stream(cast("BufferedReader", file), errors="surrogateescape")
             stack.callback(text.detach)
             if format_name == "jsonl":
-                is_pipe = path == "-" or not file.seekable()
+                is_pipe = path == "-" or not Path(path).is_file()
                 entries, read_again = _read_twice(text, prefix, stack, is_pipe=is_pipe)
             else:
                 document = _read_document(text, format_name, prefix, source)
@@ -97,8 +95,8 @@ def open_file(
                 total += len(some)
                 advance(len(some))
             superseded = (number for (number,) in database.execute(_SUPERSEDED))
-        # A JSON document shows that it is complete, but a failed command prints no lines either.
-        if not total and format_name in {"jsonl", "env"}:
+        # An export shows that it is complete, but a failed command prints no lines, or `{}`.
+        if not total and format_name in {"jsonl", "env", "json"}:
             raise invalid_file(f"{source.name} has no keys; {_CHECK_THE_WRITER}")
         source.count, source.entries = total, _last_of_each_key(read_again, superseded, source)
         yield source
@@ -114,7 +112,7 @@ def _format_of(path: str) -> str:
         return "env"
     if name.endswith(".rdb"):
         raise FormatError(0, _RDB)
-    raise FormatError(0, "the name tells no format of the import", tuple(_DESCRIPTIONS))
+    raise FormatError(0, _UNKNOWN_NAME, FORMATS)
 
 
 @contextmanager
@@ -122,18 +120,18 @@ def _reported(name: str, repeat_with: Callable[[str, str], str] | None = None) -
     try:
         yield
     except FormatError as error:
-        lines = [f"{name}, line {error.line}: {error}" if error.line else f"{name}: {error}"]
-        if repeat_with is not None:
-            lines += [
-                f"  If it is {_DESCRIPTIONS[other]}, {repeat_with('--format', other)}"
-                for other in error.other_formats
-            ]
-        raise invalid_file("\n".join(lines)) from None
+        why = f"{name}, line {error.line}: {error}" if error.line else f"{name}: {error}"
+        if repeat_with and len(error.formats) == 1:
+            (other,) = error.formats
+            why += f"\n  If it is {FORMATS[other]}, {repeat_with('--format', other)}"
+        elif repeat_with and error.formats:
+            why += "\n  If it has one of these formats, add that option:"
+            why += "".join(f"\n    --format {each:<7}{FORMATS[each]}" for each in error.formats)
+        raise invalid_file(why) from None
     except UnicodeError:
         raise invalid_file(f"{name} is damaged or incomplete UTF-16; use another copy") from None
-    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-        why = f"{name} is no gzip file, or is damaged or incomplete ({error})"
-        raise unusable_file(why, "use another copy") from None
+    except GZIP_ERRORS as error:
+        raise bad_gzip(name, error) from None
     except OSError as error:
         raise unusable_file(f"{name}: {describe_os_error(error)}") from error
     except MemoryError:

@@ -6,35 +6,31 @@ Readers raise `FormatError`. Its message may name a key, and never holds a value
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
-from vaylix_client._transfer.entries import LEASED, Entry, FormatError, Source, shown_key
+from vaylix_client._base.named_files import without_marks
+from vaylix_client._transfer.entries import FORMATS, LEASED, Entry, FormatError, Source, shown_key
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import fields_of
 from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
 
 ANY_EXPORT: Final = "export"
 """In place of a format: one of the documents whose fields say what they are."""
-_EXPECTED: Final = {
-    "backup": "a dump of Vaylix",
-    "etcd": "the output of `etcdctl get -w json`",
-    "consul": "the output of `consul kv export`",
-    "json": "one JSON object",
-    ANY_EXPORT: "a dump of Vaylix, or an export of etcd or Consul",
-}
+_EXPECTED: Final = {**FORMATS, ANY_EXPORT: "a dump of Vaylix, or an export of etcd or Consul"}
 _EXPECTED_LINE: Final = (
     'each line must be one object such as {"key": "a", "value": "1"}, as `jq -c` prints it'
 )
 _NO_TEXT: Final = re.compile("[\0\ud800-\udfff]")
-# As milliseconds these times are in 1970, so every such key would be left out as expired.
-_UNIX_SECONDS: Final = range(10**9, 10**10)
+# Unix seconds and lifetimes are in 1970, so every such key would be left out as expired.
+_TIMES_OF_1970: Final = range(1, 10**10)
 
 
 class _Record(msgspec.Struct, gc=False, forbid_unknown_fields=True):
@@ -151,14 +147,14 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
     """Yield the entries of JSON lines."""
     decode_line = msgspec.json.Decoder(_Line).decode
     for number, line in enumerate(lines, start=1):
-        # Files that were joined have a byte order mark each.
-        if not (text := line.lstrip("\ufeff").strip()):
+        if not (text := without_marks(line).strip()):
             continue
         try:
             record = decode_line(text)
         except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
             check_text(line, number)
-            others = ("backup", "etcd", "consul", "env", "json") if number == 1 else ()
+            # A line that has a field of JSON lines with a wrong type is in no other format.
+            others = FORMATS if number == 1 and "`$." not in str(error) else ()
             raise FormatError(number, f"{error}; {_EXPECTED_LINE}", others) from None
         if (
             record.value is not None
@@ -179,8 +175,9 @@ def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
         value, kind = record.content()
     except ValueError as error:
         raise FormatError(line, f"key {shown_key(record.key.encode())}: {error}") from None
-    if expires_at_ms in _UNIX_SECONDS:
-        raise FormatError(line, f"`expires_at_ms` {expires_at_ms} is in seconds; multiply by 1000")
+    if expires_at_ms in _TIMES_OF_1970:
+        why = f"`expires_at_ms` {expires_at_ms} is in seconds, or a lifetime"
+        raise FormatError(line, f"{why}; give the Unix time of the expiry in milliseconds")
     # A dump of 0.9 can hold a later time than a request can.
     expires_at_ms = min(expires_at_ms, 2**63 - 1)
     return Entry(prefix + record.key.encode(), value, expires_at_ms, line, kind=kind)
@@ -216,7 +213,7 @@ def read_export(text: str, format_name: str, prefix: bytes, source: Source) -> I
             return _read_backup(found, prefix, source)
     elif found.entries is None and format_name in {"etcd", ANY_EXPORT}:
         return _read_etcd(found, prefix, source)
-    raise FormatError(0, f"expected {_EXPECTED[format_name]}", ["json"])
+    raise FormatError(0, f"expected {_EXPECTED[format_name]}", _plain_format(text))
 
 
 def _read_backup(backup: _Document, prefix: bytes, source: Source) -> Iterator[Entry]:
@@ -274,7 +271,17 @@ def _decode(text: str, kind: Any, format_name: str) -> Any:  # noqa: ANN401 - a 
     except (msgspec.DecodeError, RecursionError) as error:
         offset = re.search(r"\(byte (\d+)\)$", str(error))
         line = text.encode().count(b"\n", 0, int(offset[1])) + 1 if offset else 0
-        # Invalid JSON has no other format, nor has an export with one invalid entry.
-        is_foreign = isinstance(error, msgspec.ValidationError) and "[" not in str(error)
-        others = ("json", "jsonl") if is_foreign else ()
+        is_foreign = format_name == ANY_EXPORT and isinstance(error, msgspec.ValidationError)
+        others = _plain_format(text) if is_foreign else ()
         raise FormatError(line, f"{error}; expected {_EXPECTED[format_name]}", others) from None
+
+
+def _plain_format(text: str) -> Collection[str]:
+    """Return the format that reads a `.json` which is no export, or else all formats."""
+    with suppress(FormatError):
+        if list(read_lines([text.lstrip().partition("\n")[0]], b"")):
+            return ["jsonl"]
+    with suppress(FormatError):
+        if list(read_object(text, b"")):
+            return ["json"]
+    return FORMATS

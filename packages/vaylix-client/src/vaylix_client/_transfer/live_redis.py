@@ -60,9 +60,7 @@ _ASSUMED_VALUE_BYTES: Final = 64 * 1024
 _HYPERLOGLOG: Final = re.compile(rb"HYLL[\0\1]\0{3}.{8}", re.DOTALL)
 _TLS_OPTIONS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _GONE: Final = "left out, since they expired or were deleted during the import"
-_NO_HSCAN: Final = Omission(
-    "left out, of type hash, since the user may not run HSCAN", ONLY_STRINGS
-)
+_NO_COMMAND: Final = "left out, of type hash, since the user may not run"
 # What PTTL, PEXPIRETIME and HPEXPIRETIME answer.
 _NO_EXPIRY, _NO_KEY = -1, -2
 
@@ -355,29 +353,29 @@ def _hashes(
         some = hash_keys[start : start + _FETCH_HASHES]
         for key, page in zip(some, _hash_pages(client, some, b"0"), strict=True):
             found = None if expiries[key] == _NO_KEY else _hash(client, key, page, expiries[key])
+            if fields_expire and isinstance(found, Entry) and not found.unread_bytes:
+                found = _unless_fields_expire(client, found)
             if found is None:
                 source.remarks[_GONE] += 1
             elif isinstance(found, Omission):
                 source.omissions[found] += 1
-            elif fields_expire and _has_expiring_fields(client, found):
-                source.omissions[EXPIRING_FIELDS] += 1
             else:
                 yield found
 
 
-def _has_expiring_fields(client: redis.Redis, entry: Entry) -> bool:
-    if entry.unread_bytes:
-        return False
+def _unless_fields_expire(client: redis.Redis, entry: Entry) -> Entry | Omission:
     names = list(hashes.decode_hash(entry.value))
     arguments = (b"FIELDS", b"%d" % len(names), *names)
     (times,) = _each(client, b"HPEXPIRETIME", [entry.key], *arguments, raises=False)
     if not isinstance(times, Exception):
         # A field that is gone by now may have expired since it was read.
-        return any(ms != _NO_EXPIRY for ms in times)
+        return EXPIRING_FIELDS if any(ms != _NO_EXPIRY for ms in times) else entry
+    if isinstance(times, redis.exceptions.NoPermissionError):
+        return Omission(f"{_NO_COMMAND} HPEXPIRETIME", ONLY_STRINGS)
     # Redis before 7.4 and Valkey before 9 have no expiry of fields.
     if "unknown command" not in str(times):
         raise times
-    return False
+    return entry
 
 
 def _hash_pages(client: redis.Redis, keys: list[bytes], cursor: bytes) -> list[Any]:
@@ -403,7 +401,7 @@ def _hash(client: redis.Redis, key: bytes, page: Any, expiry: int) -> Entry | Om
         if page == [b"0", []] and _each(client, b"TYPE", [key]) != [b"hash"]:
             return None
     if isinstance(page, redis.exceptions.NoPermissionError) or "unknown command" in str(page):
-        return _NO_HSCAN
+        return Omission(f"{_NO_COMMAND} HSCAN", ONLY_STRINGS)
     if "WRONGTYPE" not in str(page):
         raise page
     return None

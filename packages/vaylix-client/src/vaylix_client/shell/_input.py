@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import io
-import re
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import click
 
+from vaylix_client._base.named_files import without_marks
 from vaylix_client.errors import invalid_file
 from vaylix_client.shell._streams import unreadable_input
+from vaylix_protocol import CommandError
+from vaylix_protocol.grammar import tokenize
 from vaylix_protocol.text_files import text_stream
 
 if TYPE_CHECKING:
@@ -22,24 +25,6 @@ if TYPE_CHECKING:
 LINE_BYTES_MAX: Final = 8 * 1024 * 1024
 # The text of the published client for a line that is not UTF-8.
 NOT_TEXT: Final = "stream did not contain valid UTF-8"
-# A comment, or a command up to a CR outside of quotes.
-_UP_TO_CR: Final = re.compile(
-    r"""( [^\S\r]*+ \# [^\r]*+
-        | (?: "(?:[^"\\]++|\\.)*+"? | (?<!\S)'[^']*+'(?!\S) | [^\r] )*+ ) \r""",
-    re.DOTALL | re.VERBOSE,
-)
-
-
-def split_at_cr(line: str) -> list[str]:
-    """Return the lines of a text without LF. A CR ends a line, unless it is in quotes.
-
-    Universal newlines would run the rest of a quoted value as a command.
-    """
-    lines, start, line = [], 0, line.removesuffix("\r")
-    while line.find("\r", start) >= 0 and (found := _UP_TO_CR.match(line, start)):
-        lines.append(found[1])
-        start = found.end()
-    return [*lines, line[start:]]
 
 
 class UnreadableLineError(Exception):
@@ -92,7 +77,8 @@ class GivenInput:
 
     def read_line(self) -> str | None:
         """See `LineInput`."""
-        return next(self._lines, None)
+        line = next(self._lines, None)
+        return line and _without_stray_cr(line)
 
     def location(self, line: str) -> str:  # noqa: ARG002 - the user sees it
         """See `LineInput`."""
@@ -124,7 +110,16 @@ class PipedInput:
     def read_line(self) -> str | None:
         """See `LineInput`."""
         self._line_count += 1
-        if (line := next(self._lines, None)) is None:
+        try:
+            line = next(self._lines, None)
+        except OSError as error:
+            raise unreadable_input(error) from error
+        except UnicodeError:
+            raise invalid_file(
+                "the script is damaged or incomplete UTF-16, and has stopped before line "
+                f"{self._line_count}; save the lines from there on as UTF-8, and run them"
+            ) from None
+        if line is None:
             return None
         if line[1:2] == "\0":
             raise UnreadableLineError("line contains NUL characters; save the text as UTF-8")
@@ -134,8 +129,7 @@ class PipedInput:
             raise UnreadableLineError(NOT_TEXT) from error
         if size > LINE_BYTES_MAX:
             raise UnreadableLineError(f"line is longer than {LINE_BYTES_MAX} bytes")
-        # Where files were joined, a mark can also stand in the middle.
-        return line.removeprefix("\ufeff")
+        return _without_stray_cr(without_marks(line))
 
     def location(self, line: str) -> str:  # noqa: ARG002 - the line may hold a secret
         """See `LineInput`."""
@@ -155,18 +149,23 @@ def _lines_of(stream: BinaryIO) -> Iterator[str]:
     buffered = (
         stream if hasattr(stream, "peek") else io.BufferedReader(cast("io.RawIOBase", stream))
     )
-    try:
-        with text_stream(
-            cast("io.BufferedReader", buffered), newline="\n", errors="surrogateescape"
-        ) as text:
-            while line := text.readline(LINE_BYTES_MAX + 1):
-                if len(line) <= LINE_BYTES_MAX:
-                    yield from split_at_cr(line.removesuffix("\n"))
-                    continue
-                yield line
-                while line and not line.endswith("\n"):
-                    line = text.readline(LINE_BYTES_MAX)
-    except OSError as error:
-        raise unreadable_input(error) from error
-    except UnicodeError:
-        raise invalid_file("the script is damaged or incomplete UTF-16; save it as UTF-8") from None
+    with text_stream(
+        cast("io.BufferedReader", buffered), newline="\n", errors="surrogateescape"
+    ) as text:
+        while line := text.readline(LINE_BYTES_MAX + 1):
+            yield line.removesuffix("\n")
+            while len(line) > LINE_BYTES_MAX and not line.endswith("\n"):
+                line = text.readline(LINE_BYTES_MAX + 1)
+
+
+def _without_stray_cr(line: str) -> str:
+    """Return the line, unless a CR in it may be meant as a line end as well as a space."""
+    if not (count := line.rstrip().count("\r")):
+        return line
+    with suppress(CommandError):
+        tokens = [] if line.lstrip().startswith("#") else tokenize(line, is_lenient=True)
+        if "".join(tokens).count("\r") == count:
+            return line
+    raise UnreadableLineError(
+        "line has a CR outside of quotes; remove it, or save the script with LF or CRLF line ends"
+    )

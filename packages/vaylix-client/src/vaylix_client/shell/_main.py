@@ -19,7 +19,7 @@ from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._fence import fence_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
-from vaylix_client.shell._input import GivenInput, PipedInput, split_at_cr
+from vaylix_client.shell._input import GivenInput, PipedInput
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._operands import piped_dump, read_value, with_empty_value
 from vaylix_client.shell._own_commands import (
@@ -254,7 +254,7 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
         # A single argument with spaces can only be meant as a line.
         yield GivenInput([words[0] if len(words) == 1 else quoted(words)])
     elif work.commands:
-        yield GivenInput(line for text in work.commands for line in _split(text))
+        yield GivenInput(line for text in work.commands for line in text.split("\n"))
     elif work.file is not None:
         try:
             file = open(work.file, "rb")  # noqa: PTH123, SIM115 - closed below
@@ -269,10 +269,6 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
         yield Editor(name=settings.name or "vaylix", is_critical=settings.critical)
     else:
         yield PipedInput(sys.stdin.buffer)
-
-
-def _split(text: str) -> list[str]:
-    return [line for part in text.split("\n") for line in split_at_cr(part)]
 
 
 def is_terminal() -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from vaylix_client import reports
 from vaylix_client.blocking import Client
 from vaylix_client.errors import ClientError, ServerError
+from vaylix_client.internal.audit_search import shown_time
 from vaylix_client.shell._reports import aligned, member_addresses
 from vaylix_client.url import split_address
 from vaylix_protocol.grammar import escape_controls
@@ -147,7 +147,7 @@ def _table(name: str, rows: Sequence[Mapping[str, object]]) -> str:
 
 def _cell(field: str, value: object) -> str:
     if field == "time_ms" and isinstance(value, int):
-        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(value / 1000))
+        return shown_time(value)
     if isinstance(value, float):
         return f"{value:.1f}"
     text = "-" if value is None or value == "" else escape_controls(str(value))

@@ -13,7 +13,7 @@ import msgspec
 from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
-from vaylix_client._transfer.entries import KINDS
+from vaylix_client._transfer.entries import FORMATS, KINDS
 from vaylix_client.flags import LocalPath
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
 from vaylix_protocol import KEY_BYTES_MAX, without_credentials
@@ -40,7 +40,6 @@ _EXPORT_USAGE: Final = "export [option ...] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
 _COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
 _SHELLS: Final = ("bash", "zsh", "fish")
-_FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env", "json")
 # In or behind quotes, the word is a key.
 _PREFIX_OPTION: Final = re.compile(r"[^\"']*\s--prefix(\s|=|$)")
 _GRACE_SECONDS: Final = 5
@@ -128,7 +127,7 @@ watch {WATCH_OPERANDS}
     --skip-oversized        leave out the keys that exceed a limit of the server
     --skip-ephemeral        leave out etcd's keys with a lease, and hashes with expiring fields
     --allow-stale-replica   accept a Redis replica that has no link to its primary
-    --format <format>       {", ".join(_FORMATS)}; default: by the file's name
+    --format <format>       {", ".join(FORMATS)}; default: by the file's name
     --source-password-file <path>  the password of Redis; or set VAYLIX_SOURCE_PASSWORD
   Example: vaylix-client import --dry-run redis://127.0.0.1:6379/0""",
     "completion": f"""\
@@ -345,7 +344,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Option(["--skip-oversized", "skips_oversized"], is_flag=True),
         click.Option(["--skip-ephemeral", "skips_ephemeral"], is_flag=True),
         stale,
-        click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
+        click.Option(["--format", "format_name"], type=click.Choice(FORMATS)),
         click.Option(["--source-password-file", "password_file"], type=LocalPath()),
     ]
     return _parse(ImportRequest, parameters, words[1:], _IMPORT_USAGE)

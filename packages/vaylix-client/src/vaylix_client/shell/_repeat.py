@@ -28,7 +28,9 @@ def repeat_with(*options: str) -> str:
     has_password = any(flag.partition("=")[0] == "--password" for flag in flags)
     # A blank in the password of a URL would hide the `@` behind it.
     joined = " ".join("".join(word.split()) for word in (*flags, *words))
-    if has_password or without_credentials(joined) != joined:
+    # The pipe of `<(COMMAND)` is gone when the line is pasted.
+    has_descriptor = any(word.startswith(("/dev/fd/", "/proc/self/fd/")) for word in joined.split())
+    if has_password or has_descriptor or without_credentials(joined) != joined:
         return f"repeat the command with {shlex.join(options)}"
-    reads_pipe = words[0].lower() == "import" and "-" in words
+    reads_pipe = words[0].lower() == "import" and not {"-", "/dev/stdin"}.isdisjoint(words)
     return f"pipe the same input into: {line}" if reads_pipe else f"run: {line}"

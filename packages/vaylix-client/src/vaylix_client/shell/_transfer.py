@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -10,8 +11,8 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from vaylix_client._base.named_files import open_named
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client._base.output_file import replacing
 from vaylix_client._base.secret_files import secret_in
 from vaylix_client._transfer.entries import (
     ALL_TYPES,
@@ -36,6 +37,7 @@ from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import exit_on_termination
 from vaylix_client.shell._streams import check_standard_streams, unwritable_output, whole_output
 from vaylix_protocol import ErrorCode
+from vaylix_protocol.paths import path_refusal
 from vaylix_protocol.reach import describe_reach
 
 if TYPE_CHECKING:
@@ -97,7 +99,7 @@ def _export(client: Client, request: ExportRequest) -> None:
             raise unwritable_output(error) from error
         why = f"{request.file}: {describe_os_error(error)}"
         raise unusable_file(why, "name a file that can be written, on a disk with space") from error
-    if is_piped and not total and request.prefix.endswith(b".jsonl"):
+    if is_piped and not total and re.search(rb"(?i)\.(jsonl?|ndjson|gz)\Z", request.prefix):
         # As after `export --prefix $UNSET keys.jsonl`.
         why = "no file was written, since its name was taken as the value of --prefix"
         raise configuration_error(f"{why}; put a prefix before the name")
@@ -117,7 +119,7 @@ def _output(file: str) -> Iterator[BinaryIO]:
             # With a buffer of its own: an unbuffered standard output may take only a part.
             out: BinaryIO = stack.enter_context(open(sys.stdout.fileno(), "wb", closefd=False))
         else:
-            out = stack.enter_context(replacing(Path(file)))
+            out = stack.enter_context(open_named(Path(file), "wb"))
         try:
             yield out
         except BaseException:
@@ -208,7 +210,7 @@ def _incomplete(omissions: list[Omission], source: Source, tally: Tally) -> Serv
 
 
 def _open_source(request: ImportRequest, kinds: frozenset[int], stack: ExitStack) -> Source:
-    if "://" not in request.source:
+    if path_refusal(request.source, "import") is None:
         check_standard_streams(is_read=request.source == "-")
         with progress_bar("Checking", None) as advance:
             file = open_file(

@@ -65,12 +65,8 @@ def checked_pem(name: str | PathLike[str]) -> Path:
 
 def read_pem(path: Path) -> bytes:
     """Return the content of a PEM file. Raises OSError."""
-    if 0 < path.stat().st_size <= _BYTES_MAX:
-        data = path.read_bytes()
-    else:
-        # A pipe or a device does not tell its size.
-        with path.open("rb") as file:
-            data = file.read(_BYTES_MAX + 1)
+    with path.open("rb") as file:
+        data = file.read(_BYTES_MAX + 1)
     if len(data) > _BYTES_MAX:
         raise PemFileError(f"{path} is larger than {_BYTES_MAX >> 20} MiB; check the path")
     for pattern, flaw in _FLAWS.items():
