@@ -21,7 +21,7 @@ from vaylix_audit.errors import AuditError
 from vaylix_client import aio
 from vaylix_client._aio.link import Link
 from vaylix_client._base import platform as client_platform
-from vaylix_client._base.output_file import replacing
+from vaylix_client._base.named_files import replacing
 from vaylix_client.blocking import connect
 from vaylix_client.contexts import config_file
 from vaylix_client.testing import ToyServer, toy_server_thread

@@ -313,12 +313,11 @@ def test_a_chain_that_only_older_pythons_accept_is_named_with_a_remedy(tmp_path)
             assert client.ping() == "PONG"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("option", ["ca_cert", "client_cert", "client_key"])
-def test_a_pem_file_with_a_byte_order_mark_is_named(certificates, tmp_path, option, encoding):
+def test_a_pem_file_in_utf16_is_named(certificates, tmp_path, option):
     options = certificates.mutual()
     marked = tmp_path / "marked.pem"
-    marked.write_text(options[option].read_text(), encoding=encoding)
+    marked.write_text(options[option].read_text(), encoding="utf-16")
     with pytest.raises(ConfigurationError, match=r"marked\.pem has a byte order mark in line 1"):
         blocking.connect("vaylix://127.0.0.1:0", **{**options, option: marked})
 

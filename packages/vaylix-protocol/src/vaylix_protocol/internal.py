@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import shlex
 import sys
 from typing import TextIO
@@ -29,7 +28,8 @@ def shell_word(word: str) -> str:
         return "(as typed)"
     if word.isprintable():
         return shlex.quote(word)
-    escaped = (chr(b) if bytes([b]).isalnum() else f"\\x{b:02x}" for b in os.fsencode(word))
+    data = word.encode(sys.getfilesystemencoding(), sys.getfilesystemencodeerrors())
+    escaped = (chr(b) if bytes([b]).isalnum() else f"\\x{b:02x}" for b in data)
     return f"$'{''.join(escaped)}'"
 
 

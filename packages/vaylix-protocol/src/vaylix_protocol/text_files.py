@@ -11,10 +11,7 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from typing import TYPE_CHECKING, BinaryIO, Final
-
-if TYPE_CHECKING:
-    import gzip
+from typing import BinaryIO, Final
 
 __all__ = ["TextFileError", "read_secret", "read_toml", "text_stream"]
 
@@ -37,7 +34,7 @@ class TextFileError(ValueError):
 
 
 def text_stream(
-    stream: io.BufferedReader | gzip.GzipFile, *, newline: str | None = None, errors: str = "strict"
+    stream: io.BufferedReader, *, newline: str | None = None, errors: str = "strict"
 ) -> io.TextIOWrapper:
     """Return the text of a binary stream, without its byte order mark.
 

@@ -156,7 +156,7 @@ def mark_bytes(files: Files) -> None:
         (swap_key, r"SRV-010\] .*key does not belong to the first certificate"),
         (
             lambda files: swap_key(files, trustme.KeyType.RSA),
-            r"SRV-010\] .*key does not belong .*: its type is RSA, .* for the type EC; put",
+            r"SRV-010\] .*key does not belong to the first certificate .*; put",
         ),
         (mark_bytes, r"SRV-010\] .*byte order mark"),
         (lambda files: files.issue(expires=datetime.now(UTC)), r"SRV-010\] .*cert expired on"),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import os
 import re
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar
 
@@ -75,7 +75,7 @@ def restore_from(runtime: Runtime, file: DumpFile, *, check: bool) -> Steps[int]
     with ExitStack() as stack:
         if isinstance(file, str | os.PathLike):
             file = stack.enter_context(open_named(local_path(file, "the dump"), "rb"))
-        blocks = stack.enter_context(closing(text_blocks(file, "the dump")))
+        blocks = text_blocks(file, "the dump")
         return (yield from upload(runtime, blocks, RestoreCheck if check else Restore, reply.count))
 
 
@@ -139,7 +139,7 @@ def text_blocks(file: BinaryIO, name: str) -> Generator[bytes, None, None]:
         raise TypeError(f"{name} must be opened in binary mode")
     # White space that may turn out to be the end; None before the text has begun.
     held: str | None = None
-    buffered = io.BufferedReader(_Borrowed(file))
+    buffered: io.BufferedReader = io.BufferedReader(_Borrowed(file))
     try:
         if re.match(_COMPRESSED, buffered.peek()):
             remedy = "unpack it, as with `gunzip -c FILE`"

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._base.named_files import replacing
 from vaylix_client.errors import ConfigurationError
 from vaylix_protocol import ErrorCode
 from vaylix_protocol.text_files import text_stream
@@ -63,12 +64,8 @@ def write_private(path: Path, text: str) -> None:
 
     Lone surrogates, which some terminals send, become question marks.
     """
-    fresh = path.with_name(path.name + ".new")
-    fresh.unlink(missing_ok=True)
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "w", encoding="utf-8", errors="replace", newline="\n") as file:
-        file.write(text)
-    fresh.replace(path)
+    with replacing(path) as file:
+        file.write(text.encode(errors="replace"))
 
 
 def default_history_file() -> Path:

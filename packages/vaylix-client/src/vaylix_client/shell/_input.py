@@ -45,6 +45,7 @@ class LineInput(Protocol):
 
     def start(self) -> str | None:
         """Prepare, when the connection is there. Return what the user should know."""
+        return None
 
     def read_line(self) -> str | None:
         """Return the next line, `None` at the end.
@@ -60,9 +61,10 @@ class LineInput(Protocol):
 
     def finish(self) -> None:
         """Save the history, if there is one; called at a normal end only."""
+        return
 
 
-class GivenInput:
+class GivenInput(LineInput):
     """Lines that are there from the start: the arguments of the command."""
 
     is_interactive = False
@@ -70,10 +72,6 @@ class GivenInput:
 
     def __init__(self, lines: Iterable[str]) -> None:
         self._lines = iter(lines)
-
-    def start(self) -> str | None:
-        """Nothing to prepare."""
-        return None
 
     def read_line(self) -> str | None:
         """See `LineInput`."""
@@ -89,11 +87,8 @@ class GivenInput:
         click.echo(question, nl=False, err=True)
         return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
-    def finish(self) -> None:
-        """Nothing to keep."""
 
-
-class PipedInput:
+class PipedInput(LineInput):
     """Lines of a pipe or file: no prompt, no history."""
 
     is_interactive = False
@@ -102,10 +97,6 @@ class PipedInput:
     def __init__(self, stream: BinaryIO) -> None:
         self._lines = _lines_of(stream)
         self._line_count = 0
-
-    def start(self) -> str | None:
-        """Nothing to prepare."""
-        return None
 
     def read_line(self) -> str | None:
         """See `LineInput`."""
@@ -138,9 +129,6 @@ class PipedInput:
     def confirm(self, question: str) -> bool:  # noqa: ARG002 - nobody is asked
         """See `LineInput`."""
         return True
-
-    def finish(self) -> None:
-        """Nothing to keep."""
 
 
 def _lines_of(stream: BinaryIO) -> Iterator[str]:

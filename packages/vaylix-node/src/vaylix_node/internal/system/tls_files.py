@@ -56,15 +56,10 @@ def load_chain(
 
 
 def checked_pem(name: str | PathLike[str]) -> Path:
-    """Return the path of a PEM file that `read_pem` accepts. Raises OSError."""
+    """Return the path of a PEM file, unless it has a known flaw. Raises OSError."""
     # A pipe can be read only once.
-    if not (path := Path(name)).is_fifo():
-        read_pem(path)
-    return path
-
-
-def read_pem(path: Path) -> bytes:
-    """Return the content of a PEM file. Raises OSError."""
+    if (path := Path(name)).is_fifo():
+        return path
     with path.open("rb") as file:
         data = file.read(_BYTES_MAX + 1)
     if len(data) > _BYTES_MAX:
@@ -73,4 +68,4 @@ def read_pem(path: Path) -> bytes:
         if found := re.search(pattern, data):
             line = data.count(b"\n", 0, found.start()) + 1
             raise PemFileError(f"{path} {flaw.format(line)}")
-    return data
+    return path
