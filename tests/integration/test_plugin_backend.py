@@ -189,11 +189,17 @@ async def use_both_backends(tmp_path, *, is_marked=True):
 
 
 @pytest.mark.parametrize("is_marked", [False, True])
-async def test_a_directory_that_both_backends_have_used_starts_with_each(tmp_path, is_marked):
+async def test_a_directory_that_both_backends_have_used_starts_with_a_warning(tmp_path, is_marked):
     await use_both_backends(tmp_path, is_marked=is_marked)
-    assert (await ask(tmp_path, "sqlite", GET))[0] == vtp.Value(b"other")
-    assert (await ask(tmp_path, "wal", GET))[0] == VALUE
-    assert (await ask(tmp_path, "memory", GET))[0] == vtp.NotFound()
+    for name, value, other in (
+        ("sqlite", vtp.Value(b"other"), "wal"),
+        ("wal", VALUE, "sqlite"),
+        ("memory", vtp.NotFound(), "wal"),
+    ):
+        reply, log = await ask(tmp_path, name, GET)
+        assert (reply, f"the data of --storage-backend {other} in " in log) == (value, True)
+    (tmp_path / "data/storage-backend").write_text("")
+    assert "are not served" not in (await ask(tmp_path, "wal", GET))[1]
 
 
 async def test_a_plugin_on_the_files_of_wal_is_no_other_backend(tmp_path, run):

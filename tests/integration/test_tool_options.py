@@ -570,7 +570,8 @@ def test_a_migration_takes_the_key_of_the_configuration(is_asked, data, run, mon
     key, config = data.with_name("key"), data.with_name("vaylix.toml")
     config.write_text(f'data-dir = "{old}"\nkey-file = "{key}"\n')
     monkeypatch.setenv("VAYLIX_CONFIG", str(config))
-    assert run(*call("storage migrate", old, *[f"--config={config}"] * is_asked)).code == 0
+    done = run(*call("storage migrate", old, *[f"--config={config}"] * is_asked))
+    assert (done.code, f"needs --key-file {key}\n" in done.err) == (0, True)
     assert (key.exists(), (old / "storage.key").exists()) == (True, False)
 
 
@@ -600,13 +601,44 @@ def test_a_refused_rewrap_of_the_server_names_a_line_that_works(data, config, tm
     assert (tmp_path / "key").read_bytes() != before
 
 
+@pytest.mark.parametrize("named_by", ["flag", "variables", "link"])
+def test_a_rewrap_of_a_restore_does_not_replace_the_key_of_its_source(
+    named_by, data, config, tmp_path, run, monkeypatch
+):
+    drill, key = tmp_path / "drill", tmp_path / "key"
+    restore = ("pitr", "restore", f"--source-dir={data}", f"--target-dir={drill}")
+    assert run(*restore, "--to-sequence=1", f"--config={config}").code == 0
+    rewrap = [
+        "keys",
+        "rewrap",
+        f"--data-dir={drill}",
+        *[f"--key-file={key}"] * (named_by == "flag"),
+    ]
+    if named_by == "variables":
+        monkeypatch.setenv("VAYLIX_KEY_FILE", str(key))
+        monkeypatch.setenv("VAYLIX_DATA_DIR", str(drill))
+    elif named_by == "link":
+        (drill / "storage.key").symlink_to(key)
+    before = key.read_bytes()
+    refused = run(*rewrap)
+    assert (refused.code, "--new-key-file" in refused.err) == (2, True)
+    assert run(*rewrap, f"--new-key-file={tmp_path}/own").code == 0
+    assert key.read_bytes() == before
+    config.write_text(f'data-dir = "{drill}"')
+    assert run("keys", "rewrap", f"--config={config}", f"--key-file={tmp_path}/own").code == 0
+
+
 @pytest.mark.usefixtures("config")
 def test_a_rewrap_keeps_the_old_key_of_a_file_that_other_directories_share(data, tmp_path, run):
     copy = shutil.copytree(data, tmp_path / "copy")
     done = run(*call("keys rewrap", copy, f"--key-file={tmp_path}/key"))
     (kept,) = tmp_path.glob("key.replaced-*")
-    assert f"the old key is kept in {kept}\n" in done.err
+    assert f"every other directory with the old key now needs --key-file {kept}\n" in done.err
     assert kept.stat().st_mode & 0o777 == 0o600
+    (decoy := tmp_path / "key.replaced-0").write_text("ab" * 32)
+    code, refusal = ServerProcess(data, f"--key-file={tmp_path}/key").wait()
+    assert (code, refusal[:9], f"needs --key-file {kept}" in refusal) == (1, "[ENG-008]", True)
+    decoy.unlink()
     assert run(*call("storage verify", data, f"--key-file={kept}")).code == 0
     assert run(*call("keys rewrap", data, f"--key-file={tmp_path}/key")).code == 1
     assert list(tmp_path.glob("key.*")) == [kept]

@@ -181,8 +181,13 @@ def test_a_time_after_going_back_never_gives_the_abandoned_writes() -> None:
     (wanted,) = node.write(b"wanted", 1)
     node.close()
     for source in (copy, old):
-        with pytest.raises(RestorePointError, match="later entries are missing"):
+        with pytest.raises(
+            RestorePointError, match="Z, and its later entries are missing"
+        ) as caught:
             node.recover(source, wanted)
+        last = Point(sequence=node.history(source).last_index)
+        assert f"{last} restores all" in str(caught.value)
+        assert node.recover(source, last)[b"kept"] == b"4"
 
 
 def test_a_directory_may_return_to_the_history_that_it_had_abandoned() -> None:

@@ -211,11 +211,11 @@ def values_of(contents: Format3Contents) -> dict[bytes, bytes]:
     return {key: stored.value for key, stored in contents.entries.items()}
 
 
-@pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.parametrize("count", [2, 3])
 def test_writes_that_were_numbered_anew_after_the_snapshot_are_migrated(count: int) -> None:
     contents = read(with_late_entries(*(set_key("k", b"%d" % n) for n in range(1, count + 1))))
     assert values_of(contents) == {b"k": b"%d" % count, b"n": b"5"}
-    assert contents.last_sequence == max(3, count + 1)
+    assert contents.last_sequence == count + 1
     assert "dated after the snapshot of entry 3; they are applied" in contents.warnings[0]
 
 
@@ -230,6 +230,14 @@ def test_a_late_increment_that_the_snapshot_may_hold_needs_a_decision() -> None:
         read_directory(OLD, vfs=vfs)
     assert values_of(read_directory(OLD, vfs=vfs, apply_late=False))[b"n"] == b"5"
     assert values_of(read_directory(OLD, vfs=vfs, apply_late=True))[b"n"] == b"6"
+
+
+def test_late_entries_that_end_before_the_snapshot_need_a_decision() -> None:
+    vfs = make(with_late_entries(set_key("k", b"older")))
+    with pytest.raises(LogDamageError, match="may overwrite its later writes"):
+        read_directory(OLD, vfs=vfs)
+    assert values_of(read_directory(OLD, vfs=vfs, apply_late=False))[b"k"] == b"snapshot"
+    assert values_of(read_directory(OLD, vfs=vfs, apply_late=True))[b"k"] == b"older"
 
 
 def test_a_snapshot_without_a_time_holds_the_entries_of_its_numbers() -> None:

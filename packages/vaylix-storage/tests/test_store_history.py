@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 
@@ -63,17 +64,28 @@ def test_a_time_after_the_last_write_fails_and_names_what_restores_all(tmp_path:
     with pytest.raises(RestorePointError) as caught:
         Store.restore_to_point(source, tmp_path / "new", timestamp_ms=later_ms)
     assert list(tmp_path.iterdir()) == [source]
-    name, number = caught.value.remedy.split()[0].split("=")
+    name, number = re.findall(r"(\w+)=(\d+) restores all", caught.value.remedy)[0]
     assert Store.restore_to_point(source, tmp_path / "new", **{name: int(number)}) == last
     lenient = Store.restore_to_point(source, tmp_path / "all", timestamp_ms=later_ms, strict=False)
     assert lenient == last
 
 
-@pytest.mark.parametrize(("name", "is_inherited"), [("outside.key", True), ("data/key", False)])
+def test_a_time_in_seconds_is_named_as_the_cause(tmp_path: Path) -> None:
+    with Store.open(tmp_path / "data") as store:
+        store.set(b"k", b"v")
+    with pytest.raises(RestorePointError, match="looks like seconds"):
+        Store.restore_to_point(tmp_path / "data", tmp_path / "new", timestamp_ms=int(time.time()))
+
+
+@pytest.mark.parametrize(
+    ("name", "is_inherited"), [("outside.key", True), ("data/key", False), ("other/sub/key", False)]
+)
 def test_a_restored_store_has_the_key_of_its_source_if_that_lies_outside(
     tmp_path: Path, name: str, *, is_inherited: bool
 ) -> None:
     source, target = tmp_path / "data", tmp_path / "restored"
+    Store.open(tmp_path / "other").close()
+    (tmp_path / "other/sub").mkdir()
     key = FileKeyProvider(tmp_path / name, vfs=RealVfs())
     with Store.open(source, key_provider=key) as store:
         store.set(b"k", b"v")

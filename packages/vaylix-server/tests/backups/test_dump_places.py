@@ -25,6 +25,10 @@ async def test_with_the_key_elsewhere_a_new_dump_needs_a_backup_directory(tmp_pa
         client = await server.login()
         refusal = await client.ask(vtp.BackupTo("new.json"))
         assert (refusal.code, "--backup-dir" in refusal.message) == ("SRV-027", True)
+        assert f"the dumps in {inside} are not encrypted" in server.output.getvalue()
+        assert await client.ask(vtp.MaintenanceOn()) == vtp.Ok()
+        assert await client.ask(vtp.BackupTo("new.json")) == refusal
+        assert await client.ask(vtp.MaintenanceOff()) == vtp.Ok()
         assert not list(inside.glob("new*"))
         assert isinstance(await client.ask(vtp.DumpDownload(0)), vtp.Entries)
         assert list(dict((await client.ask(vtp.ShowBackups())).pairs)) == [b"old.json"]

@@ -80,7 +80,7 @@ async def test_the_marker_in_a_copy_of_an_earlier_release_refuses_the_start_too(
     await start(tmp_path, STANDALONE)
     (tmp_path / "data/data-engine-origin").write_text("in-memory\n")
     assert WARNING in run("storage verify --data-dir {}", tmp_path / "data").stderr
-    await refused_until_deleted(tmp_path / "data/data-engine")
+    await refused_until_deleted(tmp_path / "data/data-engine-origin")
 
 
 @pytest.mark.medium

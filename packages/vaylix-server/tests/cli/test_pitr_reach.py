@@ -60,8 +60,8 @@ def run(*words: object) -> Result:
     return CliRunner().invoke(root_command(), list(map(str, words)), catch_exceptions=False)
 
 
-def paste_line(refused: Result) -> Result:
-    program, *words = shlex.split(refused.stderr.splitlines()[-1])
+def paste_line(refused: Result, after: str = "all that the source has") -> Result:
+    program, *words = shlex.split(re.search(f"{after}.*:\n(.*)", refused.stderr)[1])
     assert (program, refused.exit_code) == ("vaylix", 1)
     return run(*words)
 
@@ -115,9 +115,11 @@ def test_a_time_after_the_end_fails_and_names_the_cause(
     tmp_path: Path, time_ms: int, cause: str, *, has_archive: bool
 ) -> None:
     write_log(tmp_path)
+    (tmp_path / "archive").mkdir()
     archive = [f"--wal-archive-dir={tmp_path / 'archive'}"] if has_archive else []
     refusal = refusal_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
     assert cause in refusal
+    assert ("there is nothing in the archive" in refusal) == has_archive
     assert_covers(tmp_path, ZERO + 3000, *flag_in(refusal))
 
 
@@ -146,6 +148,40 @@ def test_a_point_outside_the_window_fails_with_a_line_that_restores_all(tmp_path
     assert (done.exit_code, "restored up to entry 3 " in done.stderr) == (0, True)
     done = paste_line(restore(tmp_path, f"--to-timestamp-ms={ZERO}", source="new", target="other"))
     assert (done.exit_code, "restored up to entry 3 " in done.stderr) == (0, True)
+
+
+def test_a_time_before_the_window_gets_a_line_for_the_earliest_point(tmp_path: Path) -> None:
+    write_log(tmp_path, snapshot_at_ms=ZERO + 9000)
+    assert restore(tmp_path, "--to-sequence=3").exit_code == 0
+    refused = restore(tmp_path, f"--to-timestamp-ms={ZERO}", source="new", target="other")
+    assert "the time 2023-11-14T22:13:20.000Z cannot be restored" in refused.stderr
+    assert "from 2023-11-14T22:13:23.000Z to " in refused.stderr
+    refused = restore(tmp_path, f"--to-timestamp-ms={ZERO}", target="other")
+    assert "restored up to entry 1 " in paste_line(refused, "the nearest point").stderr
+
+
+def test_an_archive_that_does_not_exist_is_the_cause_of_a_refusal(tmp_path: Path) -> None:
+    write_log(tmp_path)
+    archive = f"--wal-archive-dir={tmp_path}/mistyped"
+    refused = restore(tmp_path, "--to-sequence=4", archive)
+    assert (refused.exit_code, "--to-sequence" in refused.stderr) == (1, False)
+    assert "mistyped: the archive does not exist" in refused.stderr
+    assert_covers(tmp_path, ZERO + 3000, "--to-sequence=3", archive)
+    (tmp_path / "mistyped").mkdir()
+    assert paste_line(restore(tmp_path, "--to-sequence=4", archive)).exit_code == 0
+
+
+def test_the_refusal_for_a_copy_offers_the_configured_archive(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_log(tmp_path)
+    (archive := tmp_path / "archive").mkdir()
+    (config := tmp_path / "vaylix.toml").write_text(f'wal-archive-dir = "{archive}"')
+    monkeypatch.setenv("VAYLIX_CONFIG", str(config))
+    refused = restore(tmp_path, "--to-sequence=4")
+    assert "all that the source has, without that archive:" in refused.stderr
+    again = paste_line(refused, "reads the archive").stderr
+    assert (f"nothing in the archive {archive}" in again, "without that" in again) == (True, False)
 
 
 def test_unconfirmed_entries_fail_only_if_the_time_needs_them(tmp_path: Path) -> None:

@@ -63,6 +63,22 @@ async def test_the_last_node_gives_its_keys_after_maintenance_on(tmp_path):
         assert await leader.ask(vtp.Restore(dump)) == vtp.CountReply(1)
 
 
+async def test_the_last_node_with_its_key_elsewhere_needs_no_backup_directory(tmp_path):
+    flags = {"disable_auth": False, "key_file": tmp_path / "outside.key"}
+    async with LocalCluster(tmp_path, count=2, **flags) as cluster:
+        leader, alone = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        assert await alone.ask(vtp.Get(b"k")) == vtp.Value(b"v")
+        await leader.stop()
+        await alone.wait_for(ready="false")
+        newcomer = await alone.connect()
+        assert (await newcomer.ask(DUMPS[1])).code == "SRV-027"
+        assert_refused(await newcomer.ask(vtp.Backup()), "then BACKUP TO")
+        assert await newcomer.ask_all([vtp.MaintenanceOn(), DUMPS[1]]) == [Ok()] * 2
+        document = json.loads((alone.settings.backup_directory / "nightly.json").read_bytes())
+        assert [entry["key"] for entry in document["entries"]] == ["k"]
+
+
 async def test_a_dump_waits_for_an_election(tmp_path):
     async with LocalCluster(tmp_path, count=2) as cluster:
         leader, follower = await cluster.roles()

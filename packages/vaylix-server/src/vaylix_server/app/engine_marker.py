@@ -7,6 +7,7 @@ the directory, so these take the markers along.
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -44,10 +45,14 @@ def record_origin(source: Path, target: Path) -> None:
         replace_file_durably(vfs, target / MARKER_NAME, shared.read_bytes())
 
 
+def _marker_of(directory: Path) -> Path:
+    origin = directory / _ORIGIN_NAME
+    return origin if os.path.lexists(origin) else directory / _FILE_NAME
+
+
 def _engine_of(directory: Path) -> str | None:
-    for name in (_FILE_NAME, _ORIGIN_NAME):
-        with suppress(OSError):
-            return (directory / name).read_text(encoding="utf-8", errors="replace").strip()
+    with suppress(OSError):
+        return _marker_of(directory).read_text(encoding="utf-8", errors="replace").strip()
     return None
 
 
@@ -65,9 +70,7 @@ def refuse_shared_directory(directory: Path) -> None:
 
 def adopt_engine(directory: Path, engine: str | None) -> None:
     """Record the engine of this start; raise `StartupError` if another is expected, or OSError."""
-    path, vfs = directory / _FILE_NAME, RealVfs()
-    if vfs.exists(origin := directory / _ORIGIN_NAME):
-        vfs.rename(origin, path)
+    path, vfs = _marker_of(directory), RealVfs()
     if not vfs.exists(path):
         if engine is not None:
             replace_file_durably(vfs, path, f"{engine}\n".encode())

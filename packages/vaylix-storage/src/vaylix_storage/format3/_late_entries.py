@@ -5,8 +5,9 @@ There are two causes:
 - The clock of 0.9 went back, or its leader's clock was ahead. The snapshot holds the entries.
 - 0.9 lost a segment, and used its numbers again. The snapshot lacks the entries.
 
-To apply an entry twice does no harm, unless it increments a counter. So the entries are applied if
-they have no increment, or if the snapshot provably lacks them. Otherwise the operator must choose.
+To apply the entries twice does no harm if they reach the end of the snapshot, and increment no
+counter. With an increment they are applied if the snapshot provably lacks them. Otherwise the
+operator must choose.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ if TYPE_CHECKING:
 
 
 class LateEntriesError(LogDamageError):
-    """It is not known whether the snapshot holds some increments."""
+    """It is not known whether the snapshot holds some entries."""
 
 
-def check_applicable(records: Sequence[Record], snapshot: Mapping[bytes, StoredEntry]) -> None:
-    """Raise LateEntriesError if applying the records to the snapshot could count twice."""
+def check_applicable(
+    records: Sequence[Record], snapshot: Mapping[bytes, StoredEntry], snapshot_sequence: int
+) -> None:
+    """Raise LateEntriesError if applying the records could count twice, or undo a later write."""
     # What the records leave of a key, whatever it held before. None stands for a deleted key.
     written: dict[str, StoredEntry | None] = {}
     counters: set[str] = set()
@@ -44,12 +47,17 @@ def check_applicable(records: Sequence[Record], snapshot: Mapping[bytes, StoredE
             if operation.CheckInteger:
                 counters.add(change.key)
     is_lacking = any(snapshot.get(key.encode()) != entry for key, entry in written.items())
-    if counters and not is_lacking:
-        raise LateEntriesError(
-            f"entries {records[0].entry.sequence} to {records[-1].entry.sequence} are dated after "
-            f"the snapshot that should hold them, and increment keys such as {min(counters)!r}",
-            path=records[0].path,
-            offset=records[0].offset,
-            remedy="skip them if a clock of the old server or its leader was wrong; apply them if "
-            "it had lost a file of its log",
-        )
+    if records[-1].entry.sequence < snapshot_sequence:
+        risk = "may overwrite its later writes"
+    elif counters and not is_lacking:
+        risk = f"increment keys such as {min(counters)!r}"
+    else:
+        return
+    raise LateEntriesError(
+        f"entries {records[0].entry.sequence} to {records[-1].entry.sequence} are dated after "
+        f"the snapshot that should hold them, and {risk}",
+        path=records[0].path,
+        offset=records[0].offset,
+        remedy="skip them if a clock of the old server or its leader was wrong; apply them if "
+        "it had lost a file of its log",
+    )

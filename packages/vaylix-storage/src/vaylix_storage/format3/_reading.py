@@ -221,7 +221,7 @@ class _Log:
         if not late:
             return []
         if self._apply_late is None:
-            check_applicable(late, self._snapshot.entries)
+            check_applicable(late, self._snapshot.entries, self._snapshot_sequence)
         is_skipped = self._apply_late is False
         self._warn(
             f"entries {late[0].entry.sequence} to {late[-1].entry.sequence} are dated after the "

@@ -159,7 +159,7 @@ def migrate(
 
     `apply_late` says whether to apply the log entries that the snapshot should hold by their
     numbers, but that are dated after it. With None they are applied, unless that could increment a
-    counter twice; the call then raises LogDamageError.
+    counter twice or undo a later write; the call then raises LogDamageError.
 
     A directory of the current format is reported and left alone. Raises subclasses of StorageError,
     among them DirectoryLockedError, ForeignFormatError for a path that is not a data directory, and

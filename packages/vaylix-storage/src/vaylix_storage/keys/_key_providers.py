@@ -7,6 +7,7 @@ wrapping key once a keyring exists: a key that cannot be found is an error, not 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 
 _NONCE_BYTES: Final = 12
+# In the name of a key file whose key a rewrap has replaced, before the time.
+REPLACED: Final = ".replaced-"
 
 
 class KeyProvider(Protocol):
@@ -103,7 +106,23 @@ class FileKeyProvider:
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
         """Decrypt a result of `wrap`, given the same `context`, and return the original key."""
-        return _unwrap(self._key(), wrapped, context, f"the key file {self._path}")
+        key = self._key()
+        try:
+            return _unwrap(key, wrapped, context, f"the key file {self._path}")
+        except KeyringError as error:
+            if (kept := self._replaced_key_of(wrapped, context)) is not None:
+                error.remedy = f"a rewrap has replaced it; this data needs --key-file {kept}"
+            raise
+
+    def _replaced_key_of(self, wrapped: bytes, context: bytes) -> Path | None:
+        real = self._vfs.resolve(self._path)
+        with suppress(OSError):
+            for kept in map(real.with_name, self._vfs.list_directory(real.parent)):
+                if kept.name.startswith(real.name + REPLACED):
+                    with suppress(KeyringError):
+                        _unwrap(read_key_file(kept, self._vfs), wrapped, context, "")
+                        return kept
+        return None
 
     def next_key(self) -> NextFileKeyProvider:
         """Return the provider of a new key that is going to replace the one in this file.

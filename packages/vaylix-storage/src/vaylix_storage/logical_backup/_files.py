@@ -256,8 +256,6 @@ class BackupDirectory:
 
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)
-        if data.startswith(b"\x1f\x8b"):
-            raise BackupFileError("the dump is compressed with gzip; unpack it first", path=path)
         decoder = getincrementaldecoder("utf-8")()
         try:
             text = as_utf8(data)
@@ -265,7 +263,8 @@ class BackupDirectory:
                 decoder.decode(text[start : start + _DECODED_BYTES])
             decoder.decode(b"", final=True)
         except UnicodeDecodeError as error:
-            raise BackupFileError("stream did not contain valid UTF-8", path=path) from error
+            reason = "stream did not contain valid UTF-8; if the dump is compressed, unpack it"
+            raise BackupFileError(reason, path=path) from error
         return data
 
     def _read_sidecar(self, path: Path, text: str) -> bytes | None:

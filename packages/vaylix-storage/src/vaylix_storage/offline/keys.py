@@ -17,7 +17,7 @@ from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._keys_in_use import key_ids_in_use, key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
 from vaylix_storage.errors import file_errors
-from vaylix_storage.keys._key_providers import FileKeyProvider, NextFileKeyProvider
+from vaylix_storage.keys._key_providers import REPLACED, FileKeyProvider, NextFileKeyProvider
 from vaylix_storage.keys._keyring_changes import (
     drop_keys,
     rewrap_keyring,
@@ -165,7 +165,7 @@ def _keep_shared_key(path: Path, provider: FileKeyProvider, vfs: Vfs, now_ms: in
         return None
     # A wrong key fails here, and leaves no copy.
     load_keyring(path, vfs=vfs, provider=provider)
-    kept = key_file.with_name(f"{key_file.name}.replaced-{now_ms}")
+    kept = key_file.with_name(f"{key_file.name}{REPLACED}{now_ms}")
     create_file_durably(vfs, kept, read_file(vfs, key_file))
     adopt_owner(vfs, kept, key_file)
     return kept

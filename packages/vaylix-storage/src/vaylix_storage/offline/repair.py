@@ -27,7 +27,6 @@ entry is.
 from __future__ import annotations
 
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -45,6 +44,7 @@ from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, par
 from vaylix_storage.offline._examination import Examination, Problem
 from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
+from vaylix_storage.offline.pitr._coverage import time_text
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine
 from vaylix_storage.snapshot._manifest import Manifest, encode_manifest
@@ -122,12 +122,11 @@ class LostHistory(msgspec.Struct, frozen=True, kw_only=True):
     restorable_ms: int
 
     def __str__(self) -> str:
-        time = datetime.fromtimestamp(self.restorable_ms / 1000, UTC)
         return (
             f"{self.paths[-1]}: set this segment and {len(self.paths) - 1} older ones aside; no "
             f"data are lost, but point-in-time recovery to entries {self.first_index} to "
             f"{self.restorable_index - 1} is; the recovery window then begins with entry "
-            f"{self.restorable_index}, at {time.isoformat(timespec='milliseconds')}"
+            f"{self.restorable_index}, at {time_text(self.restorable_ms)}"
         )
 
 

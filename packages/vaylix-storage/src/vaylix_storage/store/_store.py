@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
 
 from vaylix_storage._local_paths import local_path
+from vaylix_storage._names import KEY_NAME
 from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage.commands import (
     Clear,
@@ -25,6 +26,7 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.errors import DirectoryLockedError
+from vaylix_storage.keys._key_providers import FileKeyProvider
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
@@ -50,7 +52,7 @@ from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
 from vaylix_storage.store._items import StoreItem, StoreSum, check_guards, read_keys, read_prefix
 from vaylix_storage.store._lock import CallLock
-from vaylix_storage.store._state import load
+from vaylix_storage.store._state import load, recovery_epilogue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -407,22 +409,33 @@ class Store:
         subclasses of StorageError. A source that ends before `timestamp_ms` may be an old copy, so
         it does not cover that time; `strict=False` then restores all that it has.
         """
-        from vaylix_storage.store._recovery import restore_store  # noqa: PLC0415 - slow to import
+        from vaylix_storage.offline import internal, pitr  # noqa: PLC0415 - slow to import
 
         for name, number in (("sequence", sequence), ("timestamp_ms", timestamp_ms)):
             if number is not None:
                 check_number(name, number)
         archive = None if archive_directory is None else local_path(archive_directory, "archive")
-        return restore_store(
-            local_path(source, "source"),
-            local_path(target, "target"),
-            sequence=sequence,
-            timestamp_ms=timestamp_ms,
-            provider=key_provider,
-            target_provider=target_key_provider,
-            archive=archive,
-            strict=strict,
-        )
+        source, target = local_path(source, "source"), local_path(target, "target")
+        vfs, now_ms = RealVfs(), system_clock_ms()
+        key = key_provider or FileKeyProvider(source / KEY_NAME, vfs=vfs)
+        if not isinstance(key, FileKeyProvider) or internal.inherited_key_file(
+            key.path, target, vfs
+        ):
+            target_key_provider = target_key_provider or key
+        epilogue = partial(recovery_epilogue, now_ms=now_ms)
+        return pitr.restore(
+            source,
+            target,
+            pitr.Point(sequence, timestamp_ms),
+            vfs=vfs,
+            provider=key,
+            target_provider=lambda path: (
+                target_key_provider or FileKeyProvider(path / KEY_NAME, vfs=vfs)
+            ),
+            options=pitr.RestoreOptions(
+                now_ms=now_ms, archive=archive, strict=strict, epilogue=epilogue
+            ),
+        ).sequence
 
     @property
     def sequence(self) -> int:

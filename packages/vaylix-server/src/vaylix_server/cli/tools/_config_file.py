@@ -48,6 +48,8 @@ class Taken(NamedTuple):
     data_dir: object = None
     # Only the variable names the file, and the directory is given without it.
     is_implicit: bool = False
+    # The file's `wal-archive-dir`, even if the tool does not read it.
+    archive: object = None
 
 
 config_flag = click.option(
@@ -142,7 +144,8 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
         names -= _KEY_SETTINGS
     if directory is not None and is_implicit:
         names -= _unfit(names, directory, found.get("data_dir"), ctx.params.get("key_file"))
-    ctx.meta[__name__] = Taken(frozenset(names), found.get("data_dir"), is_implicit)
+    archive = found.get("wal_archive_dir")
+    ctx.meta[__name__] = Taken(frozenset(names), found.get("data_dir"), is_implicit, archive)
     return {name: found[name] for name in names}
 
 

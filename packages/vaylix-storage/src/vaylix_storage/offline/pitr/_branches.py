@@ -17,9 +17,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import RestorePointError
+from vaylix_storage.offline.pitr._coverage import time_text
 from vaylix_storage.offline.pitr._past_log import PastLog
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
     from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.offline.pitr._lineage import SegmentPool
     from vaylix_storage.offline.pitr._segment_reader import SegmentFile
+
+_OTHER_SOURCE: Final = "as the source, name the directory that the server used at that time"
 
 
 @dataclass(eq=False)
@@ -106,20 +109,18 @@ class Branches:
         # The time lies after all entries of its period that can be read.
         for branch in self.all:
             if (unread := branch.log.unread_end) is not None and unread.period is period:
-                raise RestorePointError(
-                    f"the time {timestamp_ms} ms cannot be restored: {branch.log.problems[-1]}",
-                    path=source,
-                    remedy="give the tool the wrapping key that the server used last; or name an "
-                    "entry instead, to restore less",
-                )
+                remedy = "give the tool the wrapping key that the server used last"
+                raise _unknown(timestamp_ms, source, branch.log.problems[-1], remedy)
         if not has_entry:
-            reason = f"the log went back at {begin_ms} ms, and its later entries are missing"
-            raise _unknown(timestamp_ms, source, reason)
+            reason = f"the log went back at {time_text(begin_ms or 0)}"
+            raise _unknown(timestamp_ms, source, f"{reason}, and its later entries are missing")
         if period is None or end_ms is None or period.is_mixed:
             return closest
         if not self._source_continues(period):
-            reason = f"the log went back at {end_ms} ms, and the last entries before are missing"
-            raise _unknown(timestamp_ms, source, reason)
+            reason = f"the log went back at {time_text(end_ms)}"
+            raise _unknown(
+                timestamp_ms, source, f"{reason}, and the last entries before are missing"
+            )
         # What a later period adds behind a gap does not mean that entries of this time are missing.
         own = next(branch for branch in self.all if branch.log is self._source)
         return max((own, self.all[0]), key=lambda branch: around[branch][0])
@@ -210,10 +211,8 @@ def _holds(log: PastLog, file: SegmentFile) -> bool:
     return log.first_missing(file.header) > (file.last_index or 0)
 
 
-def _unknown(timestamp_ms: int, source: Path, reason: str) -> RestorePointError:
-    return RestorePointError(
-        f"the time {timestamp_ms} ms cannot be restored: {reason}",
-        path=source,
-        remedy="as the source, name the directory that the server used at that time; or name an "
-        "entry instead",
-    )
+def _unknown(
+    timestamp_ms: int, source: Path, reason: str, remedy: str = _OTHER_SOURCE
+) -> RestorePointError:
+    what = f"the time {time_text(timestamp_ms)} cannot be restored"
+    return RestorePointError(f"{what}: {reason}", path=source, remedy=remedy)

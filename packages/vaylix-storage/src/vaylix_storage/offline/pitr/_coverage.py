@@ -10,7 +10,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_storage.errors import RestorePointError
+from vaylix_storage.errors import RestorePointError, StorageError
 from vaylix_storage.offline.pitr._options import Point
 
 if TYPE_CHECKING:
@@ -27,9 +27,13 @@ _IDLE_OR_OLD: Final = "either the server was idle, or the source is an older cop
 
 
 class ShortSourceError(RestorePointError):
-    """The source does not cover the request. A restore to `whole` gives all that it has."""
+    """The source does not cover the request.
 
-    whole: Point
+    `remedy` is `advice`, followed by `offers`: the points that it has, by what they restore.
+    """
+
+    advice: str
+    offers: dict[str, Point]
 
 
 class Shortfall(NamedTuple):
@@ -67,18 +71,39 @@ def coverage_of(history: History, index: int, point: Point, options: RestoreOpti
 
 
 def refusal_of(
-    shortfall: Shortfall, source: Path, history: History, point: Point, options: RestoreOptions
-) -> ShortSourceError:
-    """Return the error for a request that a source with restorable points does not cover."""
+    shortfall: Shortfall,
+    source: Path,
+    history: History,
+    point: Point,
+    options: RestoreOptions,
+    *,
+    by_entry: bool = False,
+) -> StorageError:
+    """Return the error for a request that the source does not cover."""
     limit = history.last_index if options.include_unconfirmed else history.committed_index
-    last = history.intervals(limit)[-1]
+    if not (parts := history.intervals(limit)):
+        return history.nothing_left(source)
+    first, last, time_ms = parts[0], parts[-1], point.timestamp_ms
+    if time_ms is None:
+        before = [part.latest for part in parts if part.latest <= (point.sequence or 0)]
+    else:
+        before = [part.latest for part in parts if part.latest_timestamp_ms <= time_ms]
+        before.append(history.index_at(time_ms, limit) or 0)
+    # The newest state has the mistake that a restore to an earlier point is meant to undo.
+    nearest = max([*before, first.earliest or min(1, first.latest)])
+    offers = {"the nearest point": Point(sequence=nearest)} if nearest < last.latest else {}
     # A time also chooses among the branches of an archive. But the entries that are left out may
     # have the same time as the last one.
-    is_timed = point.timestamp_ms is not None and last.latest == history.last_index
-    error = ShortSourceError(shortfall.reason, path=source, remedy=shortfall.remedy)
-    error.whole = Point(sequence=last.latest)
-    if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS:
-        error.whole = Point(timestamp_ms=last.latest_timestamp_ms)
+    is_timed = time_ms is not None and not by_entry and last.latest == history.last_index
+    offers["all that the source has"] = (
+        Point(timestamp_ms=last.latest_timestamp_ms)
+        if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS
+        else Point(sequence=last.latest)
+    )
+    remedy = "; ".join([shortfall.remedy, *(f"{at} restores {it}" for it, at in offers.items())])
+    reason = "; ".join([shortfall.reason, *history.notes])
+    error = ShortSourceError(reason, path=source, remedy=remedy)
+    error.advice, error.offers = shortfall.remedy, offers
     return error
 
 

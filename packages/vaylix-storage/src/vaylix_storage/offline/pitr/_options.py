@@ -37,6 +37,11 @@ class Point(msgspec.Struct, frozen=True):
         if (self.sequence is None) == (self.timestamp_ms is None):
             raise ValueError("a point must be either a sequence or a time")
 
+    def __str__(self) -> str:
+        """Return the argument that names this point, such as `sequence=3`."""
+        name = "timestamp_ms" if self.sequence is None else "sequence"
+        return f"{name}={getattr(self, name)}"
+
 
 class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a restore, or of a dry run.

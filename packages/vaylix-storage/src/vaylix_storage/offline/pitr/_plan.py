@@ -24,7 +24,12 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline.pitr._coverage import Shortfall, refusal_of, remedy_for_seconds
+from vaylix_storage.offline.pitr._coverage import (
+    Shortfall,
+    refusal_of,
+    remedy_for_seconds,
+    time_text,
+)
 from vaylix_storage.offline.pitr._inspection import window_of
 
 if TYPE_CHECKING:
@@ -238,7 +243,7 @@ class RestorePlan:
         what = f"entry {point.sequence}"
         remedy = "choose a point in the window, or name the archive that reaches further back"
         if point.timestamp_ms is not None:
-            what = f"the time {point.timestamp_ms} ms"
+            what = f"the time {time_text(point.timestamp_ms)}"
             begin_ms = window.earliest_timestamp_ms
             if window.earlier:
                 begin_ms = window.earlier[0].earliest_timestamp_ms
@@ -247,11 +252,9 @@ class RestorePlan:
             remedy = remedy_for_seconds(point.timestamp_ms) or remedy
         if index is not None and limit < index <= self._history.last_index:
             remedy = "the entry is durable but not known to be committed: --include-unconfirmed"
-        reason = (
-            f"{what} cannot be restored; the window is {window}, from "
-            f"{window.earliest_timestamp_ms} to {window.latest_timestamp_ms} ms"
-        )
-        shortfall = Shortfall(reason, remedy)
+        since = time_text(window.earliest_timestamp_ms) if window.earliest else "the beginning"
+        span = f"from {since} to {time_text(window.latest_timestamp_ms)}"
+        shortfall = Shortfall(f"{what} cannot be restored; the window is {window}, {span}", remedy)
         return refusal_of(shortfall, self._source, self._history, point, self._options)
 
 
