@@ -119,7 +119,7 @@ def test_a_time_after_the_end_fails_and_names_the_cause(
     archive = [f"--wal-archive-dir={tmp_path / 'archive'}"] if has_archive else []
     refusal = refusal_for(tmp_path, time_ms, *archive, reached_ms=ZERO + 3000)
     assert cause in refusal
-    assert ("there is nothing in the archive" in refusal) == has_archive
+    assert ("archive is empty; without it" in refusal) == has_archive
     assert_covers(tmp_path, ZERO + 3000, *flag_in(refusal))
 
 
@@ -164,11 +164,8 @@ def test_an_archive_that_does_not_exist_is_the_cause_of_a_refusal(tmp_path: Path
     write_log(tmp_path)
     archive = f"--wal-archive-dir={tmp_path}/mistyped"
     refused = restore(tmp_path, "--to-sequence=4", archive)
-    assert (refused.exit_code, "--to-sequence" in refused.stderr) == (1, False)
-    assert "mistyped: the archive does not exist" in refused.stderr
-    assert_covers(tmp_path, ZERO + 3000, "--to-sequence=3", archive)
-    (tmp_path / "mistyped").mkdir()
-    assert paste_line(restore(tmp_path, "--to-sequence=4", archive)).exit_code == 0
+    assert f"data: the archive {tmp_path}/mistyped does not exist; without it, " in refused.stderr
+    assert paste_line(refused, "all that the source has without an archive").exit_code == 0
 
 
 def test_the_refusal_for_a_copy_offers_the_configured_archive(
@@ -181,7 +178,7 @@ def test_the_refusal_for_a_copy_offers_the_configured_archive(
     refused = restore(tmp_path, "--to-sequence=4")
     assert "all that the source has, without that archive:" in refused.stderr
     again = paste_line(refused, "reads the archive").stderr
-    assert (f"nothing in the archive {archive}" in again, "without that" in again) == (True, False)
+    assert (f"{archive} is empty" in again, "without that" in again) == (True, False)
 
 
 def test_unconfirmed_entries_fail_only_if_the_time_needs_them(tmp_path: Path) -> None:

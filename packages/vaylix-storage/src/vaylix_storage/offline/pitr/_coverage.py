@@ -100,10 +100,14 @@ def refusal_of(
         if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS
         else Point(sequence=last.latest)
     )
-    remedy = "; ".join([shortfall.remedy, *(f"{at} restores {it}" for it, at in offers.items())])
-    reason = "; ".join([shortfall.reason, *history.notes])
+    reason, advice = shortfall
+    if history.archive_note is not None:
+        reason = f"{history.archive_note}; without it, {reason}"
+        advice = f"check the path of the archive, and that it is mounted; {advice}"
+        offers = {f"{what} without an archive": at for what, at in offers.items()}
+    remedy = "; ".join([advice, *(f"{at} restores {what}" for what, at in offers.items())])
     error = ShortSourceError(reason, path=source, remedy=remedy)
-    error.advice, error.offers = shortfall.remedy, offers
+    error.advice, error.offers = advice, offers
     return error
 
 

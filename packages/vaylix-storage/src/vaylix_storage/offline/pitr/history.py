@@ -80,7 +80,8 @@ class History:
 
     `problems` has messages about snapshots and archived segments that are damaged or lost, and so
     of no use; `lost_snapshots` describes the unusable snapshots whose position in the log is still
-    known. `notes` has remarks that mean no damage.
+    known. `notes` has remarks that mean no damage, among them `archive_note` if the archive is
+    empty or missing.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class History:
         self.other_timelines = others
         self.problems = log.problems
         self.notes: list[str] = []
+        self.archive_note: str | None = None
         self._log = log
         # The logs of the other branches.
         self._rivals: list[PastLog] = []
@@ -350,7 +352,10 @@ def read_history(
     )
     history._rivals = [other.log for other in branches.all if other.log is not branch.log]  # noqa: SLF001
     if archive is not None and not listed:
-        history.notes.append(f"there is nothing in the archive {archive}")
+        # A server creates its archive with the first file, so this need not be a mistake.
+        state = "is empty" if vfs.exists(archive) else "does not exist"
+        history.archive_note = f"the archive {archive} {state}"
+        history.notes.append(history.archive_note)
     _report_branches(history, branch, periods)
     history.snapshots = [
         part for part in _named_snapshots(path, manifest) if part.meta in branch.own_snapshots
