@@ -10,7 +10,8 @@ from vaylix_storage.directory._staging import (
     refuse_unfinished,
 )
 from vaylix_storage.directory._vacancy import LOST_AND_FOUND, content_names
-from vaylix_storage.offline.pitr._coverage import ShortSourceError, time_text
+from vaylix_storage.offline._times import time_text
+from vaylix_storage.offline.pitr._coverage import ShortSourceError
 from vaylix_storage.offline.pitr._restore import inherited_key_file, restore_history
 from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
 from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter

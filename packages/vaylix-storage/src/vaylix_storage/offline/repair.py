@@ -44,7 +44,7 @@ from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, par
 from vaylix_storage.offline._examination import Examination, Problem
 from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
-from vaylix_storage.offline.pitr._coverage import time_text
+from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine
 from vaylix_storage.snapshot._manifest import Manifest, encode_manifest

@@ -20,7 +20,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import RestorePointError
-from vaylix_storage.offline.pitr._coverage import time_text
+from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.pitr._past_log import PastLog
 
 if TYPE_CHECKING:

@@ -7,10 +7,10 @@ time or later, or a snapshot that shows that no entry had followed the last one 
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_storage.errors import RestorePointError, StorageError
+from vaylix_storage.offline._times import LAST_MS, time_text
 from vaylix_storage.offline.pitr._options import Point
 
 if TYPE_CHECKING:
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
 # As seconds, these are the years 2001 to 2286. As milliseconds, they are days of 1970.
 _PLAUSIBLE_SECONDS: Final = range(10**9, 10**10)
-# The end of the year 9999, after which a time has no text.
-_LAST_MS: Final = 253_402_300_799_999
 _IDLE_OR_OLD: Final = "either the server was idle, or the source is an older copy"
 
 
@@ -97,7 +95,7 @@ def refusal_of(
     is_timed = time_ms is not None and not by_entry and last.latest == history.last_index
     offers["all that the source has"] = (
         Point(timestamp_ms=last.latest_timestamp_ms)
-        if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS
+        if is_timed and 0 < last.latest_timestamp_ms <= LAST_MS
         else Point(sequence=last.latest)
     )
     reason, advice = shortfall
@@ -190,11 +188,3 @@ def _too_late(
         "if the source is a copy, give the server's own data directory, or a newer copy, as "
         "--source-dir; if the server took no later write, nothing is missing",
     )
-
-
-def time_text(time_ms: int) -> str:
-    """Return a time as `--to-time` takes it, or as a number if it is after the year 9999."""
-    if time_ms > _LAST_MS:
-        return str(time_ms)
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -24,12 +24,8 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline.pitr._coverage import (
-    Shortfall,
-    refusal_of,
-    remedy_for_seconds,
-    time_text,
-)
+from vaylix_storage.offline._times import time_text
+from vaylix_storage.offline.pitr._coverage import Shortfall, refusal_of, remedy_for_seconds
 from vaylix_storage.offline.pitr._inspection import window_of
 
 if TYPE_CHECKING:
