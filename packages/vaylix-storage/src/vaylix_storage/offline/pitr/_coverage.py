@@ -7,10 +7,10 @@ time or later, or a snapshot that shows that no entry had followed the last one 
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_storage.errors import RestorePointError
+from vaylix_storage.errors import RestorePointError, StorageError
+from vaylix_storage.offline._times import LAST_MS, time_text
 from vaylix_storage.offline.pitr._options import Point
 
 if TYPE_CHECKING:
@@ -21,15 +21,17 @@ if TYPE_CHECKING:
 
 # As seconds, these are the years 2001 to 2286. As milliseconds, they are days of 1970.
 _PLAUSIBLE_SECONDS: Final = range(10**9, 10**10)
-# The end of the year 9999, after which a time has no text.
-_LAST_MS: Final = 253_402_300_799_999
 _IDLE_OR_OLD: Final = "either the server was idle, or the source is an older copy"
 
 
 class ShortSourceError(RestorePointError):
-    """The source does not cover the request. A restore to `whole` gives all that it has."""
+    """The source does not cover the request.
 
-    whole: Point
+    `remedy` is `advice`, followed by `offers`: the points that it has, by what they restore.
+    """
+
+    advice: str
+    offers: dict[str, Point]
 
 
 class Shortfall(NamedTuple):
@@ -67,18 +69,43 @@ def coverage_of(history: History, index: int, point: Point, options: RestoreOpti
 
 
 def refusal_of(
-    shortfall: Shortfall, source: Path, history: History, point: Point, options: RestoreOptions
-) -> ShortSourceError:
-    """Return the error for a request that a source with restorable points does not cover."""
+    shortfall: Shortfall,
+    source: Path,
+    history: History,
+    point: Point,
+    options: RestoreOptions,
+    *,
+    by_entry: bool = False,
+) -> StorageError:
+    """Return the error for a request that the source does not cover."""
     limit = history.last_index if options.include_unconfirmed else history.committed_index
-    last = history.intervals(limit)[-1]
+    if not (parts := history.intervals(limit)):
+        return history.nothing_left(source)
+    first, last, time_ms = parts[0], parts[-1], point.timestamp_ms
+    if time_ms is None:
+        before = [part.latest for part in parts if part.latest <= (point.sequence or 0)]
+    else:
+        before = [part.latest for part in parts if part.latest_timestamp_ms <= time_ms]
+        before.append(history.index_at(time_ms, limit) or 0)
+    # The newest state has the mistake that a restore to an earlier point is meant to undo.
+    nearest = max([*before, first.earliest or min(1, first.latest)])
+    offers = {"the nearest point": Point(sequence=nearest)} if nearest < last.latest else {}
     # A time also chooses among the branches of an archive. But the entries that are left out may
     # have the same time as the last one.
-    is_timed = point.timestamp_ms is not None and last.latest == history.last_index
-    error = ShortSourceError(shortfall.reason, path=source, remedy=shortfall.remedy)
-    error.whole = Point(sequence=last.latest)
-    if is_timed and 0 < last.latest_timestamp_ms <= _LAST_MS:
-        error.whole = Point(timestamp_ms=last.latest_timestamp_ms)
+    is_timed = time_ms is not None and not by_entry and last.latest == history.last_index
+    offers["all that the source has"] = (
+        Point(timestamp_ms=last.latest_timestamp_ms)
+        if is_timed and 0 < last.latest_timestamp_ms <= LAST_MS
+        else Point(sequence=last.latest)
+    )
+    reason, advice = shortfall
+    if history.archive_note is not None:
+        reason = f"{history.archive_note}; without it, {reason}"
+        advice = f"check the path of the archive, and that it is mounted; {advice}"
+        offers = {f"{what} without an archive": at for what, at in offers.items()}
+    remedy = "; ".join([advice, *(f"{at} restores {what}" for what, at in offers.items())])
+    error = ShortSourceError(reason, path=source, remedy=remedy)
+    error.advice, error.offers = advice, offers
     return error
 
 
@@ -161,11 +188,3 @@ def _too_late(
         "if the source is a copy, give the server's own data directory, or a newer copy, as "
         "--source-dir; if the server took no later write, nothing is missing",
     )
-
-
-def time_text(time_ms: int) -> str:
-    """Return a time as `--to-time` takes it, or as a number if it is after the year 9999."""
-    if time_ms > _LAST_MS:
-        return str(time_ms)
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
