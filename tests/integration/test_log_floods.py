@@ -101,7 +101,9 @@ async def test_refused_changes_are_counted_and_those_that_succeed_are_all_record
 
 @pytest.mark.medium
 async def test_logins_with_ever_new_names_count_as_one_and_hide_no_user(tmp_path):
-    async with serve_in_memory(tmp_path, Settings(slow_command_threshold_ms=1)) as server:
+    # On a busy machine, the hashes of all attempts take longer than the default time for a login.
+    settings = Settings(slow_command_threshold_ms=1, handshake_timeout_seconds=300)
+    async with serve_in_memory(tmp_path, settings) as server:
         client = await server.handshake()
         await client.ask_all([vtp.Auth("vaylix", "vaylix")] * MANY)
         client = await server.handshake()

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_node._errors import NodeStoppedError
 from vaylix_storage import RealVfs
-from vaylix_storage.internal import check_lock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -65,7 +64,8 @@ class _ProcessLock:
         _hooks.add(self.release)
 
     def check(self) -> None:
-        check_lock(self._lock)
+        # Optional in `Lock`, but each lock of `RealVfs` has it.
+        self._lock.check()  # type: ignore[attr-defined]
 
     def release(self) -> None:
         self._lock.release()

@@ -45,7 +45,7 @@ OUTPUTS = {
 
 async def prepare_files(site, tmp_path, monkeypatch) -> None:
     """Enter a directory with the files of a stopped node that had `app/mode` an hour ago."""
-    site.store = tmp_path / "backup"
+    site.store = site.store.rename(tmp_path / "backup")
     paths = {"backup_url": str(site.store), "wal_archive_dir": tmp_path / "archive"}
     async with LocalCluster(tmp_path, 1, **site.settings | paths) as cluster:
         site.running, *_ = await cluster.roles()
@@ -83,6 +83,8 @@ async def test_each_help_has_examples_that_work(site, tmp_path, monkeypatch) -> 
             program, *words = shlex.split(line, comments=True)
             assert [program, *words[: len(command)]] == ["vaylix", *command]
             expected = next(text for key, text in OUTPUTS.items() if {*key.split()} <= {*words})
-            assert expected in run(*words), line
+            # The node has stopped, so no upload reaches the end of a period.
+            stopped = ["--no-strict"] if "--deleted-since" in words else []
+            assert expected in run(*words, *stopped), line
             if "--target-dir" in words and "--dry-run" not in words:
                 shutil.rmtree(words[words.index("--target-dir") + 1])

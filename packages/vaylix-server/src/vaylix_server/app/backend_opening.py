@@ -23,8 +23,7 @@ from vaylix_server.audit.opening import LOG_NAME
 from vaylix_server.errors import StartupError, refusal
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import DirectoryLockedError, ForeignFormatError, MigrationRequiredError
-from vaylix_storage.internal import VOLUME_SNAPSHOT_NAMES
-from vaylix_storage.offline.internal import SERVER_LOCK_NAME
+from vaylix_storage.offline.internal import SERVER_LOCK_NAME, VOLUME_SNAPSHOT_NAMES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import BackupScheme, PermanentStoreError, StoredFile
 from vaylix_storage import RealVfs
-from vaylix_storage.internal import VOLUME_SNAPSHOT_NAMES
+from vaylix_storage.offline.internal import VOLUME_SNAPSHOT_NAMES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

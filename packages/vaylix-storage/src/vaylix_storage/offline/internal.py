@@ -1,6 +1,11 @@
 """Names that only the tools and the backup of vaylix-server need. They are not public."""
 
-from vaylix_storage._names import BACKEND_MARKER_NAME, IDENTITY_NAME, SERVER_LOCK_NAME
+from vaylix_storage._names import (
+    BACKEND_MARKER_NAME,
+    IDENTITY_NAME,
+    SERVER_LOCK_NAME,
+    VOLUME_SNAPSHOT_NAMES,
+)
 from vaylix_storage.directory._builder import NewHistory, Section
 from vaylix_storage.directory._directory import read_identity
 from vaylix_storage.directory._staging import (
@@ -23,6 +28,7 @@ __all__ = [
     "LOST_AND_FOUND",
     "REPORT_NAME",
     "SERVER_LOCK_NAME",
+    "VOLUME_SNAPSHOT_NAMES",
     "NewHistory",
     "RestoreTarget",
     "Section",
