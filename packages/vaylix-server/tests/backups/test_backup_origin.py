@@ -15,6 +15,7 @@ from support.backup_origins import (
     replace_first_node,
     write,
 )
+from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.files import Origin
@@ -49,6 +50,23 @@ async def test_a_restored_server_keeps_its_write_when_its_last_write_is_pruned(s
     async with site.server("b", backup_window_seconds=1):
         await pruned(site, with_write)
     await assert_asks(site, b"mistake", b"new")
+
+
+async def test_a_pruned_time_is_not_taken_from_the_database_before(site) -> None:
+    async with site.server() as client:
+        await site.write(client, b"origin")
+    old = chains(site)
+    assert site.restore(name="b").exit_code == 0
+    async with site.server("b") as client:
+        await site.uploaded(site.running.server.services.write_path.read_time_ms())
+        time = time_text(await site.write(client, b"own"))
+    first = chains(site) - old
+    async with site.server("b", backup_window_seconds=1):
+        await pruned(site, first)
+    refused = site.restore("--to-time", time)
+    (line,) = lines_in(refused)
+    assert "later than the requested time" in refused.stderr
+    assert await site.restored_value(*line) == b"own"
 
 
 async def test_a_chain_that_cannot_be_read_is_no_failure_of_the_backup(site) -> None:

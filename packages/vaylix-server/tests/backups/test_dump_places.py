@@ -55,6 +55,16 @@ async def test_a_url_is_no_name_for_a_new_dump_and_its_secret_is_shown_nowhere(t
     assert list((tmp_path / "data/backups").iterdir()) == []
 
 
+async def test_a_start_with_a_backup_directory_names_the_dumps_that_are_left_behind(tmp_path):
+    key = tmp_path / "outside.key"
+    async with serve_in_memory(tmp_path, Settings(key_file=key)):
+        (tmp_path / "data/backups/nightly").mkdir(parents=True)
+    (tmp_path / "data/backups/nightly/a.json").touch()
+    settings = Settings(key_file=key, backup_dir=tmp_path / "dumps")
+    async with serve_in_memory(tmp_path, settings) as server:
+        assert "backups are not encrypted; move them" in server.output.getvalue()
+
+
 async def test_a_dump_that_an_earlier_release_has_named_by_a_url_is_restored(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()

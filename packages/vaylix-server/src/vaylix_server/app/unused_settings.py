@@ -72,9 +72,9 @@ def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[st
         unused += _of_member(settings, stored)
     yield from _messages(settings, unused)
     yield from _plugin_warnings(settings, plugins, is_standalone=is_standalone)
-    dumps = settings.backup_directory
-    if not (settings.backup_dir or settings.has_key_in_data_dir) and any(dumps.glob("*.json")):
-        yield f"the dumps in {dumps} are not encrypted; move them, and set --backup-dir"
+    dumps = settings.data_dir / "backups"
+    if not settings.has_key_in_data_dir and any(dumps.rglob("*.json")):
+        yield f"the dumps in {dumps} are not encrypted; move them to a --backup-dir elsewhere"
 
 
 def _membership(settings: Settings, backend: StorageBackend) -> tuple[tuple[str, str] | None, bool]:

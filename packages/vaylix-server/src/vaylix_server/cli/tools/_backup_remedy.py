@@ -11,7 +11,7 @@ from vaylix_server.backups.continuous.recovery.request import ALTERNATIVES_MAX, 
 from vaylix_server.cli.tools._repeat import line_with
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from vaylix_server.backups.continuous.recovery.request import Request
 
@@ -22,17 +22,17 @@ def alternatives_as_lines(request: Request) -> Iterator[None]:
     try:
         yield
     except UnmetError as unmet:
-        if lines := [*_lines(request, list(unmet.alternatives))]:
+        if lines := [*_lines(request, unmet.alternatives)]:
             heading = f"{unmet.cause.remedy}. This is what the backup can give:"
             unmet.cause.remedy = "\n  ".join((heading, *lines))
         raise unmet.cause from None
 
 
-def _lines(asked: Request, alternatives: list[Request]) -> Iterator[str]:
+def _lines(asked: Request, alternatives: Iterable[Request]) -> Iterator[str]:
     for name, group in groupby(alternatives, lambda each: each.in_use):
         if name is not None:
             yield f"# if {name} is the database in use:"
-        for other in group:
+        for count, other in enumerate(group, 1):
             if asked.since_ms is not None and other.since_ms is None:
                 yield "# all keys of this time, since the backup lacks the removals after it:"
             if asked.time_ms is not None and (other.time_ms or 0) > asked.time_ms:
@@ -40,8 +40,8 @@ def _lines(asked: Request, alternatives: list[Request]) -> Iterator[str]:
             if asked.is_strict and not other.is_strict:
                 yield "# data that may be wrong:"
             yield _line(asked, other)
-    if len(alternatives) == ALTERNATIVES_MAX:
-        yield "# for older parts, repeat the command with a --to-time before these"
+            if count == ALTERNATIVES_MAX:
+                yield "# for older parts, repeat the command with a --to-time before these"
 
 
 def _line(asked: Request, other: Request) -> str:

@@ -111,7 +111,7 @@ def verify_command(
         if database is None and len(rivals := candidates(databases)) > 1:
             say(
                 f"warning: none of {', '.join(rivals)} has all writes of the others, so a restore "
-                "needs --database; `vaylix backup list` shows which one is in use"
+                "needs --database; `vaylix backup list` shows their nodes and last writes"
             )
         for name in names:
             _verify(

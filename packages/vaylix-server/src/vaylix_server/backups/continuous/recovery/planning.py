@@ -13,7 +13,7 @@ from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.catalog import fork_of
 from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.periods import parts_before, parts_of_predecessors
-from vaylix_server.backups.continuous.recovery.predecessors import predecessors
+from vaylix_server.backups.continuous.recovery.predecessors import predecessor_at
 from vaylix_server.backups.continuous.recovery.request import UnmetError
 from vaylix_server.backups.continuous.recovery.shortfalls import (
     later_base,
@@ -134,8 +134,8 @@ class Planner:
             ends.append(route.last.time_ms + 1)
         if before := [end for end in ends if time_ms is None or end < time_ms]:
             nearest = request.ending_at(before[-1])
-        elif time_ms and (earlier := next(predecessors(self.databases, offered.name), None)):
-            nearest = [replace(request, database=earlier.database.name, chain=None)]
+        elif time_ms and (earlier := predecessor_at(self.databases, offered.name, time_ms)):
+            nearest = [replace(request, database=earlier, chain=None)]
         else:
             nearest = [replace(request, time_ms=span.first_ms) for span in spans[:1]]
         what = "the newest state" if time_ms is None else time_text(time_ms)

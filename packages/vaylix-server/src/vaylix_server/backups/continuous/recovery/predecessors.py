@@ -24,6 +24,14 @@ class Predecessor(NamedTuple):
     until_ms: int | None
 
 
+def predecessor_at(databases: Mapping[str, Database], name: str, time_ms: int) -> str | None:
+    """Return the nearest predecessor of a database that had not begun at a time."""
+    life = lifetimes(databases).get(name)
+    if life is None or life.first_upload_ms <= time_ms:
+        return None
+    return next((earlier.database.name for earlier in predecessors(databases, name)), None)
+
+
 def predecessors(
     databases: Mapping[str, Database], name: str, since_ms: int | None = None
 ) -> Iterator[Predecessor]:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from vaylix_storage.errors import StorageError
 
 
-# Each needs a plan over all chains, and a node that crashes in a loop leaves thousands of gaps.
+# For each database. Each needs a plan over all chains, and there can be thousands of gaps.
 ALTERNATIVES_MAX: Final = 40
 
 

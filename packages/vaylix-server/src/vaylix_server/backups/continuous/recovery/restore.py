@@ -121,8 +121,11 @@ def rebuild(
             files, planner, request, progress, apply or apply_batch
         )
     except UnmetError as unmet:
-        working = planner.working(unmet.alternatives, {request})
-        unmet.alternatives = list(islice(working, ALTERNATIVES_MAX))
+        unmet.alternatives = [
+            other
+            for _, group in groupby(unmet.alternatives, lambda each: each.in_use)
+            for other in islice(planner.working(group, {request}), ALTERNATIVES_MAX)
+        ]
         raise
     # Any other database may have served the same applications meanwhile.
     heads = [head for each in planner.databases.values() for head in each.heads.values()]
