@@ -335,17 +335,19 @@ def test_an_older_copy_recovers_the_writes_under_a_new_key(change: str) -> None:
     node.close()
     old, moved = provider_of(vfs, SOURCE), FileKeyProvider(NEW_KEY, vfs=vfs)
     if change == "replace outside":
-        rewrap_keys(SOURCE, vfs=vfs, old=old, new=moved)
+        rewrap_keys(SOURCE, vfs=vfs, old=old, new=moved, now_ms=1)
         vfs.unlink(old.path)
         old, node.key_file = moved, NEW_KEY
     copy = node.copy("copy")
     if change == "rotate":
         rotate_keys(SOURCE, vfs=vfs, provider=old, now_ms=1, archive=ARCHIVE)
     elif change == "move":
-        rewrap_keys(SOURCE, vfs=vfs, old=old, new=moved)
+        rewrap_keys(SOURCE, vfs=vfs, old=old, new=moved, now_ms=1)
         node.key_file = NEW_KEY
     else:
-        rewrap_keys(SOURCE, vfs=vfs, old=old, new=FileKeyProvider(old.path, vfs=vfs).next_key())
+        rewrap_keys(
+            SOURCE, vfs=vfs, old=old, new=FileKeyProvider(old.path, vfs=vfs).next_key(), now_ms=1
+        )
     node.start()
     after = node.write(b"after", 12)
     node.close()

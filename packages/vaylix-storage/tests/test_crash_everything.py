@@ -382,7 +382,7 @@ def drop_the_first_key(machine: Machine) -> None:
 def rewrap_the_keys(machine: Machine) -> None:
     old, old_key = provider_of(machine.vfs), machine.vfs.content(KEY_FILE)
     with machine.change_of_keys():
-        rewrap_keys(DATA, vfs=machine.vfs, old=old, new=old.next_key())
+        rewrap_keys(DATA, vfs=machine.vfs, old=old, new=old.next_key(), now_ms=NOW)
     machine.shut_out.add(old_key)
 
 

@@ -94,16 +94,16 @@ def rotate_and_drop(vfs: MemoryVfs) -> None:
 
 def rewrap_in_place(vfs: MemoryVfs) -> None:
     old = provider_of(vfs, SOURCE)
-    rewrap_keys(SOURCE, vfs=vfs, old=old, new=old.next_key())
+    rewrap_keys(SOURCE, vfs=vfs, old=old, new=old.next_key(), now_ms=1)
 
 
 def rewrap_elsewhere(vfs: MemoryVfs) -> None:
     vfs.make_directory(ELSEWHERE.parent)
-    rewrap_keys(SOURCE, vfs=vfs, old=provider_of(vfs, SOURCE), new=elsewhere(vfs))
+    rewrap_keys(SOURCE, vfs=vfs, old=provider_of(vfs, SOURCE), new=elsewhere(vfs), now_ms=1)
 
 
 def rewrap_by_environment(vfs: MemoryVfs) -> None:
-    rewrap_keys(SOURCE, vfs=vfs, old=provider_of(vfs, SOURCE), new=environment())
+    rewrap_keys(SOURCE, vfs=vfs, old=provider_of(vfs, SOURCE), new=environment(), now_ms=1)
 
 
 def elsewhere(vfs: MemoryVfs) -> FileKeyProvider:

@@ -6,14 +6,13 @@ The steps, and why a crash between any two of them is harmless, are in `_keyring
 from __future__ import annotations
 
 import os
-import time
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from vaylix_storage._names import KEYRING_NAME
 from vaylix_storage._vfs import adopt_owner, create_file_durably, read_file
-from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._keys_in_use import key_ids_in_use, key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
 from vaylix_storage.errors import file_errors
@@ -25,10 +24,10 @@ from vaylix_storage.keys._keyring_changes import (
     settle_keyring,
 )
 from vaylix_storage.offline._layout import check_keyring_exists, load_keyring
-from vaylix_storage.offline.verify import check_is_directory, reading
+from vaylix_storage.offline.verify import changing, reading
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
@@ -99,9 +98,8 @@ def rotate_keys(
     needs are dropped, and it cannot be read any more. If `archive` does not exist, no key is
     dropped. Raises subclasses of StorageError; a key that the checked files need is never dropped.
     """
-
-    def change() -> tuple[str, ...]:
-        keyring_path = path / KEYRING_NAME
+    keyring_path = path / KEYRING_NAME
+    with _changing_keys(path, vfs):
         # What is needed is found out first: damage must stop this before anything is changed.
         needed = key_ids_in_use(path, vfs=vfs, archive=archive)
         rotate_keyring(
@@ -112,17 +110,16 @@ def rotate_keys(
             random_bytes=random_bytes,
         )
         settle_keyring(keyring_path, vfs=vfs)
+        dropped: tuple[str, ...] = ()
         # A mistyped path would hide what needs them.
-        if not drop or (archive is not None and not vfs.is_directory(archive)):
-            return ()
-        dropped = drop_keys(keyring_path, needed, vfs=vfs, provider=provider)
-        return tuple(key_id.hex() for key_id in dropped)
-
-    return _locked(path, vfs, provider, archive, change)
+        if drop and (archive is None or vfs.is_directory(archive)):
+            key_ids = drop_keys(keyring_path, needed, vfs=vfs, provider=provider)
+            dropped = tuple(key_id.hex() for key_id in key_ids)
+        return msgspec.structs.replace(_status(path, vfs, provider, archive), dropped=dropped)
 
 
 def rewrap_keys(
-    path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider, now_ms: int | None = None
+    path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider, now_ms: int
 ) -> KeyStatus:
     """Wrap all storage keys with the provider `new` instead of `old`.
 
@@ -130,31 +127,21 @@ def rewrap_keys(
     the keyring cannot decrypt later data.
 
     No key is dropped. After an interruption, repeat the call to complete it. `now_ms` dates the new
-    key; the default is the system's time.
+    key.
 
     Copies and restored directories share a key file that lies outside the directory. So if `new`
     replaces the key in such a file, the old key is kept beside it as `NAME.replaced-TIME`.
     """
-    created_at_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
-
-    kept: Path | None = None
-
-    def change() -> tuple[str, ...]:
-        nonlocal kept
+    kept, reader = None, new
+    with _changing_keys(path, vfs):
         if isinstance(new, NextFileKeyProvider):
-            kept = _keep_shared_key(path, new.in_place(), vfs, created_at_ms)
+            kept = _keep_shared_key(path, new.in_place(), vfs, now_ms)
+            # A key that replaces another under its name is, by then, what the old provider reads.
+            reader = old
         rewrap_keyring(
-            path / KEYRING_NAME,
-            vfs=vfs,
-            old_provider=old,
-            new_provider=new,
-            rotate_at_ms=created_at_ms,
+            path / KEYRING_NAME, vfs=vfs, old_provider=old, new_provider=new, rotate_at_ms=now_ms
         )
-        return ()
-
-    # A key that replaces another under its name is, by then, what the old provider reads.
-    reader = old if isinstance(new, NextFileKeyProvider) else new
-    status = _locked(path, vfs, reader, None, change)
+        status = _status(path, vfs, reader, None)
     return msgspec.structs.replace(status, old_key_file=None if kept is None else str(kept))
 
 
@@ -171,23 +158,12 @@ def _keep_shared_key(path: Path, provider: FileKeyProvider, vfs: Vfs, now_ms: in
     return kept
 
 
-def _locked(
-    path: Path,
-    vfs: Vfs,
-    provider: KeyProvider,
-    archive: Path | None,
-    change: Callable[[], tuple[str, ...]],
-) -> KeyStatus:
-    with file_errors("cannot change the keys", path, remedy="fix the cause, then start it again"):
-        check_is_directory(path, vfs)
-        lock = lock_directory(path / "LOCK", vfs)
-        try:
-            check_keyring_exists(path, vfs)
-            dropped = change()
-            status = _status(path, vfs, provider, archive)
-            return msgspec.structs.replace(status, dropped=dropped)
-        finally:
-            lock.release()
+@contextmanager
+def _changing_keys(path: Path, vfs: Vfs) -> Iterator[None]:
+    remedy = "fix the cause, then start it again"
+    with file_errors("cannot change the keys", path, remedy=remedy), changing(path, vfs):
+        check_keyring_exists(path, vfs)
+        yield
 
 
 def _status(path: Path, vfs: Vfs, provider: KeyProvider, archive: Path | None) -> KeyStatus:

@@ -35,7 +35,6 @@ import msgspec
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import create_file_durably, is_writable, replace_file_durably
 from vaylix_storage.directory._archive import sealed_segments
-from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._staging import copy_file, move_file, sibling
 from vaylix_storage.directory._vacancy import REPAIR_PREFIX
 from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError, file_errors
@@ -46,7 +45,7 @@ from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
 from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.progress import Progress, no_progress
-from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine
+from vaylix_storage.offline.verify import State, Verification, changing, examine
 from vaylix_storage.snapshot._manifest import Manifest, encode_manifest
 
 if TYPE_CHECKING:
@@ -189,22 +188,14 @@ def repair_directory(
     for what cannot be repaired, and what `verify_directory` raises; then nothing was changed. After
     a crash repeat the call to complete the repair.
     """
-    with file_errors(
-        "cannot be repaired",
-        path,
-        remedy="fix the cause, then repair it again; copies of what was changed are kept",
-    ):
-        check_is_directory(path, vfs)
-        lock = lock_directory(path / "LOCK", vfs)
-        try:
-            repair = _Repair(path, vfs, provider, progress)
-            plan = repair.plan(_folder_of_copies(path, now_ms, vfs), drops_history=drops_history)
-            if plan is None or not confirm(plan):
-                return RepairResult(plan=plan, is_done=False, verification=repair.found)
-            repair.carry_out(plan)
-            return RepairResult(plan=plan, is_done=True, verification=repair.check())
-        finally:
-            lock.release()
+    remedy = "fix the cause, then repair it again; copies of what was changed are kept"
+    with file_errors("cannot be repaired", path, remedy=remedy), changing(path, vfs):
+        repair = _Repair(path, vfs, provider, progress)
+        plan = repair.plan(_folder_of_copies(path, now_ms, vfs), drops_history=drops_history)
+        if plan is None or not confirm(plan):
+            return RepairResult(plan=plan, is_done=False, verification=repair.found)
+        repair.carry_out(plan)
+        return RepairResult(plan=plan, is_done=True, verification=repair.check())
 
 
 def _folder_of_copies(path: Path, now_ms: int, vfs: Vfs) -> Path:

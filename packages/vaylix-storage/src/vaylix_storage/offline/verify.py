@@ -21,7 +21,7 @@ import msgspec
 
 from vaylix_storage._names import IDENTITY_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import file_size
-from vaylix_storage.directory._directory import older_format_names
+from vaylix_storage.directory._directory import lock_directory, older_format_names
 from vaylix_storage.directory._staging import migrate_command, refuse_unfinished
 from vaylix_storage.errors import (
     CorruptionError,
@@ -167,6 +167,20 @@ def reading(path: Path, vfs: Vfs, remedy: str, *, live: bool = False) -> Iterato
         if not live:
             held.callback(_lock_shared(path, read_only, remedy).release)
         yield read_only
+
+
+@contextmanager
+def changing(path: Path, vfs: Vfs) -> Iterator[None]:
+    """Lock a data directory against all others.
+
+    Raises what `check_is_directory` raises, and DirectoryLockedError.
+    """
+    check_is_directory(path, vfs)
+    lock = lock_directory(path / "LOCK", vfs)
+    try:
+        yield
+    finally:
+        lock.release()
 
 
 def _lock_shared(path: Path, vfs: Vfs, remedy: str) -> Lock:
