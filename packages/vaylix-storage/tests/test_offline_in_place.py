@@ -198,7 +198,6 @@ def repair(sample: Sample, now_ms: int = NOW_MS) -> RepairResult:
         provider=sample.provider(),
         confirm=lambda _plan: True,
         now_ms=now_ms,
-        drops_history=True,
     )
 
 

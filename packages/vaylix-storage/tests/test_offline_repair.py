@@ -177,8 +177,6 @@ def test_a_repair_needs_the_directory_for_itself(sample: Sample) -> None:
 @pytest.mark.parametrize(
     ("name", "offset"),
     [
-        ("wal/7-10.wal", 400),
-        ("wal/7-10.wal", 20),
         ("wal/closed-13-16.wal", 20),
         ("wal/closed-13-16.wal", 280),
         ("manifest.bin", 100),
@@ -191,6 +189,14 @@ def test_a_hole_is_refused_with_a_remedy(sample: Sample, name: str, offset: int)
     damage(sample, name, offset)
     error = refusal(sample)
     assert error.path == sample.path / name
+
+
+@pytest.mark.parametrize("offset", [20, 400])
+def test_a_hole_that_no_intact_snapshot_covers_is_refused(sample: Sample, offset: int) -> None:
+    sample.fill(clean=True)
+    damage(sample, "snapshots/12.snapshot", 300)
+    damage(sample, "wal/7-10.wal", offset)
+    assert refusal(sample).path == sample.wal / "7-10.wal"
 
 
 def test_a_lost_newest_segment_is_refused(sample: Sample) -> None:

@@ -55,7 +55,6 @@ def repair(sample, now_ms=NOW_MS):
         provider=sample.provider(),
         confirm=lambda _: True,
         now_ms=now_ms,
-        drops_history=True,
     )
 
 

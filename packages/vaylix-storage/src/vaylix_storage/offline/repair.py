@@ -144,7 +144,7 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: tuple[DroppedSnapshot, ...]
     copies: Path
     result: Verification
-    history: LostHistory | None = None
+    history: LostHistory | None
 
     def lines(self) -> list[str]:
         """Return the plan as lines of text for the operator."""
@@ -177,21 +177,18 @@ def repair_directory(
     confirm: Callable[[RepairPlan], bool],
     now_ms: int,
     progress: Progress = no_progress,
-    drops_history: bool = False,
 ) -> RepairResult:
     """Repair a corrupt data directory, if that is possible.
 
     `confirm` is called with the `RepairPlan`, and nothing is changed unless it returns True.
 
-    Damaged log files that a snapshot covers are set aside only with `drops_history`: set that only
-    if `confirm` takes the loss in `plan.history` into account. Raises CorruptionError with a remedy
-    for what cannot be repaired, and what `verify_directory` raises; then nothing was changed. After
-    a crash repeat the call to complete the repair.
+    Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
+    raises; then nothing was changed. After a crash repeat the call to complete the repair.
     """
     remedy = "fix the cause, then repair it again; copies of what was changed are kept"
     with file_errors("cannot be repaired", path, remedy=remedy), changing(path, vfs):
         repair = _Repair(path, vfs, provider, progress)
-        plan = repair.plan(_folder_of_copies(path, now_ms, vfs), drops_history=drops_history)
+        plan = repair.plan(_folder_of_copies(path, now_ms, vfs))
         if plan is None or not confirm(plan):
             return RepairResult(plan=plan, is_done=False, verification=repair.found)
         repair.carry_out(plan)
@@ -216,7 +213,7 @@ class _Repair:
         self._manifest_content: bytes | None = None
         self.found = examine(path, ReadOnlyVfs(vfs), provider, progress)
 
-    def plan(self, copies: Path, *, drops_history: bool) -> RepairPlan | None:
+    def plan(self, copies: Path) -> RepairPlan | None:
         """Return what to do, None for nothing; raise if nothing helps."""
         if self.found.state is not State.CORRUPT:
             return None
@@ -233,7 +230,7 @@ class _Repair:
             manifest = Manifest(examination.manifest.timeline, tuple(kept))
             self._manifest_content = encode_manifest(manifest, examination.keyring)
         tail = self._find_tail(examination)
-        history = self._find_history() if drops_history else None
+        history = self._find_history()
         result = self._result_of(tail, snapshots, history)
         if result.state is State.CORRUPT:
             # Files that the repair removes are no damage of their own.
