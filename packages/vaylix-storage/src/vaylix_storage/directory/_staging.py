@@ -9,6 +9,7 @@ Where no rename is possible, a restore or a copy is built in place under the sam
 from __future__ import annotations
 
 import errno
+import sys
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
@@ -187,14 +188,14 @@ def walk_files(path: Path, vfs: Vfs) -> Iterator[Path]:
         yield from walk_files(path / name, vfs)
 
 
-def copy_file(source: Path, target: Path, vfs: Vfs) -> int:
-    """Copy a file into a directory that exists, synced but for its name; return its size.
+def copy_file(source: Path, target: Path, vfs: Vfs, bytes_max: int = sys.maxsize) -> int:
+    """Copy a file into a directory that exists, synced but for its name; return the copy's size.
 
     It must not grow meanwhile. Raises OSError.
     """
     with closing(vfs.open(source)) as reader, closing(vfs.create(target)) as writer:
         offset = 0
-        while data := reader.read_at(offset, _COPY_BYTES):
+        while data := reader.read_at(offset, min(_COPY_BYTES, bytes_max - offset)):
             writer.write_at(offset, data)
             offset += len(data)
         writer.sync()

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from vaylix_storage._names import IDENTITY_NAME
 from vaylix_storage._vfs import create_file_durably
 from vaylix_storage.directory._builder import (
     KEYSPACE_SECTION,
@@ -79,7 +80,6 @@ if TYPE_CHECKING:
 
 __all__ = ["MigrationHooks", "MigrationOutcome", "MigrationReport", "migrate"]
 
-_IDENTITY_NAME: Final = "node.json"
 _REPORT_NAME: Final = "migration.json"
 # Bytes of a new directory beside its contents, and more: a segment of the log must be able to grow.
 _SPARE_BYTES: Final = 16 * 1024 * 1024
@@ -219,7 +219,7 @@ class _Migration:
             raise FileSystemError(
                 "this directory was never finished: what built it was interrupted", path=path
             )
-        if vfs.exists(path / _IDENTITY_NAME):
+        if vfs.exists(path / IDENTITY_NAME):
             read_identity(path, vfs)
             return _State.CURRENT
         if self._is_within and (state := self._find_state_within()) is not None:
@@ -247,7 +247,7 @@ class _Migration:
     def _find_state_within(self) -> _State | None:
         """Return what an interrupted migration of a mount point has left, if there was one."""
         vfs = self._vfs
-        if vfs.exists(self._new / _IDENTITY_NAME) and not is_unfinished(self._new, vfs):
+        if vfs.exists(self._new / IDENTITY_NAME) and not is_unfinished(self._new, vfs):
             return _State.SWAPPING
         if not vfs.exists(self._original):
             return None
@@ -280,12 +280,12 @@ class _Migration:
         """Return whether a directory is what an earlier attempt left."""
         vfs = self._vfs
         return vfs.is_directory(path) and (
-            is_unfinished(path, vfs) or vfs.exists(path / _REPORT_NAME) or _is_new(path, vfs)
+            is_unfinished(path, vfs) or vfs.exists(path / _REPORT_NAME) or is_bare(path, vfs)
         )
 
     def _is_whole(self, path: Path) -> bool:
         vfs = self._vfs
-        names = (_IDENTITY_NAME, _REPORT_NAME)
+        names = (IDENTITY_NAME, _REPORT_NAME)
         return not is_unfinished(path, vfs) and all(vfs.exists(path / name) for name in names)
 
     def lock(self) -> Lock:
@@ -298,7 +298,7 @@ class _Migration:
         with suppress(OSError):
             for path in (self._path, self._original):
                 lock_path = path / "LOCK"
-                is_old = not self._vfs.exists(path / _IDENTITY_NAME)
+                is_old = not self._vfs.exists(path / IDENTITY_NAME)
                 if is_old and not self._lock_was_there and self._vfs.exists(lock_path):
                     self._vfs.unlink(lock_path)
         lock.release()
@@ -508,9 +508,3 @@ class _Migration:
         if self._is_within:
             remove_emptied(self._new, self._path, vfs)
         return msgspec.structs.replace(report, outcome=MigrationOutcome.COMPLETED)
-
-
-def _is_new(path: Path, vfs: Vfs) -> bool:
-    """Return whether nothing has been written into a directory but, maybe, the first mark."""
-    names = [*vfs.list_directory(path), *vfs.list_subdirectories(path)]
-    return all(name == "UNFINISHED.tmp" for name in names)

@@ -26,7 +26,6 @@ entry is.
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -56,7 +55,6 @@ if TYPE_CHECKING:
 
 __all__ = ["DroppedSnapshot", "LostTail", "RepairPlan", "RepairResult", "repair_directory"]
 
-_COPY_BYTES: Final = 1024 * 1024
 _PLAN_NAME: Final = "repair.txt"
 _REPLACE_REMEDY: Final = (
     "restore the directory from a backup, or let this node fetch the data from its peers"
@@ -383,13 +381,7 @@ class _Repair:
         staging = wal / STAGING_NAME
         if vfs.exists(staging):
             vfs.unlink(staging)
-        with closing(vfs.open(tail.path)) as reader, closing(vfs.create(staging)) as writer:
-            offset = 0
-            while offset < tail.offset:
-                data = reader.read_at(offset, min(_COPY_BYTES, tail.offset - offset))
-                writer.write_at(offset, data)
-                offset += len(data)
-            writer.sync()
+        copy_file(tail.path, staging, vfs, bytes_max=tail.offset)
         if tail.new_path != tail.path:
             vfs.rename(tail.path, tail.new_path)
             vfs.sync_directory(wal)
