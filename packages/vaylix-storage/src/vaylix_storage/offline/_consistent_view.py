@@ -35,7 +35,7 @@ from vaylix_storage._names import (
 from vaylix_storage.errors import FileSystemError
 from vaylix_storage.log._catalog import NameKind, parse_segment_name
 from vaylix_storage.log._tail import written_end
-from vaylix_storage.offline._layout import read_small
+from vaylix_storage.offline._layout import read_small, segment_names
 from vaylix_storage.offline._read_only import ContentFile, CutFile, ReadOnlyVfs, ReopenedFile
 from vaylix_storage.offline._segments import is_unreadable
 from vaylix_storage.snapshot._manifest import parse_snapshot_name
@@ -82,7 +82,7 @@ def _open_parts(path: Path, vfs: Vfs, opened: ExitStack) -> _Parts:
     """Open what belongs together; `opened` closes it. Raises FileSystemError, OSError."""
     for _ in range(_ATTEMPTS_MAX):
         with ExitStack() as files:
-            before = _small_files(path, vfs), _segment_names(path, vfs)
+            before = _small_files(path, vfs), segment_names(path, vfs)
             try:
                 parts = _open_segments(path, before[1], vfs, files)
                 parts += [
@@ -91,7 +91,7 @@ def _open_parts(path: Path, vfs: Vfs, opened: ExitStack) -> _Parts:
                 ]
             except FileNotFoundError:
                 continue
-            if (_small_files(path, vfs), _segment_names(path, vfs)) == before:
+            if (_small_files(path, vfs), segment_names(path, vfs)) == before:
                 opened.enter_context(files.pop_all())
                 return _Parts(before[0], tuple(parts))
     raise FileSystemError(
@@ -106,14 +106,6 @@ def _small_files(path: Path, vfs: Vfs) -> dict[str, bytes]:
     there = set(vfs.list_directory(path))
     found = {name: read_small(path / name, vfs) for name in SMALL_NAMES if name in there}
     return {name: content for name, content in found.items() if content is not None}
-
-
-def _segment_names(path: Path, vfs: Vfs) -> list[str]:
-    """Return the names of the segments, the oldest first."""
-    wal = path / WAL_NAME
-    names = vfs.list_directory(wal) if vfs.exists(wal) else []
-    found = [(parsed[0], name) for name in names if (parsed := parse_segment_name(name))]
-    return [name for _, name in sorted(found)]
 
 
 def _open(path: Path, name: Path, vfs: Vfs, files: ExitStack) -> Part:

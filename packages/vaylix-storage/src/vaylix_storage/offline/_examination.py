@@ -225,7 +225,7 @@ class Examination:
     def _guess_timeline(self) -> bytes:
         """Return the timeline that a segment names, to check the rest without node.json."""
         wal = self._path / WAL_NAME
-        for name in segment_names(self._path, self._vfs) if self._vfs.exists(wal) else ():
+        for name in segment_names(self._path, self._vfs):
             data = read_file(self._vfs, wal / name, HEADER_BYTES)
             try:
                 return parse_header(data)[0].timeline

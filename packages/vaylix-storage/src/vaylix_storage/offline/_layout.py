@@ -76,12 +76,12 @@ def check_keyring_exists(path: Path, vfs: Vfs) -> None:
 
 def has_data(path: Path, vfs: Vfs) -> bool:
     """Return whether anything in a directory is, or has been, sealed by a key; OSError."""
-    if has_log_begun(path, vfs):
-        return True
-    return vfs.exists(path / WAL_NAME) and bool(segment_names(path, vfs))
+    return has_log_begun(path, vfs) or bool(segment_names(path, vfs))
 
 
 def segment_names(path: Path, vfs: Vfs) -> list[str]:
-    """Return the names of all segments of a directory; OSError."""
-    names = vfs.list_directory(path / WAL_NAME)
-    return [name for name in names if parse_segment_name(name) is not None]
+    """Return the names of all segments of a directory, the oldest first; OSError."""
+    wal = path / WAL_NAME
+    names = vfs.list_directory(wal) if vfs.exists(wal) else []
+    found = [(parsed[0], name) for name in names if (parsed := parse_segment_name(name))]
+    return [name for _, name in sorted(found)]

@@ -183,7 +183,7 @@ def _dump(
 ) -> Iterator[DumpRecord]:
     timeline = bytes.fromhex(load_identity(path, vfs).timeline)
     wal = path / WAL_NAME
-    if not (vfs.exists(wal) and segment_names(path, vfs)):
+    if not segment_names(path, vfs):
         if has_log_begun(path, vfs):
             yield _damage(missing_log(wal), wal)
         return
