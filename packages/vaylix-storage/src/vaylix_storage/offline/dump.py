@@ -172,26 +172,18 @@ def dump_log(
     """
     with reading(path, vfs, LIVE_REMEDY, live=live) as read_only:
         view = ConsistentViewVfs(path, read_only) if live else read_only
-        yield from _dump(path, view, provider, decode)
-
-
-def _dump(
-    path: Path,
-    vfs: Vfs,
-    provider: KeyProvider,
-    decode: Callable[[Batch], Sequence[JsonValue]],
-) -> Iterator[DumpRecord]:
-    timeline = bytes.fromhex(load_identity(path, vfs).timeline)
-    wal = path / WAL_NAME
-    if not segment_names(path, vfs):
-        if has_log_begun(path, vfs):
-            yield _damage(missing_log(wal), wal)
-        return
-    keyring = load_keyring(path, vfs=vfs, provider=provider)
-    segments = read_segments(wal, vfs=vfs, keyring=keyring, timeline=timeline)
-    yield from (_damage(error, wal) for error in segments.errors)
-    if segments.chain:
-        yield from _dump_chains(segments, _snapshot_end(path, vfs, keyring, timeline), vfs, decode)
+        timeline = bytes.fromhex(load_identity(path, view).timeline)
+        wal = path / WAL_NAME
+        if not segment_names(path, view):
+            if has_log_begun(path, view):
+                yield _damage(missing_log(wal), wal)
+            return
+        keyring = load_keyring(path, vfs=view, provider=provider)
+        segments = read_segments(wal, vfs=view, keyring=keyring, timeline=timeline)
+        yield from (_damage(error, wal) for error in segments.errors)
+        if segments.chain:
+            snapshot_end = _snapshot_end(path, view, keyring, timeline)
+            yield from _dump_chains(segments, snapshot_end, view, decode)
 
 
 def _snapshot_end(path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes) -> int | None:

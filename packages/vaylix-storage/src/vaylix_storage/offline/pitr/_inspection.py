@@ -15,7 +15,7 @@ from vaylix_storage.errors import (
     FileSystemError,
 )
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
-from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
+from vaylix_storage.offline._read_only import MeteredVfs
 from vaylix_storage.offline.pitr.history import History, Interval, read_history
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import bytes_to_read, reading
@@ -96,8 +96,8 @@ def inspect(
     while True:
         attempts -= 1
         try:
-            with reading(path, vfs, COPY_REMEDY, live=live):
-                view = ConsistentViewVfs(path, ReadOnlyVfs(vfs)) if live else vfs
+            with reading(path, vfs, COPY_REMEDY, live=live) as read_only:
+                view = ConsistentViewVfs(path, read_only) if live else read_only
                 return read_metered(path, view, provider, archive, progress, check_snapshots=True)
         except (CorruptionError, FileSystemError):
             # In use, a file may be renamed or removed between two calls.
@@ -120,14 +120,11 @@ def read_metered(
         paths += [archive / name for name in vfs.list_subdirectories(archive)]
     # The log of the directory is read twice.
     total = 2 * sum(bytes_to_read(part, vfs) for part in paths)
-    metered = MeteredVfs(ReadOnlyVfs(vfs), progress, "reading", total)
+    metered = MeteredVfs(vfs, progress, "reading", total)
     history = read_history(
-        path,
-        vfs=metered,
-        provider=provider,
-        archive=archive,
-        check_snapshots=check_snapshots,
-        timestamp_ms=timestamp_ms,
+        path, vfs=metered, provider=provider, archive=archive, timestamp_ms=timestamp_ms
     )
+    if check_snapshots:
+        history.check_snapshots()
     metered.finish()
     return history

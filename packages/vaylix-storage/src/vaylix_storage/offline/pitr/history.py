@@ -326,15 +326,13 @@ def read_history(
     vfs: Vfs,
     provider: KeyProvider,
     archive: Path | None = None,
-    check_snapshots: bool = False,
     timestamp_ms: int | None = None,
 ) -> History:
     """Read what can be restored from a directory that is not in use.
 
-    With `check_snapshots`, each is read to its end, and left out if it is damaged. If the log went
-    back, this is the newest history that contains the directory, or the one that was current at
-    `timestamp_ms`; RestorePointError if that is unknown. Raises CorruptionError for a damaged log,
-    KeyringError, ForeignFormatError, FileSystemError, OSError.
+    If the log went back, this is the newest history that contains the directory, or the one that
+    was current at `timestamp_ms`; RestorePointError if that is unknown. Raises CorruptionError for
+    a damaged log, KeyringError, ForeignFormatError, FileSystemError, OSError.
     """
     timeline = bytes.fromhex(load_identity(path, vfs).timeline)
     listed = [] if archive is None else list_periods(archive, vfs)
@@ -361,8 +359,6 @@ def read_history(
         part for part in _named_snapshots(path, manifest) if part.meta in branch.own_snapshots
     ]
     _add_archived_snapshots(history, branch.archived_snapshots)
-    if check_snapshots:
-        history.check_snapshots()
     return history
 
 
