@@ -33,7 +33,7 @@ COPY_REMEDY: Final = (
 )
 
 
-class Window(msgspec.Struct, frozen=True, kw_only=True):
+class Window(Interval, frozen=True, kw_only=True):
     """The log entries to which a directory can be restored.
 
     These are the entries from `earliest` to `latest`, and those of the intervals in `earlier`,
@@ -42,10 +42,6 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
     durable entries after it.
     """
 
-    earliest: int
-    earliest_timestamp_ms: int
-    latest: int
-    latest_timestamp_ms: int
     earlier: tuple[Interval, ...]
     unconfirmed: int
 
@@ -65,14 +61,8 @@ def window_of(history: History) -> Window | None:
     if not intervals:
         return None
     *earlier, last = intervals
-    return Window(
-        earliest=last.earliest,
-        earliest_timestamp_ms=last.earliest_timestamp_ms,
-        latest=last.latest,
-        latest_timestamp_ms=last.latest_timestamp_ms,
-        earlier=tuple(earlier),
-        unconfirmed=history.last_index - limit,
-    )
+    unconfirmed = history.last_index - limit
+    return Window(**msgspec.structs.asdict(last), earlier=tuple(earlier), unconfirmed=unconfirmed)
 
 
 def inspect(
