@@ -191,6 +191,19 @@ class ContentChecksum:
             )
 
 
+def sidecar_of(header: BackupHeader, entry_count: int, size_bytes: int, digest: str) -> Sidecar:
+    """Return the sidecar of a document with these facts."""
+    return Sidecar(
+        backup_version=header.version,
+        created_at_ms=header.created_at_ms,
+        source_engine_version=header.source_engine_version,
+        source_sequence=header.source_sequence,
+        entry_count=entry_count,
+        byte_len=size_bytes,
+        sha256=digest,
+    )
+
+
 class DocumentWriter:
     """Writes one document: `begin`, `feed` in key order any number of times, `end`.
 
@@ -245,16 +258,9 @@ class DocumentWriter:
 
     def sidecar(self) -> Sidecar:
         """Return the sidecar, with the document's length and checksum; call this after `end`."""
-        return Sidecar(
-            backup_version=self.header.version,
-            created_at_ms=self.header.created_at_ms,
-            source_engine_version=self.header.source_engine_version,
-            source_sequence=self.header.source_sequence,
-            entry_count=self.entry_count,
-            byte_len=self.byte_count,
-            sha256=self._digest.hexdigest(),
-            source_node_id=self.source_node_id or UNSET,
-        )
+        digest = self._digest.hexdigest()
+        sidecar = sidecar_of(self.header, self.entry_count, self.byte_count, digest)
+        return msgspec.structs.replace(sidecar, source_node_id=self.source_node_id or UNSET)
 
     def _count(self, chunk: bytes) -> bytes:
         self.byte_count += len(chunk)

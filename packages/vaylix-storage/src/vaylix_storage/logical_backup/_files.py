@@ -34,13 +34,8 @@ from vaylix_storage.errors import (
     ForeignBackupError,
 )
 from vaylix_storage.logical_backup._checked_dump import CHANGED, CheckedDump
-from vaylix_storage.logical_backup._document import DUMP_HEAD
-from vaylix_storage.logical_backup._parser import (
-    describe,
-    parse_document,
-    sidecar_of,
-    verify_document,
-)
+from vaylix_storage.logical_backup._document import DUMP_HEAD, sidecar_of
+from vaylix_storage.logical_backup._parser import describe, parse_document, verify_document
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 
 if TYPE_CHECKING:

@@ -40,6 +40,7 @@ from vaylix_storage.logical_backup._document import (
     EntryLimits,
     TypedBackupEntry,
     encode_entries,
+    sidecar_of,
 )
 from vaylix_storage.logical_backup._sidecar import Sidecar
 from vaylix_storage.logical_backup._strict_json import (
@@ -206,19 +207,6 @@ def verify_document(
 def describe(data: bytes, header: BackupHeader, entry_count: int) -> Sidecar:
     """Return the sidecar that belongs to the bytes of a document."""
     return sidecar_of(header, entry_count, len(data), sha256(data).hexdigest())
-
-
-def sidecar_of(header: BackupHeader, entry_count: int, size_bytes: int, digest: str) -> Sidecar:
-    """Return the sidecar of a document with these facts."""
-    return Sidecar(
-        backup_version=header.version,
-        created_at_ms=header.created_at_ms,
-        source_engine_version=header.source_engine_version,
-        source_sequence=header.source_sequence,
-        entry_count=entry_count,
-        byte_len=size_bytes,
-        sha256=digest,
-    )
 
 
 # Fast path: canonical documents
