@@ -9,7 +9,6 @@ machine version applies alike.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import KEY_BYTES_MAX, CountReply, ErrorCode, ErrorReply, Reply, error_reply
@@ -67,7 +66,6 @@ class Restorer:
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
     ) -> None:
-        self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._write_path = write_path
         self._iteration_lock = iteration_lock
@@ -148,8 +146,8 @@ class Restorer:
             )
             if isinstance(result, ErrorReply):
                 return result
-            next_batch = partial(next, dump.batches(self._new_id()), None)
-            while commands := await self._loop.run_in_executor(None, next_batch):
+            batches = dump.batches(self._new_id())
+            while commands := await asyncio.to_thread(next, batches, None):
                 result = await self._submit(commands, principal)
                 if isinstance(result, ErrorReply):
                     return result
