@@ -122,7 +122,7 @@ def test_users_and_roles_are_read(name: str) -> None:
     assert roles == facts["roles"]
     assert all(user.password_hash.startswith("$argon2id$") for user in auth.users.values())
     if "bootstrap_admin" in facts:
-        assert facts["bootstrap_admin"] == {"username": auth.bootstrap_admin}
+        assert facts["bootstrap_admin"] == msgspec.to_builtins(auth.bootstrap_admin)
         assert auth.version == facts["auth_store_version"]
 
 

@@ -70,19 +70,12 @@ class Format3Auth(msgspec.Struct, frozen=True):
     """
 
     version: int
-    users: dict[str, Format3User]
-    roles: dict[str, Format3Role]
-    bootstrap_admin: str | None = None
-
-
-class _Document(msgspec.Struct, frozen=True):
-    version: int
     users: dict[str, Format3User] = {}
     roles: dict[str, Format3Role] = {}
     bootstrap_admin: _BootstrapAdmin | None = None
 
 
-_DECODE_DOCUMENT: Final = msgspec.json.Decoder(_Document).decode
+_DECODE_DOCUMENT: Final = msgspec.json.Decoder(Format3Auth).decode
 
 
 def load_auth(directory: Path, vfs: Vfs, envelopes: Envelopes | None) -> Format3Auth | None:
@@ -113,10 +106,4 @@ def load_auth(directory: Path, vfs: Vfs, envelopes: Envelopes | None) -> Format3
             offset=0,
             remedy="start the release that wrote it",
         )
-    admin = document.bootstrap_admin
-    return Format3Auth(
-        version=document.version,
-        users=document.users,
-        roles=document.roles,
-        bootstrap_admin=None if admin is None else admin.username,
-    )
+    return document

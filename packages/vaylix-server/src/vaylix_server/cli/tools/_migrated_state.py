@@ -51,7 +51,7 @@ def _access_state(auth: Format3Auth) -> AccessState:
 def _managed_admin(auth: Format3Auth) -> str | None:
     """Return the administrator that a new `--user` replaces: as recorded, else the only one."""
     if auth.bootstrap_admin is not None:
-        return auth.bootstrap_admin
+        return auth.bootstrap_admin.username
     admins = [
         name for name, user in auth.users.items() if ADMIN_ROLE in user.roles and not user.disabled
     ]
