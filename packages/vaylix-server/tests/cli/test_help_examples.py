@@ -46,6 +46,7 @@ OUTPUTS = {
 async def prepare_files(site, tmp_path, monkeypatch) -> None:
     """Enter a directory with the files of a stopped node that had `app/mode` an hour ago."""
     site.store = tmp_path / "backup"
+    site.store.mkdir()
     paths = {"backup_url": str(site.store), "wal_archive_dir": tmp_path / "archive"}
     async with LocalCluster(tmp_path, 1, **site.settings | paths) as cluster:
         site.running, *_ = await cluster.roles()
