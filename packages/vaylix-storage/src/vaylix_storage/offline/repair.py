@@ -26,7 +26,6 @@ entry is.
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -35,7 +34,6 @@ import msgspec
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import create_file_durably, is_writable, replace_file_durably
 from vaylix_storage.directory._archive import sealed_segments
-from vaylix_storage.directory._directory import lock_directory
 from vaylix_storage.directory._staging import copy_file, move_file, sibling
 from vaylix_storage.directory._vacancy import REPAIR_PREFIX
 from vaylix_storage.errors import RESTORE_REMEDY, CorruptionError, FileSystemError, file_errors
@@ -46,7 +44,7 @@ from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
 from vaylix_storage.offline._segments import SegmentScanner, read_segments
 from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.progress import Progress, no_progress
-from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine
+from vaylix_storage.offline.verify import State, Verification, changing, examine
 from vaylix_storage.snapshot._manifest import Manifest, encode_manifest
 
 if TYPE_CHECKING:
@@ -57,7 +55,6 @@ if TYPE_CHECKING:
 
 __all__ = ["DroppedSnapshot", "LostTail", "RepairPlan", "RepairResult", "repair_directory"]
 
-_COPY_BYTES: Final = 1024 * 1024
 _PLAN_NAME: Final = "repair.txt"
 _REPLACE_REMEDY: Final = (
     "restore the directory from a backup, or let this node fetch the data from its peers"
@@ -145,7 +142,7 @@ class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: tuple[DroppedSnapshot, ...]
     copies: Path
     result: Verification
-    history: LostHistory | None = None
+    history: LostHistory | None
 
     def lines(self) -> list[str]:
         """Return the plan as lines of text for the operator."""
@@ -178,33 +175,22 @@ def repair_directory(
     confirm: Callable[[RepairPlan], bool],
     now_ms: int,
     progress: Progress = no_progress,
-    drops_history: bool = False,
 ) -> RepairResult:
     """Repair a corrupt data directory, if that is possible.
 
     `confirm` is called with the `RepairPlan`, and nothing is changed unless it returns True.
 
-    Damaged log files that a snapshot covers are set aside only with `drops_history`: set that only
-    if `confirm` takes the loss in `plan.history` into account. Raises CorruptionError with a remedy
-    for what cannot be repaired, and what `verify_directory` raises; then nothing was changed. After
-    a crash repeat the call to complete the repair.
+    Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
+    raises; then nothing was changed. After a crash repeat the call to complete the repair.
     """
-    with file_errors(
-        "cannot be repaired",
-        path,
-        remedy="fix the cause, then repair it again; copies of what was changed are kept",
-    ):
-        check_is_directory(path, vfs)
-        lock = lock_directory(path / "LOCK", vfs)
-        try:
-            repair = _Repair(path, vfs, provider, progress)
-            plan = repair.plan(_folder_of_copies(path, now_ms, vfs), drops_history=drops_history)
-            if plan is None or not confirm(plan):
-                return RepairResult(plan=plan, is_done=False, verification=repair.found)
-            repair.carry_out(plan)
-            return RepairResult(plan=plan, is_done=True, verification=repair.check())
-        finally:
-            lock.release()
+    remedy = "fix the cause, then repair it again; copies of what was changed are kept"
+    with file_errors("cannot be repaired", path, remedy=remedy), changing(path, vfs):
+        repair = _Repair(path, vfs, provider, progress)
+        plan = repair.plan(_folder_of_copies(path, now_ms, vfs))
+        if plan is None or not confirm(plan):
+            return RepairResult(plan=plan, is_done=False, verification=repair.found)
+        repair.carry_out(plan)
+        return RepairResult(plan=plan, is_done=True, verification=repair.check())
 
 
 def _folder_of_copies(path: Path, now_ms: int, vfs: Vfs) -> Path:
@@ -225,7 +211,7 @@ class _Repair:
         self._manifest_content: bytes | None = None
         self.found = examine(path, ReadOnlyVfs(vfs), provider, progress)
 
-    def plan(self, copies: Path, *, drops_history: bool) -> RepairPlan | None:
+    def plan(self, copies: Path) -> RepairPlan | None:
         """Return what to do, None for nothing; raise if nothing helps."""
         if self.found.state is not State.CORRUPT:
             return None
@@ -242,7 +228,7 @@ class _Repair:
             manifest = Manifest(examination.manifest.timeline, tuple(kept))
             self._manifest_content = encode_manifest(manifest, examination.keyring)
         tail = self._find_tail(examination)
-        history = self._find_history() if drops_history else None
+        history = self._find_history()
         result = self._result_of(tail, snapshots, history)
         if result.state is State.CORRUPT:
             # Files that the repair removes are no damage of their own.
@@ -395,13 +381,7 @@ class _Repair:
         staging = wal / STAGING_NAME
         if vfs.exists(staging):
             vfs.unlink(staging)
-        with closing(vfs.open(tail.path)) as reader, closing(vfs.create(staging)) as writer:
-            offset = 0
-            while offset < tail.offset:
-                data = reader.read_at(offset, min(_COPY_BYTES, tail.offset - offset))
-                writer.write_at(offset, data)
-                offset += len(data)
-            writer.sync()
+        copy_file(tail.path, staging, vfs, bytes_max=tail.offset)
         if tail.new_path != tail.path:
             vfs.rename(tail.path, tail.new_path)
             vfs.sync_directory(wal)

@@ -15,7 +15,7 @@ from vaylix_storage.errors import (
     FileSystemError,
 )
 from vaylix_storage.offline._consistent_view import ConsistentViewVfs
-from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
+from vaylix_storage.offline._read_only import MeteredVfs
 from vaylix_storage.offline.pitr.history import History, Interval, read_history
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import bytes_to_read, reading
@@ -33,7 +33,7 @@ COPY_REMEDY: Final = (
 )
 
 
-class Window(msgspec.Struct, frozen=True, kw_only=True):
+class Window(Interval, frozen=True, kw_only=True):
     """The log entries to which a directory can be restored.
 
     These are the entries from `earliest` to `latest`, and those of the intervals in `earlier`,
@@ -42,10 +42,6 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
     durable entries after it.
     """
 
-    earliest: int
-    earliest_timestamp_ms: int
-    latest: int
-    latest_timestamp_ms: int
     earlier: tuple[Interval, ...]
     unconfirmed: int
 
@@ -65,14 +61,8 @@ def window_of(history: History) -> Window | None:
     if not intervals:
         return None
     *earlier, last = intervals
-    return Window(
-        earliest=last.earliest,
-        earliest_timestamp_ms=last.earliest_timestamp_ms,
-        latest=last.latest,
-        latest_timestamp_ms=last.latest_timestamp_ms,
-        earlier=tuple(earlier),
-        unconfirmed=history.last_index - limit,
-    )
+    unconfirmed = history.last_index - limit
+    return Window(**msgspec.structs.asdict(last), earlier=tuple(earlier), unconfirmed=unconfirmed)
 
 
 def inspect(
@@ -96,8 +86,8 @@ def inspect(
     while True:
         attempts -= 1
         try:
-            with reading(path, vfs, COPY_REMEDY, live=live):
-                view = ConsistentViewVfs(path, ReadOnlyVfs(vfs)) if live else vfs
+            with reading(path, vfs, COPY_REMEDY, live=live) as read_only:
+                view = ConsistentViewVfs(path, read_only) if live else read_only
                 return read_metered(path, view, provider, archive, progress, check_snapshots=True)
         except (CorruptionError, FileSystemError):
             # In use, a file may be renamed or removed between two calls.
@@ -120,14 +110,11 @@ def read_metered(
         paths += [archive / name for name in vfs.list_subdirectories(archive)]
     # The log of the directory is read twice.
     total = 2 * sum(bytes_to_read(part, vfs) for part in paths)
-    metered = MeteredVfs(ReadOnlyVfs(vfs), progress, "reading", total)
+    metered = MeteredVfs(vfs, progress, "reading", total)
     history = read_history(
-        path,
-        vfs=metered,
-        provider=provider,
-        archive=archive,
-        check_snapshots=check_snapshots,
-        timestamp_ms=timestamp_ms,
+        path, vfs=metered, provider=provider, archive=archive, timestamp_ms=timestamp_ms
     )
+    if check_snapshots:
+        history.check_snapshots()
     metered.finish()
     return history
