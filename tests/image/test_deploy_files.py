@@ -142,13 +142,22 @@ def test_the_entry_point_keeps_libpq_out_of_the_home_of_root(tmp_path, given, us
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-@pytest.mark.parametrize("text", ['"data"\r', " 'data' ", "~/data"])
+@pytest.mark.parametrize("text", ["data", "./data", "~/data"])
 def test_the_entry_point_prepares_the_directory_that_the_server_uses(tmp_path, monkeypatch, text):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     assert entry_point("true", VAYLIX_DATA_DIR=text).returncode == 0
     used = settings_from_text({}, {"VAYLIX_DATA_DIR": text}).data_dir
     assert list(tmp_path.iterdir()) == [used.absolute()] == [tmp_path / "data"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize("text", ['"data"', " 'data' ", "/data\r", "s3://user:secret@bucket"])
+def test_the_entry_point_creates_nothing_for_a_path_that_is_refused(tmp_path, monkeypatch, text):
+    monkeypatch.chdir(tmp_path)
+    ended = entry_point("true", VAYLIX_DATA_DIR=text.replace("/data", f"{tmp_path}/data"))
+    assert (ended.returncode, [*tmp_path.iterdir()]) == (1, [])
+    assert ("VAYLIX_DATA_DIR takes" in ended.stderr, "secret" in ended.stderr) == (True, False)
 
 
 def test_the_backup_file_of_compose_gives_every_node_the_url_and_the_key():
