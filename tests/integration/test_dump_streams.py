@@ -208,10 +208,10 @@ def test_a_failover_ends_an_upload_and_the_next_one_restores_all_nodes(tmp_path,
             client.clear()
 
             class Failing(io.BytesIO):
-                def readinto(self, buffer):
+                def read(self, size):
                     if self.tell() > len(dump) // 2 and len(cluster.nodes) == 3:
                         cluster.nodes.pop(cluster.wait_for_leader()).kill()
-                    return super().readinto(buffer)
+                    return super().read(size)
 
             with pytest.raises(ClientError):
                 client.restore_upload(Failing(dump))

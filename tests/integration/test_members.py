@@ -240,6 +240,8 @@ def test_an_installed_snapshot_ends_an_iteration_and_no_session(
             changes = [vtp.Set(b"0", b"new"), vtp.CreateRole("new"), vtp.Save()]
             assert writer.ask_all(changes) == [vtp.Ok()] * 3
             page = reader.ask(vtp.Scan(0))
+            # A paused node writes a dump only in maintenance.
+            assert reader.ask(vtp.MaintenanceOn()) == vtp.Ok()
             os.mkfifo(pipe)
             saver.send([command])
             with pipe.open("w"):

@@ -124,7 +124,7 @@ class Recipe:
 
     def write_password(self, password: str = PASSWORD) -> None:
         self.path("/etc/vaylix").mkdir(exist_ok=True)
-        self.path("/mnt/backup").mkdir()
+        self.path("/mnt/backup").mkdir(exist_ok=True)
         self.path("/etc/vaylix/password").write_text(password)
 
     def path(self, text: str) -> Path:

@@ -65,16 +65,16 @@ class KeyspaceSource:
         now, gate = asyncio.get_running_loop().time, self.write_path.read_gate
         deadline = now() + self.election_seconds
         while True:
-            # In this order: on a leader that is cut off, writes wait until their time limit.
             is_current = gate.is_open or await self._confirm_leadership()
-            if is_current:
-                await self.write_path.wait_applied()
             is_settled = is_current and self.stale_reason() not in _PASSING
             if gate.refusal or is_settled or now() >= deadline:
                 break
             await asyncio.sleep(_POLL_SECONDS)
         unconfirmed = None if is_current else error_reply(ErrorCode.NOT_LEADER)
-        return gate.refusal or self._refuse_outdated() or unconfirmed
+        if (refusal := gate.refusal or self._refuse_outdated() or unconfirmed) is None:
+            # Only now: on a leader that was cut off, writes wait until their time limit.
+            await self.write_path.wait_applied()
+        return refusal
 
     async def _confirm_leadership(self) -> bool:
         answer: asyncio.Queue[int | ErrorReply] = asyncio.Queue(1)
