@@ -177,7 +177,7 @@ def test_the_refusal_for_a_copy_offers_the_configured_archive(
     monkeypatch.setenv("VAYLIX_CONFIG", str(config))
     refused = restore(tmp_path, "--to-sequence=4")
     assert "all that the source has, without that archive:" in refused.stderr
-    again = paste_line(refused, "reads the archive").stderr
+    again = paste_line(refused, "with the archive").stderr
     assert (f"{archive} is empty" in again, "without that" in again) == (True, False)
 
 
