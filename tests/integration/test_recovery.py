@@ -103,7 +103,7 @@ def lose(balancer, opcode, is_applied) -> None:
 @applied
 async def test_calls_pipelines_and_transactions_get_their_results(balancer, key, kind, is_applied):
     async with opened(kind, balancer.url, **PATIENT) as client:
-        lose(balancer, Opcode.INCR, is_applied)
+        lose(balancer, Opcode.ADD, is_applied)
         lose(balancer, Opcode.RECOVER_AFTER, is_applied)
         assert await call(client.incr, key) == 1
 
@@ -115,13 +115,13 @@ async def test_calls_pipelines_and_transactions_get_their_results(balancer, key,
         pipe.get(key), pipe.incr(key), pipe.get(key), pipe.delete(key), pipe.incr(key)
         assert await commit(pipe) == [b"1", 2, b"2", 1, 1]
 
-        for count, opcode in enumerate((Opcode.MULTI, Opcode.INCR, Opcode.EXEC, Opcode.ATOMIC), 2):
+        for count, opcode in enumerate((Opcode.MULTI, Opcode.ADD, Opcode.EXEC, Opcode.ATOMIC), 2):
             tx = client.transaction()
-            if opcode is Opcode.ATOMIC:
-                tx.check(await call(client.read, key))
             tx.incr(key), tx.delete("absent"), tx.mget(key, "absent")
+            if opcode is not Opcode.ATOMIC:
+                tx.ping()
             lose(balancer, opcode, is_applied)
-            assert await commit(tx) == [count, 0, [b"%d" % count, None]]
+            assert (await commit(tx))[:3] == [count, 0, [b"%d" % count, None]]
         assert await call(client.get, key) == b"5"
 
 
@@ -159,7 +159,7 @@ async def test_a_renewal_does_not_wait_for_the_close_of_one_that_timed_out(balan
 @applied
 async def test_concurrent_calls_of_one_connection_count_once_each(balancer, key, is_applied):
     async with await connect(balancer.url, in_flight_max=50, **PATIENT) as client:
-        lose(balancer, Opcode.INCR, is_applied)
+        lose(balancer, Opcode.ADD, is_applied)
         counts = await asyncio.gather(*(client.incr(key) for _ in range(200)))
         assert sorted(counts) == list(range(1, 201))
 
@@ -167,7 +167,7 @@ async def test_concurrent_calls_of_one_connection_count_once_each(balancer, key,
 async def test_a_failure_is_recovered_and_nothing_is_sent_behind_its_successor(balancer, key):
     async with await connect(balancer.url, **PATIENT) as client:
         await client.set(key, "text")
-        lose(balancer, Opcode.INCR, is_applied=True)
+        lose(balancer, Opcode.ADD, is_applied=True)
         pipe = client.pipeline()
         failed, refused, last = pipe.incr(key), pipe.set("k" * 2000, ""), pipe.set(key, "1")
         with pytest.raises(InvalidIntegerError):
@@ -184,7 +184,7 @@ async def test_a_failure_is_recovered_and_nothing_is_sent_behind_its_successor(b
 async def test_a_request_that_ends_each_of_its_connections_is_given_up(balancer, key):
     async with await connect(balancer.url, **PATIENT) as client:
         for _ in range(LOSSES_MAX):
-            lose(balancer, Opcode.INCR, is_applied=False)
+            lose(balancer, Opcode.ADD, is_applied=False)
         with pytest.raises(NotSentError, match="not executed"):
             await client.incr(key)
         assert not await client.exists(key)
@@ -196,7 +196,7 @@ async def test_other_commands_and_a_client_that_opts_out_are_not_recovered(balan
         with pytest.raises(OutcomeUnknownError):
             await client.create_role(key)
     async with await connect(balancer.url, recover=False) as client:
-        lose(balancer, Opcode.INCR, is_applied=True)
+        lose(balancer, Opcode.ADD, is_applied=True)
         with pytest.raises(OutcomeUnknownError):
             await client.incr(key)
 
@@ -204,7 +204,7 @@ async def test_other_commands_and_a_client_that_opts_out_are_not_recovered(balan
 async def test_the_url_turns_recovery_off(balancer, key):
     for kind in KINDS:
         async with opened(kind, f"{balancer.url}?recover=false") as client:
-            lose(balancer, Opcode.INCR, is_applied=True)
+            lose(balancer, Opcode.ADD, is_applied=True)
             with pytest.raises(OutcomeUnknownError):
                 await call(client.incr, key)
 
@@ -255,11 +255,13 @@ async def test_the_transactions_of_a_user_who_may_not_write_outlast_a_loss(balan
     url = url_of(balancer.address[1], login=f"{key}:long-Enough-123")
     for kind in KINDS:
         async with opened(kind, url, **PATIENT) as client:
-            for opcode in (Opcode.MULTI, Opcode.GET, Opcode.EXEC):
+            for opcode in (Opcode.MULTI, Opcode.GET, Opcode.EXEC, Opcode.ATOMIC):
                 lose(balancer, opcode, is_applied=True)
                 tx = client.transaction()
                 tx.get(key)
-                assert await commit(tx) == [b"value"]
+                if opcode is not Opcode.ATOMIC:
+                    tx.ping()
+                assert (await commit(tx))[0] == b"value"
     lose(balancer, Opcode.EXEC, is_applied=True)
     script = f"multi\nget {key}\nexec\n" * 2
     command = [SHELL, "--url", url]
@@ -268,15 +270,18 @@ async def test_the_transactions_of_a_user_who_may_not_write_outlast_a_loss(balan
 
 
 @pytest.mark.parametrize("kind", ["asyncio", "blocking"])
-async def test_a_transaction_of_reads_needs_no_entry_in_the_log(balancer, key, kind):
+@pytest.mark.parametrize("opcode", [Opcode.ATOMIC, Opcode.EXEC])
+async def test_a_transaction_of_reads_needs_no_entry_in_the_log(balancer, key, kind, opcode):
     """So it also works while the cluster takes no writes."""
     async with opened(kind, balancer.url, **PATIENT) as client:
-        lose(balancer, Opcode.EXEC, is_applied=True)
+        lose(balancer, opcode, is_applied=True)
         questions = {Opcode.RECOVER, Opcode.RECOVER_AFTER}
         balancer.losses.append((lambda data: begins_with(data, *questions), False))
         tx = client.transaction()
         tx.get(key)
-        assert await commit(tx) == [None]
+        if opcode is Opcode.EXEC:
+            tx.ping()
+        assert (await commit(tx))[0] is None
         assert balancer.losses.pop()
 
 
@@ -309,7 +314,7 @@ async def test_a_write_counts_once_while_the_clock_of_its_client_stands_still(
     monkeypatch.setattr(time, "clock_gettime", lambda _clock: 1000.0)
     async with opened(kind, balancer.url, **PATIENT) as client:
         for count in (1, 2):
-            lose(balancer, Opcode.INCR, is_applied=True)
+            lose(balancer, Opcode.ADD, is_applied=True)
             assert await call(client.incr, key) == count
 
 
@@ -323,7 +328,7 @@ async def test_a_write_that_has_left_a_small_cache_is_unknown_and_not_repeated(t
         async with await connect(url_of(balancer.address[1]), **PATIENT) as client:
             assert await client.incr("k") == 1
             # At the reply, so the write is certainly applied.
-            balancer.losses.append((lambda data: data.endswith((2).to_bytes(8)), False))
+            balancer.losses.append((lambda data: data.endswith((2).to_bytes(8) + b"\0"), False))
             with pytest.raises(OutcomeUnknownError) as raised:
                 await client.incr("k")
             assert "--replication-outcome-cache-bytes" in str(raised.value.__cause__)
@@ -401,13 +406,15 @@ async def deliver_delayed(balancer) -> None:
 
 
 @kinds
-@pytest.mark.parametrize("opcode", [Opcode.SET, Opcode.EXEC], ids=["call", "transaction"])
+@pytest.mark.parametrize("opcode", [Opcode.SET, Opcode.ATOMIC, Opcode.EXEC])
 async def test_a_write_that_timed_out_cannot_follow_the_next_write(balancer, key, kind, opcode):
     options = {"call_timeout_seconds": 2.0, "late_reply_seconds": 0.001}
     async with opened(kind, balancer.url, **options) as client:
         lose(balancer, opcode, is_applied=None)
         batch = client.pipeline() if opcode is Opcode.SET else client.transaction()
         batch.set(key, "old")
+        if opcode is Opcode.EXEC:
+            batch.ping()
         with pytest.raises(CallTimeoutError):
             await commit(batch)
 
@@ -466,7 +473,7 @@ async def test_an_idle_connection_recovers_at_nodes_that_have_restarted(cluster,
             cluster.nodes[name].stop()
             cluster.start(name)
             cluster.wait_until_current(name)
-            lose(balancer, Opcode.INCR, is_applied=False)
+            lose(balancer, Opcode.ADD, is_applied=False)
             assert await client.incr(key) == 2
             assert balancer.latest == name, "the node that has restarted could not tell"
 

@@ -130,9 +130,7 @@ class Workload:
 
     async def _connect(self, host):
         if host.name == "client":
-            host.client = await vaylix_client.connect(
-                host.url(OPERATOR), pipeline_transactions=True
-            )
+            host.client = await vaylix_client.connect(host.url(OPERATOR))
         else:
             host.client = vaylix_client.Pool(host.url(OPERATOR), size_max=3)
 

@@ -133,10 +133,7 @@ def _command(requests: list[vtp.Request], terms: Terms) -> log.Command:
         return commands[0]
     assert (requests[0].command, requests[-1].command) == (vtp.Multi(), vtp.Exec())
     assert all(each.command.spec.queueable for each in inner)
-    unnumbered = (
-        requests[1:] if vtp.Capabilities.PIPELINED_MULTI in terms.capabilities else requests
-    )
-    assert all(each.metadata.sequence is None for each in unnumbered)
+    assert all(each.metadata.sequence is None for each in requests)
     assert all(each.metadata.deadline_ms != 0 for each in requests)
     return log.Exec(tuple(commands))
 

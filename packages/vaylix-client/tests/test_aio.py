@@ -28,7 +28,7 @@ from vaylix_client.errors import (
     RateLimitedError,
 )
 from vaylix_client.testing import Fault, ToyServer
-from vaylix_protocol import Auth, ErrorCode, Get, Incr, Ping, Set, error_reply
+from vaylix_protocol import Add, Auth, ErrorCode, Get, Ping, Set, error_reply
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -149,14 +149,14 @@ async def test_queueing_counts_towards_the_timeout_and_is_not_sent() -> None:
 @pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW, Fault.HALF_ANSWER, Fault.WRONG_ID])
 async def test_an_interrupted_write_is_an_unknown_outcome_and_not_repeated(fault: Fault) -> None:
     async with ToyServer() as server, await connect(server.url, retry_reads=3) as client:
-        server.faults[Incr] = fault
+        server.faults[Add] = fault
         with pytest.raises(OutcomeUnknownError, match="outcome unknown") as caught:
             await client.incr("n")
         assert caught.value.code == ("CLI-006" if fault is Fault.WRONG_ID else "TRN-007")
         server.faults.clear()
         executed = 0 if fault is Fault.DROP else 1
         assert await client.incr("n") == executed + 1
-        assert [type(command) for command in server.received].count(Incr) == 2
+        assert [type(command) for command in server.received].count(Add) == 2
 
 
 async def test_a_lost_connection_interrupts_every_call_on_it() -> None:
@@ -461,7 +461,7 @@ async def test_a_pipeline_that_is_left_by_an_exception_sends_nothing() -> None:
 
 async def test_an_interrupted_pipeline_tells_call_by_call_what_is_known() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
-        server.faults[Incr] = Fault.SWALLOW
+        server.faults[Add] = Fault.SWALLOW
         pipe = client.pipeline()
         await pipe.__aenter__()
         answered = pipe.set("k", "v")
@@ -493,7 +493,7 @@ async def test_a_cancelled_pipeline_leaves_a_connection_in_order_and_its_results
         await client.set("a", "1")
         pipe = client.pipeline()
         pending = [pipe.incr("n") for _ in range(5)]
-        server.faults[Incr] = Fault.HOLD
+        server.faults[Add] = Fault.HOLD
         task = asyncio.create_task(pipe.__aexit__(None, None, None))
         await server.arrival(2 + 5)
         task.cancel()

@@ -1,3 +1,5 @@
+"""Transactions that need MULTI, which PING does here, since it names no key."""
+
 from __future__ import annotations
 
 import asyncio
@@ -17,28 +19,33 @@ from vaylix_client.errors import (
 )
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import (
+    Add,
     Bool,
     Discard,
     ErrorCode,
     Exec,
     ExecResults,
     Get,
-    Incr,
     MGet,
     Multi,
     Ok,
+    Ping,
     Reply,
     Set,
     Strings,
     error_reply,
 )
 
+# AUTH, HEALTH and INFO come before MULTI.
+UNTIL_MULTI = 4
+
 
 async def _increment_twice(client: Client) -> list[object]:
     async with client.transaction() as tx:
         tx.incr("n")
         tx.incr("n")
-    return tx.results
+        tx.ping()
+    return tx.results[:2]
 
 
 async def test_results_come_in_order_each_of_its_type() -> None:
@@ -62,7 +69,7 @@ async def test_results_that_do_not_fit_cost_the_connection(results: tuple[Reply,
     async with ToyServer() as server, await connect(server.url) as client:
         server.replies[Exec] = ExecResults(results)
         tx = client.transaction()
-        pending = tx.set("a", "1")
+        pending = tx.clear()
         with pytest.raises(OutcomeUnknownError, match="corrupted payload"):
             await tx.__aexit__(None, None, None)
         with pytest.raises(OutcomeUnknownError):
@@ -103,17 +110,17 @@ async def test_calls_of_others_are_never_queued_into_a_transaction() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
         server.faults[Multi] = Fault.HOLD
         transaction = asyncio.create_task(_increment_twice(client))
-        await server.arrival(2)
+        await server.arrival(UNTIL_MULTI)
         other = asyncio.create_task(client.get("n"))
         second = asyncio.create_task(_increment_twice(client))
         await asyncio.sleep(0.02)
-        assert len(server.received) == 2, "the others wait until the transaction is over"
+        assert len(server.received) == UNTIL_MULTI, "the others wait until the transaction is over"
         server.release()
         assert await transaction == [1, 2]
         assert await other == b"2"
         assert await second == [3, 4]
-        kinds = [type(command) for command in server.received[1:]]
-        one = [Multi, Incr, Incr, Exec]
+        kinds = [type(command) for command in server.received[UNTIL_MULTI - 1 :]]
+        one = [Multi, Add, Add, Ping, Exec]
         assert kinds == [*one, Get, *one]
 
 
@@ -147,6 +154,7 @@ async def test_all_or_nothing_when_a_command_is_refused_while_queueing() -> None
         tx = client.transaction()
         tx.incr("n")
         tx.set("secret", "v")
+        tx.ping()
         with pytest.raises(PermissionDeniedError):
             await tx.__aexit__(None, None, None)
         assert isinstance(server.received[-1], Discard)
@@ -195,10 +203,10 @@ async def test_a_transaction_that_cannot_be_discarded_costs_the_connection() -> 
 
 @pytest.mark.parametrize(
     ("lost_at", "error"),
-    [(Multi, NotSentError), (Incr, OutcomeUnknownError), (Exec, OutcomeUnknownError)],
+    [(Multi, NotSentError), (Add, NotSentError), (Exec, OutcomeUnknownError)],
 )
 async def test_an_interruption_is_unknown_once_anything_can_have_run(
-    lost_at: type[Multi | Incr | Exec], error: type[ClientError]
+    lost_at: type[Multi | Add | Exec], error: type[ClientError]
 ) -> None:
     async with ToyServer() as server, await connect(server.url) as client:
         server.faults[lost_at] = Fault.DROP
@@ -208,14 +216,14 @@ async def test_an_interruption_is_unknown_once_anything_can_have_run(
         assert await client.get("n") is None
 
 
-@pytest.mark.parametrize("held", [Multi, Incr])
+@pytest.mark.parametrize("held", [Multi, Add])
 async def test_a_cancelled_transaction_is_discarded_and_harms_nobody(
-    held: type[Multi | Incr],
+    held: type[Multi | Add],
 ) -> None:
     async with ToyServer() as server, await connect(server.url) as client:
         server.faults[held] = Fault.HOLD
         transaction = asyncio.create_task(_increment_twice(client))
-        await server.arrival(2 if held is Multi else 4)
+        await server.arrival(UNTIL_MULTI + (held is Add))
         other = asyncio.create_task(client.get("n"))
         transaction.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -231,7 +239,7 @@ async def test_a_transaction_cancelled_during_exec_keeps_the_connection_in_order
     async with ToyServer() as server, await connect(server.url) as client:
         server.faults[Exec] = Fault.HOLD
         transaction = asyncio.create_task(_increment_twice(client))
-        await server.arrival(5)
+        await server.arrival(UNTIL_MULTI + 4)
         other = asyncio.create_task(client.get("n"))
         transaction.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -277,17 +285,7 @@ async def test_closing_the_client_ends_a_transaction() -> None:
         client = await connect(server.url)
         server.faults[Multi] = Fault.HOLD
         transaction = asyncio.create_task(_increment_twice(client))
-        await server.arrival(2)
+        await server.arrival(UNTIL_MULTI)
         await client.close()
         with pytest.raises(NotSentError, match="not executed"):
             await transaction
-
-
-async def test_a_command_that_ran_on_its_own_is_an_unknown_outcome() -> None:
-    async with ToyServer() as server, await connect(server.url) as client:
-        server.replies[Set] = Ok()
-        tx = client.transaction()
-        tx.set("k", "v")
-        with pytest.raises(OutcomeUnknownError, match="outside of the transaction"):
-            await tx.__aexit__(None, None, None)
-        assert Exec() not in server.received

@@ -36,13 +36,13 @@ from vaylix_client.errors import (
 )
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import (
+    Add,
     Auth,
     Command,
     Discard,
     ErrorCode,
     Exec,
     Get,
-    Incr,
     Multi,
     Set,
     error_reply,
@@ -134,13 +134,13 @@ def test_an_interrupted_write_is_an_unknown_outcome_and_not_repeated(
     server: ToyServer, fault: Fault
 ) -> None:
     with connect(server.url, retry_reads=3) as client:
-        server.faults[Incr] = fault
+        server.faults[Add] = fault
         with pytest.raises(OutcomeUnknownError, match="outcome unknown"):
             client.incr("n")
         server.faults.clear()
         executed = 0 if fault is Fault.DROP else 1
         assert client.incr("n") == executed + 1
-        assert [type(command) for command in server.received].count(Incr) == 2
+        assert [type(command) for command in server.received].count(Add) == 2
 
 
 def test_a_server_that_went_away_meanwhile_is_noticed_before_sending(server: ToyServer) -> None:
@@ -397,6 +397,8 @@ def test_a_call_that_waited_for_another_thread_has_the_rest_of_its_time(
         return transact(link, plan, seconds)
 
     with connect(server.url, call_timeout_seconds=8.0) as client:
+        # The probe of the server has a time of its own.
+        client.incr("n")
         # Three seconds go by between one reading of the clock and the next.
         clock = SimpleNamespace(monotonic=itertools.count(0.0, 3.0).__next__)
         monkeypatch.setattr("vaylix_client.blocking._client.time", clock)
@@ -433,10 +435,12 @@ def test_a_closed_client_refuses(server: ToyServer) -> None:
 
 
 def _increment_twice(client: Client) -> list[object]:
+    """Run a transaction that needs MULTI, since PING names no key."""
     with client.transaction() as tx:
         tx.incr("n")
         tx.incr("n")
-    return tx.results
+        tx.ping()
+    return tx.results[:2]
 
 
 def test_a_transaction_gives_typed_results(client: Client) -> None:
@@ -463,6 +467,7 @@ def test_all_or_nothing_when_a_command_is_refused(server: ToyServer, client: Cli
     tx = client.transaction()
     tx.incr("n")
     tx.set("secret", "v")
+    tx.ping()
     with pytest.raises(PermissionDeniedError):
         tx.__exit__(None, None, None)
     assert isinstance(server.received[-1], Discard)
@@ -485,10 +490,10 @@ def test_a_transaction_that_cannot_be_discarded_costs_the_connection(
     ("fault", "at", "error"),
     [
         (Fault.DROP, Multi, NotSentError),
-        (Fault.DROP, Incr, OutcomeUnknownError),
+        (Fault.DROP, Add, NotSentError),
         (Fault.DROP, Exec, OutcomeUnknownError),
         (Fault.HOLD, Multi, NotSentTimeoutError),
-        (Fault.HOLD, Incr, CallTimeoutError),
+        (Fault.HOLD, Add, NotSentTimeoutError),
         (Fault.HOLD, Exec, CallTimeoutError),
     ],
 )

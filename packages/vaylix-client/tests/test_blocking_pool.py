@@ -10,7 +10,7 @@ from vaylix_client import ConfigurationError, NotSentError, OutcomeUnknownError
 from vaylix_client.blocking import Pool
 from vaylix_client.errors import AuthenticationError, CallTimeoutError, NotSentTimeoutError
 from vaylix_client.testing import Fault, toy_server_thread
-from vaylix_protocol import Auth, Incr
+from vaylix_protocol import Add, Auth
 
 
 def test_threads_share_few_connections() -> None:
@@ -52,12 +52,12 @@ def test_a_connection_that_the_server_closed_is_replaced() -> None:
 @pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW])
 def test_a_write_is_never_repeated_whatever_becomes_of_it(fault: Fault) -> None:
     with toy_server_thread() as server, Pool(server.url, retry_reads=3) as pool:
-        server.faults[Incr] = fault
+        server.faults[Add] = fault
         with pytest.raises(OutcomeUnknownError):
             pool.incr("n")
         server.faults.clear()
         assert pool.get("b") is None, "a read, behind any repetition of the write"
-        assert [type(command) for command in server.received].count(Incr) == 1
+        assert [type(command) for command in server.received].count(Add) == 1
 
 
 def test_nobody_inherits_the_identity_of_another_borrower() -> None:

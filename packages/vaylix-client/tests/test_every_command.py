@@ -4,13 +4,13 @@ import inspect
 
 import pytest
 
-from vaylix_client import Client
+from vaylix_client import Call, Client
 from vaylix_client._commands.admin_commands import AdminCommands
 from vaylix_client._commands.command import command
 from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client.contexts import reads_only
 from vaylix_client.testing import ToyServer
-from vaylix_protocol import COMMAND_TYPES, Set, reply_kind_of
+from vaylix_protocol import COMMAND_TYPES, Decr, Incr, Set, reply_kind_of
 
 
 def sample(parameter):
@@ -41,6 +41,8 @@ def test_a_context_that_only_reads_allows_what_a_client_may_repeat(method):
 
 def test_the_toy_server_answers_every_queueable_command_with_the_kind_of_its_record():
     calls = [sample_call(method) for method in METHODS]
+    # No method sends these, since they drop the expiry.
+    calls += [Call(Incr(b"1"), repr), Call(Decr(b"1"), repr)]
     queueable = [call for call in calls if call.command.spec.queueable]
     assert {type(call.command) for call in queueable} == {
         kind for kind in COMMAND_TYPES.values() if kind.spec.queueable

@@ -56,13 +56,6 @@ def test_a_call_that_has_timed_out_is_not_sent_again():
     assert not Failover([WRITE], outcomes, Route(Settings()), now=0, deadline=30).is_due(None)
 
 
-def test_a_transaction_is_not_repeated_if_a_command_has_run_outside_of_it():
-    queued = (Incr(b"a"), Incr(b"b"), Incr(b"c"))
-    lost, failover = lose(*queued)
-    lost.take(applied(2))
-    assert isinstance(lost.resolve(failover.outcomes[1], queued), OutcomeUnknownError)
-
-
 def test_several_nodes_are_asked():
     lost, _ = lose(WRITE, index=7)
     for _ in range(4):

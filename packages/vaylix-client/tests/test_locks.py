@@ -228,7 +228,8 @@ async def test_an_exhausted_pool_holds_up_no_renewal(kind, clock):
 async def test_a_transaction_that_hangs_holds_up_no_renewal(kind, clock):
     async def commit():
         async with driver.block(driver.client.transaction()) as tx:
-            tx.delete("k")
+            # With PING it needs MULTI, which has the connection to itself.
+            tx.delete("k"), tx.ping()
 
     async with running(kind) as (server, driver), driver.lock() as lock:
         server.faults[Del] = Fault.HOLD

@@ -13,7 +13,7 @@ from vaylix_client.errors import (
     RateLimitedError,
 )
 from vaylix_client.testing import Fault, ToyServer
-from vaylix_protocol import Auth, ErrorCode, Exec, Get, GetEx, Incr, Ping, Set, error_reply
+from vaylix_protocol import Add, Atomic, Auth, ErrorCode, Get, GetEx, Ping, Set, error_reply
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -129,11 +129,11 @@ async def test_reads_are_repeated_when_asked_writes_never() -> None:
 @pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW])
 async def test_a_write_is_never_repeated_whatever_becomes_of_it(fault: Fault) -> None:
     writes: list[tuple[type[Command], Callable[[Pool], Coroutine[None, None, object]]]] = [
-        (Incr, lambda pool: pool.incr("n")),
+        (Add, lambda pool: pool.incr("n")),
         (Set, lambda pool: pool.set("a", "1")),
         (GetEx, lambda pool: pool.getex("a", persist=True)),
-        (Incr, pipelined_incr),
-        (Exec, incr_in_a_transaction),
+        (Add, pipelined_incr),
+        (Atomic, incr_in_a_transaction),
     ]
     for kind, write in writes:
         async with ToyServer() as server, Pool(server.url, retry_reads=3) as pool:

@@ -25,7 +25,7 @@ KEY_AND_FRAMING = 12
 
 async def test_it_is_the_error_of_one_call_and_names_size_and_limit():
     async with ToyServer() as server, await connect(server.url) as client:
-        server.replies |= {Info: TELLS, Health: Entries(())}
+        server.replies |= {Info: TELLS}
         too_large = "x" * (LIMIT - KEY_AND_FRAMING + 1)
         *others, refused = await asyncio.gather(
             *(client.incr("n") for _ in range(9)),
@@ -80,7 +80,7 @@ async def test_a_command_that_the_server_may_not_know_is_sent_only_if_it_says_so
         assert await client.show_clients() == {"1": "user=ann"}
         with pytest.raises(InvalidCallError, match="close_client"):
             await client.close_client(1)
-        assert await client.incr("n") == 1
+        assert await client.ping() == "PONG"
         assert [type(command) for command in server.received].count(Health) == 1
 
 
@@ -90,7 +90,7 @@ def test_an_older_server_is_not_tried_out():
         client.maintenance_on()
         with pytest.raises(InvalidCallError):
             client.maintenance_on("a new disk")
-        assert client.incr("n") == 1
+        assert client.ping() == "PONG"
 
 
 @pytest.mark.parametrize("in_pipeline", [False, True])
@@ -121,7 +121,7 @@ async def test_the_wait_behind_such_a_call_counts_towards_the_timeout():
     ):
         server.faults[Info] = Fault.HOLD
         _, later = await asyncio.gather(
-            client.set("k", "x" * (LIMIT // 2)), client.incr("n"), return_exceptions=True
+            client.set("k", "x" * (LIMIT // 2)), client.get("n"), return_exceptions=True
         )
         assert isinstance(later, NotSentError)
         assert "no reply within 0.05 s" in str(later)

@@ -484,7 +484,7 @@ async def test_a_change_that_fails_or_returns_nothing_writes_nothing(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:
         with pytest.raises(ZeroDivisionError):
             await call(client.update, "k", lambda _: 1 / 0)
-        with pytest.raises(TypeError, match="must return str or bytes, not NoneType"):
+        with pytest.raises(TypeError, match="must return str, bytes or int, not NoneType"):
             await call(client.update, "k", lambda _: None)
         with pytest.raises(TypeError, match="not async"):
             await call(client.update, "k", lambda old: asyncio.sleep(0, old))

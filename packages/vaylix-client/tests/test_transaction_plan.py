@@ -1,13 +1,10 @@
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+"""The exchange between MULTI and EXEC applies all commands or none, whatever the answers are."""
 
 import pytest
 
 from vaylix_client._commands.transaction import TransactionPlan
 from vaylix_client._connection.session import Cause
 from vaylix_client.errors import (
-    ClientError,
     InvalidCallError,
     NotSentError,
     OutcomeUnknownError,
@@ -18,7 +15,6 @@ from vaylix_client.errors import (
     UnconfirmedError,
 )
 from vaylix_protocol import (
-    Command,
     Discard,
     ErrorCode,
     Exec,
@@ -29,41 +25,35 @@ from vaylix_protocol import (
     NotFound,
     Ok,
     Queued,
-    Reply,
     Set,
     Value,
     error_reply,
 )
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from vaylix_client._call import Outcome
-
-COMMANDS: tuple[Command, ...] = (Set(b"k", b"v"), Get(b"k"))
-QUEUED = (Queued(), Queued())
+COMMANDS = (Set(b"k", b"v"), Get(b"k"))
+UNTIL_EXEC = (Ok(), Queued(), Queued())
 LOST = Cause.end_of_stream().outcome_unknown(reads_only=False)
+NOT_SENT = Cause.end_of_stream().not_sent()
+GONE = error_reply(ErrorCode.NO_TRANSACTION)
 
 
-def _play(plan: TransactionPlan, *answers: Sequence[Outcome]) -> list[tuple[Command, ...]]:
-    """Feed the answers of all bursts but count on the plan to end with the last one."""
-    bursts = [plan.first_burst()]
-    for position, answer in enumerate(answers):
-        burst = plan.next_burst(answer)
-        if position == len(answers) - 1:
-            assert burst is None, "the plan wants to go on"
-        else:
-            assert burst is not None, "the plan ended early"
-            bursts.append(burst)
-    return bursts
+def play(*answers):
+    """Return a plan that has ended with the last answer, and what it has sent."""
+    plan, sent = TransactionPlan(COMMANDS), []
+    for answer in answers:
+        assert plan.command is not None, "the plan ended early"
+        assert plan.must_close, "an unfinished transaction must not outlive its driver"
+        sent.append(plan.command)
+        plan.advance(answer)
+    assert plan.command is None, "the plan wants to go on"
+    return plan, sent
 
 
-def test_three_bursts_and_the_results() -> None:
-    plan = TransactionPlan(COMMANDS)
-    results = (Ok(), Value(b"v"))
-    bursts = _play(plan, [Ok()], QUEUED, [ExecResults(results)])
-    assert bursts == [(Multi(),), COMMANDS, (Exec(),)]
-    assert plan.outcome == results
+def test_each_request_waits_for_the_answer_to_the_one_before():
+    executed = ExecResults((Ok(), Value(b"v")))
+    plan, sent = play(*UNTIL_EXEC, executed)
+    assert sent == [Multi(), *COMMANDS, Exec()]
+    assert plan.result() == executed
     assert not plan.must_close
 
 
@@ -71,143 +61,85 @@ def test_three_bursts_and_the_results() -> None:
     "results",
     [(), (Ok(),), (Ok(), NotFound(), Ok()), (Ok(), Integer(1)), (NotFound(), NotFound())],
 )
-def test_results_that_do_not_fit_the_commands_are_an_unknown_outcome(
-    results: tuple[Reply, ...],
-) -> None:
-    plan = TransactionPlan(COMMANDS)
-    _play(plan, [Ok()], QUEUED, [ExecResults(results)])
-    assert isinstance(plan.outcome, OutcomeUnknownError)
-    assert plan.outcome.code == "TRN-008"
-    assert not plan.outcome.retryable
+def test_results_that_do_not_fit_the_commands_are_an_unknown_outcome(results):
+    plan, _ = play(*UNTIL_EXEC, ExecResults(results))
+    error = plan.result()
+    assert (type(error), error.code, error.retryable) == (OutcomeUnknownError, "TRN-008", False)
     assert plan.must_close
 
 
-def test_nothing_follows_a_refused_multi() -> None:
-    plan = TransactionPlan(COMMANDS)
-    bursts = _play(plan, [error_reply(ErrorCode.RATE_LIMITED)])
-    assert bursts == [(Multi(),)]
-    assert isinstance(plan.outcome, RateLimitedError)
+def test_nothing_follows_a_refused_multi():
+    plan, _ = play(error_reply(ErrorCode.RATE_LIMITED))
+    assert isinstance(plan.result(), RateLimitedError)
     assert not plan.must_close
 
 
-def test_a_refused_command_discards_the_others() -> None:
-    plan = TransactionPlan(COMMANDS)
-    bursts = _play(plan, [Ok()], [Queued(), error_reply(ErrorCode.PERMISSION_DENIED)], [Ok()])
-    assert bursts[-1] == (Discard(),)
-    assert isinstance(plan.outcome, PermissionDeniedError)
+@pytest.mark.parametrize(
+    ("refusal", "discarded", "error"),
+    [
+        (error_reply(ErrorCode.PERMISSION_DENIED), Ok(), PermissionDeniedError),
+        (InvalidCallError("TRN-008", "Corrupted Payload", "x"), Ok(), InvalidCallError),
+        (error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30), GONE, TransactionExpiredError),
+    ],
+)
+def test_only_discard_follows_a_refused_command(refusal, discarded, error):
+    plan, sent = play(Ok(), refusal, discarded)
+    assert sent == [Multi(), COMMANDS[0], Discard()]
+    assert isinstance(plan.result(), error)
     assert not plan.must_close
-
-
-def test_a_command_that_cannot_be_encoded_discards_the_others() -> None:
-    plan = TransactionPlan(COMMANDS)
-    broken = InvalidCallError("TRN-008", "Corrupted Payload", "x")
-    bursts = _play(plan, [Ok()], [Queued(), broken], [Ok()])
-    assert bursts[-1] == (Discard(),)
-    assert plan.outcome is broken
 
 
 @pytest.mark.parametrize(
     "code", [ErrorCode.ACK_UNAVAILABLE, ErrorCode.MAINTENANCE_MODE, ErrorCode.NOT_AN_INTEGER]
 )
-def test_discard_follows_a_failed_exec_whether_it_took_the_queue_or_not(code: ErrorCode) -> None:
-    for answer in (Ok(), error_reply(ErrorCode.NO_TRANSACTION)):
-        plan = TransactionPlan(COMMANDS)
-        fields = {"key": "k", "value": "v"} if code is ErrorCode.NOT_AN_INTEGER else {}
-        bursts = _play(plan, [Ok()], QUEUED, [error_reply(code, **fields)], [answer])
-        assert bursts[-1] == (Discard(),)
-        assert isinstance(plan.outcome, ServerError)
-        assert plan.outcome.code == code.code
-        assert not plan.must_close
-        assert isinstance(plan.outcome, UnconfirmedError) == (code is ErrorCode.ACK_UNAVAILABLE)
+@pytest.mark.parametrize("discarded", [Ok(), GONE])
+def test_discard_follows_a_failed_exec_whether_it_took_the_queue_or_not(code, discarded):
+    fields = {"key": "k", "value": "v"} if code is ErrorCode.NOT_AN_INTEGER else {}
+    plan, sent = play(*UNTIL_EXEC, error_reply(code, **fields), discarded)
+    assert sent[-1] == Discard()
+    error = plan.result()
+    assert isinstance(error, ServerError)
+    assert error.code == code.code
+    assert isinstance(error, UnconfirmedError) == (code is ErrorCode.ACK_UNAVAILABLE)
+    assert not plan.must_close
 
 
-def test_a_refused_discard_leaves_a_connection_that_must_be_closed() -> None:
-    plan = TransactionPlan(COMMANDS)
-    _play(
-        plan,
-        [Ok()],
-        QUEUED,
-        [error_reply(ErrorCode.MAINTENANCE_MODE)],
-        [error_reply(ErrorCode.MAINTENANCE_MODE)],
-    )
+def test_a_refused_discard_leaves_a_connection_that_must_be_closed():
+    refusal = error_reply(ErrorCode.MAINTENANCE_MODE)
+    plan, _ = play(*UNTIL_EXEC, refusal, refusal)
     assert plan.must_close
-
-
-NOT_SENT = Cause.end_of_stream().not_sent()
 
 
 @pytest.mark.parametrize(
     "answers",
-    [
-        [[LOST]],
-        [[Ok()], [Queued(), LOST], [NOT_SENT]],
-        [[Ok()], [LOST, NOT_SENT], [NOT_SENT]],
-        [[Ok()], [Queued(), NOT_SENT], [NOT_SENT]],
-    ],
-    ids=["multi", "second command", "first command", "nothing"],
+    [[LOST], [Ok(), LOST, NOT_SENT], [Ok(), Queued(), LOST, NOT_SENT], [Ok(), NOT_SENT, NOT_SENT]],
+    ids=["multi", "first command", "second command", "nothing"],
 )
-def test_not_executed_is_said_only_where_nothing_can_have_run(
-    answers: list[list[Outcome]],
-) -> None:
-    plan = TransactionPlan(COMMANDS)
-    _play(plan, *answers)
-    assert isinstance(plan.outcome, NotSentError)
-    assert plan.outcome.retryable
-    assert "transaction not executed" in str(plan.outcome)
+def test_a_transaction_that_is_interrupted_before_exec_was_not_executed(answers):
+    error = play(*answers)[0].result()
+    assert isinstance(error, NotSentError)
+    assert error.retryable
+    assert "transaction not executed" in str(error)
 
 
-def test_of_unanswered_commands_all_but_the_first_may_have_run() -> None:
-    cases: list[list[Outcome]] = [
-        [LOST, LOST],
-        [error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30), LOST],
-    ]
-    for answers in cases:
-        plan = TransactionPlan(COMMANDS)
-        _play(plan, [Ok()], answers, [NOT_SENT])
-        assert isinstance(plan.outcome, OutcomeUnknownError)
-
-
-def test_a_time_out_is_not_sent_unless_a_command_can_have_run() -> None:
-    cause = Cause.timeout(1.0)
-    for commands, unknown_while_queueing in ((COMMANDS, True), (COMMANDS[:1], False)):
-        plan = TransactionPlan(commands)
-        plan.first_burst()
+def test_the_outcome_is_unknown_only_from_exec_on():
+    plan, cause = TransactionPlan(COMMANDS), Cause.timeout(1.0)
+    for answer in UNTIL_EXEC:
         assert isinstance(plan.interruption(cause), NotSentError)
-        plan.next_burst([Ok()])
-        error = plan.interruption(cause)
-        assert isinstance(error, OutcomeUnknownError) == unknown_while_queueing
-        plan.next_burst(QUEUED[: len(commands)])
-        assert isinstance(plan.interruption(cause), OutcomeUnknownError), "EXEC has left"
+        plan.advance(answer)
+    assert isinstance(plan.interruption(cause), OutcomeUnknownError)
+    plan.advance(LOST)
+    assert plan.result() is LOST
 
 
-def test_an_interruption_of_exec_means_outcome_unknown() -> None:
+@pytest.mark.parametrize("answered", range(len(UNTIL_EXEC)))
+def test_an_abandoned_transaction_is_discarded_unless_exec_has_left(answered):
     plan = TransactionPlan(COMMANDS)
-    _play(plan, [Ok()], QUEUED, [LOST])
-    assert isinstance(plan.outcome, OutcomeUnknownError)
-    assert isinstance(plan.interruption(Cause.timeout(1.0)), OutcomeUnknownError)
-
-
-@pytest.mark.parametrize("bursts_before", [0, 1])
-def test_an_abandoned_transaction_is_discarded_unless_exec_has_left(bursts_before: int) -> None:
-    plan = TransactionPlan(COMMANDS)
-    answers: list[Sequence[Outcome]] = [[Ok()], QUEUED]
-    plan.first_burst()
-    for answer in answers[:bursts_before]:
-        plan.next_burst(answer)
+    for answer in UNTIL_EXEC[:answered]:
+        plan.advance(answer)
     plan.abandon()
-    assert plan.next_burst(answers[bursts_before]) == (Discard(),)
-    assert plan.next_burst([Ok()]) is None
-    assert isinstance(plan.outcome, NotSentError)
-
-
-def test_an_expired_transaction_is_refused_whole_or_its_outcome_unknown() -> None:
-    expired = error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30)
-    gone = error_reply(ErrorCode.NO_TRANSACTION)
-    plan = TransactionPlan(COMMANDS)
-    _play(plan, [Ok()], [Queued(), expired], [gone])
-    assert isinstance(plan.outcome, TransactionExpiredError)
-    plan = TransactionPlan(COMMANDS)
-    _play(plan, [Ok()], [expired, Ok()], [gone])
-    assert isinstance(plan.outcome, OutcomeUnknownError)
-    assert isinstance(plan.outcome, ClientError)
-    assert "outside of the transaction" in str(plan.outcome)
+    plan.advance(UNTIL_EXEC[answered])
+    assert plan.command == Discard()
+    plan.advance(Ok())
+    assert plan.command is None
+    assert isinstance(plan.result(), NotSentError)

@@ -191,9 +191,7 @@ async def measure_transactions(target: Target, tasks: int) -> float:
                     await block.execute()
         else:
             url = f"vaylix://{target.host}:{target.port}"
-            client = await vaylix_client.connect(
-                url, authenticate=False, pipeline_transactions=True
-            )
+            client = await vaylix_client.connect(url, authenticate=False)
             await stack.enter_async_context(client)
 
             async def transact() -> None:

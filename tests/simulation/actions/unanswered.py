@@ -21,8 +21,8 @@ from vaylix_client.errors import ClientError, OutcomeUnknownError
 _ON_A_MEMBER = {"needs_cluster": True, "needs_running_node": True, "needs_writes": True}
 # Enough for a request to cross the cluster and back, also across regions.
 _REQUEST_SECONDS = 0.25
-# Three of one transaction, and one of those that have waited for it.
-_ROUND_TRIPS_MAX = 4
+# HEALTH, and the five of a transaction that needs MULTI.
+_ROUND_TRIPS_MAX = 6
 _HOST = "198.51.100.4"
 
 
@@ -90,7 +90,9 @@ async def lose_reply_to_transaction(site, node):
         async with _client_at(site, node, query) as (process, client):
             endpoint = next((each for each in process.resources if each in network.endpoints), None)
             skip_unless(endpoint)
-            running = [process.run(_transact(client, counter)) for _ in range(4)]
+            running = [
+                process.run(_transact(client, counter, needs_multi=n == 3)) for n in range(4)
+            ]
             for _ in range(count):
                 # This delivers the replies that wait, and ends before the next ones can arrive.
                 await asyncio.sleep(LOCAL_LATENCY_SECONDS / 4)
@@ -116,8 +118,8 @@ async def transact_without_majority(site, _node):
         heal = cut_off(site, node, Fault.DROP, from_applications=False, **directions)
         running = []
         for _ in range(6):
-            for process, client in (recovering, other) * 2:
-                running.append(process.run(_transact(client, counter)))
+            for needs_multi, (process, client) in product((False, True), (recovering, other)):
+                running.append(process.run(_transact(client, counter, needs_multi=needs_multi)))
             await asyncio.sleep(timeouts.election_seconds_max / 2)
         heal()
         await asyncio.gather(*running)
@@ -131,8 +133,7 @@ async def _client_at(site, node, query=""):
     async def connect():
         try:
             return await vaylix_client.connect(
-                "vaylix://{}:{}@".format(*OPERATOR) + node.address + query,
-                pipeline_transactions=True,
+                "vaylix://{}:{}@".format(*OPERATOR) + node.address + query
             )
         except ClientError as error:
             raise NotYetError("a client connects", node, error) from None
@@ -171,9 +172,10 @@ async def _require_state(watch, value):
     require(int(item.value) == value, "a watch gives no older state", item, "not", value)
 
 
-async def _transact(client, counter):
+async def _transact(client, counter, *, needs_multi):
+    keys = counter.key, counter.key + "/twin"
     try:
-        await counter.add(increment_together(client, counter.key, counter.key + "/twin"))
+        await counter.add(increment_together(client, *keys, needs_multi=needs_multi))
     except OutcomeUnknownError:
         reach(State.TRANSACTION_OUTCOME_UNKNOWN)
     except ClientError:

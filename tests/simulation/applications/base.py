@@ -67,11 +67,13 @@ async def value_of(client, key):
     return (await client.read(key)).value
 
 
-async def increment_together(client, *keys, lock=None):
+async def increment_together(client, *keys, lock=None, needs_multi=False):
     async with client.transaction() as transaction:
         if lock is not None:
             transaction.check(lock)
         calls = [transaction.incr(key) for key in keys]
+        if needs_multi:
+            transaction.ping()
     results = [each.result() for each in calls]
     require(len(set(results)) == 1, "a transaction is atomic", keys, results)
     return results[0]

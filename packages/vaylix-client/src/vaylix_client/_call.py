@@ -221,6 +221,13 @@ def total(reply: Reply) -> Sum:
     raise unexpected(reply)
 
 
+def counter(reply: Reply) -> int:
+    """SUM without its time to live."""
+    if isinstance(reply, vtp.Sum):
+        return reply.value
+    raise unexpected(reply)
+
+
 def items(reply: Reply) -> list[Item]:
     """ITEMS."""
     if isinstance(reply, vtp.Items):

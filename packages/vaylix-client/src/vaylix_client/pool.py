@@ -161,9 +161,9 @@ class Pool(AsyncCommands):
         async with self.acquire() as client:
             await client._run_pipeline(pipeline)  # noqa: SLF001 - the same family of classes
 
-    async def _run_transaction(self, transaction: Transaction) -> None:
+    async def _run_multi(self, transaction: Transaction) -> None:
         async with self.acquire() as client:
-            await client._run_transaction(transaction)  # noqa: SLF001 - as above
+            await client._run_multi(transaction)  # noqa: SLF001 - as above
 
     async def _checkout(self, deadline: float) -> Client:
         self._check_open()

@@ -109,10 +109,8 @@ def test_a_transaction_is_one_command_if_it_comes_whole():
     assert alike(MULTI, MULTI, GET, EXEC) == [vtp.Multi, 1]
 
 
-def test_a_multi_with_a_sequence_is_native_only_where_it_is_pipelined():
+def test_a_multi_with_a_sequence_is_not_native():
     marked = frame(body(vtp.Multi(), vtp.Metadata(sequence=0)))
-    capabilities = vtp.Capabilities.ALL | vtp.Capabilities.PIPELINED_MULTI
-    assert alike(marked, GET, EXEC, capabilities=capabilities) == [1]
     assert alike(marked, GET, EXEC) == [vtp.Multi, 1, vtp.Exec]
 
 

@@ -8,7 +8,9 @@ from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from vaylix_client._aio import timeouts
+from vaylix_client._aio.dial import dial
 from vaylix_client._base.forks import random_fraction
+from vaylix_client._connection.failover import LEFT
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health
 
@@ -16,9 +18,12 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from vaylix_client._aio.link import Link
+    from vaylix_client._base.logins import Login
     from vaylix_client._call import Outcome
     from vaylix_client._connection.failover import Failover
     from vaylix_client._connection.lost_requests import LostRequests
+    from vaylix_client._connection.search import Attempt
+    from vaylix_protocol import Command
 
 
 async def fail_over(
@@ -84,7 +89,21 @@ async def _ask(failover: Failover, link: Link, lost: LostRequests | None) -> boo
         return False
     if lost is not None and (question := lost.question(link.origin)) is not None:
         lost.take(await link.exchange(question, reads_only=False))
+        for attempt in failover.other_nodes(lost, link.address, time.monotonic):
+            lost.take_from_other(await _ask_at(attempt, link.login, question))
     return lost is None or lost.is_decided
+
+
+async def _ask_at(attempt: Attempt, login: Login, question: Command) -> Outcome:
+    latest = time.monotonic() + attempt.limited.connect_timeout_seconds
+    try:
+        link = await dial(attempt.limited, login, attempt.hello_seconds)
+    except ClientError as error:
+        return error
+    try:
+        return await link.exchange(question, reads_only=False, latest=latest)
+    finally:
+        link.abort(LEFT)
 
 
 async def _pause(failover: Failover) -> bool:

@@ -1,4 +1,4 @@
-"""Admission to a connection, with backpressure: many concurrent calls, or one transaction.
+"""Admission to a connection, with backpressure: many concurrent calls, or one MULTI.
 
 Rules:
 
@@ -10,10 +10,6 @@ Rules:
    loop later, so new calls queue until it has.
 4. A waiter that is cancelled just as it is admitted hands the admission to the next.
 5. A closed gate refuses all calls, including those that wait.
-6. An owner that has succeeded lets transactions with a `Share` enter like calls, if they were
-   waiting before it sent its EXEC. A fault that began before them would have stopped the owner,
-   so they are still "not sent" after such a fault. An owner that only reads shows nothing about
-   writes, and lets only readers enter.
 """
 
 from __future__ import annotations
@@ -28,43 +24,18 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
 
 
-class Share:
-    """Lets a transaction enter under rule 6, where each of its requests counts as a call."""
-
-    __slots__ = ("is_granted", "number", "reads_only", "request_count")
-
-    def __init__(self, request_count: int, *, reads_only: bool) -> None:
-        self.request_count = request_count
-        self.reads_only = reads_only
-        # Set by the gate: the order of its arrival, and whether it has entered like a call.
-        self.number = 0
-        self.is_granted = False
-
-
 class _Waiter:
-    __slots__ = ("admitted", "share", "slots")
+    __slots__ = ("admitted", "is_owner")
 
-    def __init__(self, admitted: asyncio.Future[None], slots: int, share: Share | None) -> None:
+    def __init__(self, admitted: asyncio.Future[None], *, is_owner: bool) -> None:
         self.admitted = admitted
-        # How many calls it counts as; 0 for an owner.
-        self.slots = slots
-        self.share = share
+        self.is_owner = is_owner
 
 
 class Gate:
     """See the rules above. Belongs to one event loop; not thread-safe."""
 
-    __slots__ = (
-        "_inside",
-        "_inside_max",
-        "_owned",
-        "_queue",
-        "_refusal",
-        "_resuming",
-        "_shared_count",
-        "_shares_writes",
-        "share_count",
-    )
+    __slots__ = ("_inside", "_inside_max", "_owned", "_queue", "_refusal", "_resuming")
 
     def __init__(self, inside_max: int) -> None:
         assert inside_max >= 1
@@ -76,11 +47,6 @@ class Gate:
         # Ordered, and any of them can be removed in constant time.
         self._queue: OrderedDict[_Waiter, None] = OrderedDict()
         self._refusal: Callable[[], ClientError] | None = None
-        self.share_count = 0
-        """How many transactions have arrived with a `Share`."""
-        # The arguments of the latest `disown`.
-        self._shared_count = 0
-        self._shares_writes = False
 
     @property
     def is_idle(self) -> bool:
@@ -99,31 +65,25 @@ class Gate:
     async def enter(self) -> None:
         """Wait for admission, then enter. Raise the error the gate was closed with."""
         if not self.try_enter():
-            await self._wait(1, None)
+            await self._wait(is_owner=False)
 
-    def leave(self, slots: int = 1) -> None:
-        """Undo one `enter`, or a `Share` of so many requests."""
-        assert self._inside >= slots, "left more often than entered"
-        self._inside -= slots
+    def leave(self) -> None:
+        """Undo one `enter`."""
+        assert self._inside, "left more often than entered"
+        self._inside -= 1
         self._wake()
 
-    async def own(self, share: Share | None = None) -> None:
-        """Wait for admission, then own the gate, unless `share` is granted.
-
-        Raise the error the gate was closed with.
-        """
-        if share is not None:
-            share.number, self.share_count = self.share_count, self.share_count + 1
+    async def own(self) -> None:
+        """Wait for admission, then own the gate. Raise the error the gate was closed with."""
         if self._queue or self._resuming or self._owned or self._refusal:
-            await self._wait(0, share)
+            await self._wait(is_owner=True)
         else:
             self._owned = True
 
-    def disown(self, shared_count: int = 0, *, has_written: bool = False) -> None:
-        """Undo `own`. An owner that has succeeded passes the `share_count` from before its EXEC."""
+    def disown(self) -> None:
+        """Undo `own`."""
         assert self._owned, "not owned"
         self._owned = False
-        self._shared_count, self._shares_writes = shared_count, has_written
         self._wake()
 
     def close(self, refusal: Callable[[], ClientError]) -> None:
@@ -134,10 +94,10 @@ class Gate:
             if not waiter.admitted.done():
                 waiter.admitted.set_exception(refusal())
 
-    async def _wait(self, slots: int, share: Share | None) -> None:
+    async def _wait(self, *, is_owner: bool) -> None:
         if self._refusal is not None:
             raise self._refusal()
-        waiter = _Waiter(asyncio.get_running_loop().create_future(), slots, share)
+        waiter = _Waiter(asyncio.get_running_loop().create_future(), is_owner=is_owner)
         self._queue[waiter] = None
         try:
             await waiter.admitted
@@ -159,30 +119,20 @@ class Gate:
         self._wake()
 
     def _give_back(self, waiter: _Waiter) -> None:
-        if waiter.slots:
-            self.leave(waiter.slots)
-        else:
+        if waiter.is_owner:
             self.disown()
-
-    def _grants(self, share: Share) -> bool:
-        return (
-            share.number < self._shared_count
-            and (self._shares_writes or share.reads_only)
-            and share.request_count <= self._inside_max
-        )
+        else:
+            self.leave()
 
     def _wake(self) -> None:
         while self._queue and not self._owned:
             waiter = next(iter(self._queue))
-            if (share := waiter.share) is not None:
-                share.is_granted = self._grants(share)
-                waiter.slots = share.request_count if share.is_granted else 0
-            if self._inside + waiter.slots > self._inside_max:
+            if not waiter.is_owner and self._inside >= self._inside_max:
                 return
             del self._queue[waiter]
             if waiter.admitted.done():
                 continue
-            self._owned = not waiter.slots
-            self._inside += waiter.slots
+            self._owned = waiter.is_owner
+            self._inside += not waiter.is_owner
             self._resuming += 1
             waiter.admitted.set_result(None)

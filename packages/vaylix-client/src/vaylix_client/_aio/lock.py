@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 from vaylix_client._aio import timeouts
-from vaylix_client._base.arguments import to_bytes
+from vaylix_client._base.arguments import value_bytes
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
@@ -130,7 +130,7 @@ class Lock(LockBase):
 
         Raise `LockLostError` if the lock was lost, and the errors of `Client.execute`.
         """
-        await self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
+        await self._run(change_value(self._runtime, self._held_here(), value_bytes(value)))
 
     async def __aenter__(self) -> Self:
         block = nesting.Block()

@@ -13,7 +13,8 @@ from vaylix_protocol import ErrorCode, Expiration, LocalProtocolError, TimeUnit
 from vaylix_protocol.grammar import Conflict
 
 Key: TypeAlias = str | bytes
-Value: TypeAlias = bytes | str
+Value: TypeAlias = bytes | str | int
+"""Text is stored as UTF-8, and an integer as its decimal digits."""
 Lifetime: TypeAlias = float | timedelta
 """Seconds, whole or not, or a `timedelta`. It is rounded up to a millisecond."""
 
@@ -23,7 +24,7 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
 def to_bytes(text: str | bytes) -> bytes:
-    """Return a key or a value as bytes; text is encoded as UTF-8."""
+    """Return a key as bytes; text is encoded as UTF-8."""
     if isinstance(text, str):
         try:
             return text.encode()
@@ -33,6 +34,15 @@ def to_bytes(text: str | bytes) -> bytes:
     if isinstance(text, bytes):
         return text
     raise TypeError(f"expected str or bytes, got {type(text).__name__}")
+
+
+def value_bytes(value: Value) -> bytes:
+    """Return a value as bytes. A `bool` is refused: it would come back as a true `b"0"`."""
+    if isinstance(value, str | bytes):
+        return to_bytes(value)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return b"%d" % value
+    raise TypeError(f"expected str, bytes or int as a value, got {type(value).__name__}")
 
 
 def in_range(field: str, number: int, maximum: int = _U64_MAX, minimum: int = 0) -> int:

@@ -1,8 +1,8 @@
 """Commands about keys. Each can also be queued in a transaction.
 
-Keys are text: `str`, or `bytes` that hold UTF-8. Values are opaque: `bytes`, or `str` which is
-sent as UTF-8; they come back as `bytes`. A lifetime is a number of seconds (in `px`, of
-milliseconds), whole or not, or a `timedelta`.
+Keys are text: `str`, or `bytes` that hold UTF-8. Values are opaque: `bytes`, `str` which is sent
+as UTF-8, or `int` which is sent as decimal digits; they come back as `bytes`.
+A lifetime is a number of seconds (in `px`, of milliseconds), whole or not, or a `timedelta`.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from vaylix_client._base.arguments import (
     in_range,
     lifetime_ms,
     to_bytes,
+    value_bytes,
     whole_number,
 )
 from vaylix_client._call import Call, Missing, Page, call_of
@@ -29,7 +30,6 @@ from vaylix_protocol import (
     Clear,
     Count,
     DbSize,
-    Decr,
     Del,
     Exists,
     Expire,
@@ -37,7 +37,6 @@ from vaylix_protocol import (
     Get,
     GetDel,
     GetEx,
-    Incr,
     List,
     MGet,
     MSet,
@@ -81,9 +80,8 @@ def _set(
         raise option_conflict("set", Conflict.VERSION_WITH_CONDITION)
     if if_version is not None:
         in_range("version", if_version)
-    return Set(
-        to_bytes(key), to_bytes(value), condition, expiration, keep_ttl, return_previous, if_version
-    )
+    name, data = to_bytes(key), value_bytes(value)
+    return Set(name, data, condition, expiration, keep_ttl, return_previous, if_version)
 
 
 class DataCommands:
@@ -232,7 +230,7 @@ class DataCommands:
     @staticmethod
     def setnx(key: Key, value: Value) -> Call[bool]:
         """Store `value` only if `key` is absent. Return whether it was stored."""
-        return call_of(SetNx(to_bytes(key), to_bytes(value)), reply.flag)
+        return call_of(SetNx(to_bytes(key), value_bytes(value)), reply.flag)
 
     @command
     @staticmethod
@@ -258,7 +256,7 @@ class DataCommands:
     def mset(pairs: Mapping[str, Value]) -> Call[None]:
         """Store each value of `pairs` under its key, atomically. The keys lose their expiries."""
         return call_of(
-            MSet(tuple((to_bytes(key), to_bytes(value)) for key, value in pairs.items())),
+            MSet(tuple((to_bytes(key), value_bytes(value)) for key, value in pairs.items())),
             reply.nothing,
         )
 
@@ -277,18 +275,18 @@ class DataCommands:
     @command
     @staticmethod
     def incr(key: Key) -> Call[int]:
-        """Add 1 to the decimal integer at `key`, and return the sum. The key loses its expiry.
+        """Add 1 to the decimal integer at `key`, and return the sum. The key keeps its expiry.
 
         An absent key counts as 0. Raise `InvalidIntegerError` if the value is not an integer, and
         `NumericOverflowError` if the sum does not fit into a signed 64-bit integer.
         """
-        return call_of(Incr(to_bytes(key)), reply.integer)
+        return call_of(Add(to_bytes(key), 1), reply.counter)
 
     @command
     @staticmethod
     def decr(key: Key) -> Call[int]:
         """Subtract 1 from the integer at `key`, and return the result. See `incr` for the rules."""
-        return call_of(Decr(to_bytes(key)), reply.integer)
+        return call_of(Add(to_bytes(key), -1), reply.counter)
 
     @command
     @staticmethod

@@ -1,38 +1,21 @@
-"""The exchange of one transaction, without any IO.
+"""The exchange of a transaction that one ATOMIC cannot hold: MULTI, its commands, and EXEC. Pure.
 
-`TransactionPlan` hands out bursts of commands, which the driver sends together, and receives the
-outcomes of each. The driver must own the connection from the first burst until the end, so that no
-command of others gets queued by accident.
+The driver sends `TransactionPlan.command`, and passes its outcome to `advance`. It must own the
+connection until the end, so that no command of others gets queued by accident.
 
-Why three bursts and not one, although the server would accept all at once:
+Each request waits for the answer to the one before it, so that no part is applied alone:
 
-- If MULTI is refused (rate limit, maintenance, no login) the commands behind it would run on
-  their own. So MULTI is answered first.
-- After a command is refused while queueing, EXEC would still run the rest. Atomic means all or
-  nothing, so EXEC follows only when everything was queued, otherwise DISCARD does.
-- EXEC refused before it took the queue (SRV-012, SRV-033, SRV-036, SRV-037) leaves the
+- The commands behind a refused MULTI would run on their own. So would those behind the command
+  that finds the transaction expired (SRV-034), as after a stall of the network.
+- After a refused command, EXEC would still run the rest. So DISCARD follows instead.
+- An EXEC that is refused before it takes the queue (SRV-012, SRV-033, SRV-036, SRV-037) leaves the
   transaction open, and the error does not tell. So DISCARD follows a failed EXEC. It answers OK
   if the transaction was still open and SRV-015 if it was not; both are a known state.
-
-Where the state stays unknown, `must_close` is set: the driver closes the connection, and with it
-the server drops an open transaction.
-
-The first burst also finds a connection that is dead while the transaction is still "not sent".
-
-A server with `Capabilities.PIPELINED_MULTI` takes these three precautions itself, so one burst is
-enough there: see `handle_pipelined`. A driver sends that only if another transaction has just shown
-that the server works.
-
-One gap remains in three bursts: a transaction that expires on the server (SRV-034) takes
-one command with it, and the server runs those behind it in the same burst on their own. That takes
-a server that stalls for the whole transaction lifetime (30 s), and only a round trip per command
-would rule it out. So of the commands that left and were not answered, all but the first may have
-run; where there are such commands, the outcome is unknown, and "not sent" stays a promise.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_client._quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.errors import (
@@ -59,18 +42,13 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Generator
 
     from vaylix_client._call import Outcome
     from vaylix_client._connection.session import Cause
     from vaylix_protocol import Command
 
-    Steps: TypeAlias = Generator[tuple[Command, ...], Sequence[Outcome], None]
-
-
-_SMALL_RESULTS: Final = frozenset(
-    (ReplyKind.OK, ReplyKind.BOOL, ReplyKind.COUNT, ReplyKind.INTEGER, ReplyKind.SUM)
-)
+    Steps: TypeAlias = Generator[Command, Outcome, None]
 
 
 class TransactionPlan:
@@ -79,84 +57,34 @@ class TransactionPlan:
     def __init__(self, commands: tuple[Command, ...]) -> None:
         self.commands = commands
         self.reads_only = all(command.reads_only for command in commands)
-        self._steps = self._exchange()
-        self.outcome: tuple[Reply, ...] | ClientError | None = None
-        """At the end, the results of EXEC or why there are none.
-
-        `NotSentError` when nothing was executed because of an interruption, a `ServerError` for a
-        refusal, `OutcomeUnknownError` when EXEC got no answer, or one that does not fit.
-        """
+        self._result: ExecResults | ClientError | None = None
         self._is_abandoned = False
         self._may_have_run = False
-        self.must_close = False
-        """Whether the state of the connection is unknown."""
+        self._is_state_known = True
+        self._steps = self._exchange()
+        self.command: Command | None = next(self._steps)
+        """What to send next; `None` at the end."""
 
     @property
-    def has_small_results(self) -> bool:
-        """Whether no command returns a stored value or a list."""
-        return _SMALL_RESULTS.issuperset(map(reply_kind_of, self.commands))
+    def must_close(self) -> bool:
+        """Whether a driver that stops now has to close the connection, to drop the transaction."""
+        return self.command is not None or not self._is_state_known
 
-    def first_burst(self) -> tuple[Command, ...]:
-        """Return what to send first."""
-        return next(self._steps)
-
-    def next_burst(self, outcomes: Sequence[Outcome]) -> tuple[Command, ...] | None:
-        """Handle the outcomes of a burst, return the next one, or `None` at the end."""
+    def advance(self, outcome: Outcome) -> None:
+        """Handle the outcome of `command`."""
         try:
-            return self._steps.send(outcomes)
+            self.command = self._steps.send(outcome)
         except StopIteration:
-            assert self.outcome is not None, "ended without an outcome"
-            return None
+            self.command = None
 
     def result(self) -> ExecResults | ClientError:
-        """Return the outcome of the finished transaction as that of its EXEC."""
-        assert self.outcome is not None, "the transaction has not ended"
-        return self.outcome if isinstance(self.outcome, ClientError) else ExecResults(self.outcome)
+        """Return the results of the finished transaction, or why there are none.
 
-    def _exchange(self) -> Steps:
-        (begun,) = yield (Multi(),)
-        if not isinstance(begun, Ok):
-            # An error reply to MULTI opens nothing; an interruption ends the connection.
-            self.outcome = _refused(begun)
-            return
-        if self._was_abandoned():
-            yield from self._discard(_refused(None))
-            return
-        self._may_have_run = len(self.commands) > 1
-        queued = yield self.commands
-        refusal = next((answer for answer in queued if not isinstance(answer, Queued)), None)
-        if refusal is not None:
-            yield from self._discard(_ran_outside(queued) or self._not_queued(refusal, queued))
-            return
-        self._may_have_run = False
-        if self._was_abandoned():
-            yield from self._discard(_refused(None))
-            return
-        self._may_have_run = True
-        (executed,) = yield (Exec(),)
-        if isinstance(executed, ExecResults):
-            self.outcome = self._checked(executed)
-        elif isinstance(executed, ClientError):
-            self.outcome = executed
-        else:
-            yield from self._discard(_refused(executed))
-
-    def handle_pipelined(self, replies: Sequence[Reply], last: Outcome) -> None:
-        """End a transaction that was sent in one burst.
-
-        `replies` are those to MULTI and the commands. `last` is the outcome of EXEC. If a command
-        could not be sent, the replies end before that command, and `last` is its error.
+        That is `NotSentError` after an interruption before EXEC, a `ServerError` for a refusal, and
+        `OutcomeUnknownError` if EXEC got no answer, or one that does not fit.
         """
-        if isinstance(last, ExecResults):
-            self.outcome = self._checked(last)
-            return
-        refusal = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
-        if refusal is None:
-            self.outcome = last if isinstance(last, ClientError) else _refused(last)
-        elif refusal is replies[0]:
-            self.outcome = _refused(refusal)
-        else:
-            self.outcome = self._not_queued(refusal, replies[1:])
+        assert self._result is not None, "the transaction has not ended"
+        return self._result
 
     def abandon(self) -> None:
         """Record that the caller gave up: unless EXEC has left, discard."""
@@ -164,36 +92,45 @@ class TransactionPlan:
 
     def interruption(self, cause: Cause) -> ClientError:
         """Return what it means to the caller to be interrupted now."""
-        if self._may_have_run:
-            return cause.outcome_unknown(reads_only=False)
-        return cause.not_sent()
+        return cause.outcome_unknown(reads_only=False) if self._may_have_run else cause.not_sent()
 
-    def _not_queued(self, refusal: Outcome, queued: Sequence[Outcome]) -> ClientError:
-        error = _refused(refusal)
-        if refusal == UNNAMED_QUOTA:
-            index = queued.index(refusal)
-            error.hint = quota_hint(self.commands[index], {}, position=index + 2)
-        return error
+    def _exchange(self) -> Steps:
+        if not isinstance(begun := (yield Multi()), Ok):
+            # An error reply to MULTI opens nothing; an interruption ends the connection.
+            self._result = _refused(begun)
+            return
+        for position, command in enumerate(self.commands, 2):
+            if self._is_abandoned:
+                break
+            if not isinstance(answer := (yield command), Queued):
+                error = _refused(answer)
+                if answer == UNNAMED_QUOTA:
+                    error.hint = quota_hint(command, {}, position)
+                yield from self._discard(error)
+                return
+        if self._is_abandoned:
+            yield from self._discard(_refused(None))
+            return
+        self._may_have_run = True
+        executed = yield Exec()
+        if isinstance(executed, ClientError):
+            self._result = executed
+        elif not isinstance(executed, ExecResults):
+            yield from self._discard(_refused(executed))
+        elif self._fits(executed.results):
+            self._result = executed
+        else:
+            # Something ran, but the server does not say what we asked for.
+            self._result, self._is_state_known = misfit(), False
 
-    def _checked(self, executed: ExecResults) -> tuple[Reply, ...] | ClientError:
-        results = executed.results
-        if len(results) == len(self.commands) and all(map(can_answer, results, self.commands)):
-            return results
-        # Something ran, but the server does not say what we asked for.
-        self.must_close = True
-        return misfit()
+    def _fits(self, results: tuple[Reply, ...]) -> bool:
+        return len(results) == len(self.commands) and all(map(can_answer, results, self.commands))
 
-    def _was_abandoned(self) -> bool:
-        # A method, because the answer can change at every `yield`.
-        return self._is_abandoned
-
-    def _discard(self, outcome: ClientError) -> Steps:
-        self.outcome = outcome
-        (answer,) = yield (Discard(),)
-        already_gone = (
-            isinstance(answer, ErrorReply) and answer.code == ErrorCode.NO_TRANSACTION.code
-        )
-        self.must_close = not (isinstance(answer, Ok) or already_gone)
+    def _discard(self, error: ClientError) -> Steps:
+        self._result = error
+        answer = yield Discard()
+        is_gone = isinstance(answer, ErrorReply) and answer.code == ErrorCode.NO_TRANSACTION.code
+        self._is_state_known = is_gone or isinstance(answer, Ok)
 
 
 def misfit() -> OutcomeUnknownError:
@@ -223,25 +160,3 @@ def _refused(answer: Outcome | None) -> ClientError:
     )
     error.__cause__ = cause
     return error
-
-
-def _ran_outside(queued: Sequence[Outcome]) -> OutcomeUnknownError | None:
-    """Return the error for commands that may have run on their own, or `None`.
-
-    See "one gap remains" above.
-    """
-    expired = False
-    for answer in queued:
-        if isinstance(answer, ErrorReply):
-            expired = expired or answer.code == ErrorCode.TRANSACTION_EXPIRED.code
-        elif isinstance(answer, OutcomeUnknownError):
-            if expired:
-                return answer
-            # It may be the one that was lost to the expiry; only those behind it can have run.
-            expired = True
-        elif not isinstance(answer, Queued | ClientError):
-            code = ErrorCode.TRANSACTION_EXPIRED
-            return OutcomeUnknownError.of(
-                code, "commands ran outside of the transaction (outcome unknown)"
-            )
-    return None

@@ -10,7 +10,7 @@ from collections.abc import Coroutine
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from vaylix_client._base.arguments import positive_lifetime_ms, to_bytes
+from vaylix_client._base.arguments import positive_lifetime_ms, to_bytes, value_bytes
 from vaylix_client._call import MISSING, Call, Missing
 from vaylix_client._commands.atomic import OnceCall, OnceKey, atomic_call, conflict
 from vaylix_client._commands.read_commands import ReadCommands
@@ -112,8 +112,8 @@ def update(
 
 
 def _write_of(key: bytes, returned: object, expiration: Expiration | None) -> Set | Del:
-    if isinstance(returned, str | bytes):
-        return Set(key, to_bytes(returned), expiration=expiration, keep_ttl=expiration is None)
+    if isinstance(returned, str | bytes | int):
+        return Set(key, value_bytes(returned), expiration=expiration, keep_ttl=expiration is None)
     # Not `None`: a function that lacks its `return` must not delete data.
     if returned is MISSING:
         return Del((key,))
@@ -121,7 +121,7 @@ def _write_of(key: bytes, returned: object, expiration: Expiration | None) -> Se
         returned.close()
         raise TypeError("the change of update() must be a plain function, not async")
     raise TypeError(
-        f"the change of update() must return str or bytes, not {type(returned).__name__}; "
+        f"the change of update() must return str, bytes or int, not {type(returned).__name__}; "
         "return vaylix_client.MISSING to delete the key"
     )
 

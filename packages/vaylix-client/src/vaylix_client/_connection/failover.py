@@ -11,10 +11,12 @@ A driver connects anew, asks about the `LostRequests`, and sends the calls of `F
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._connection.lost_requests import is_recoverable
 from vaylix_client._connection.retry import election_pause_seconds
+from vaylix_client._connection.search import Attempt
 from vaylix_client._connection.session import Cause
 from vaylix_client.errors import (
     CallTimeoutError,
@@ -29,7 +31,7 @@ from vaylix_client.errors import (
 from vaylix_protocol import ErrorCode, ErrorReply, Ping
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_client._call import Outcome
     from vaylix_client._connection.lost_requests import LostRequests
@@ -112,6 +114,21 @@ class Failover:
     def keeps_connection(self, origin: Origin | None, now: float) -> bool:
         """Whether the next attempt asks the same node: logins would slow its election down."""
         return self.awaits_leader(origin) and now < self._connected_at + _NODE_SECONDS
+
+    def other_nodes(
+        self, lost: LostRequests, asked_address: str, now: Callable[[], float]
+    ) -> Iterator[Attempt]:
+        """Yield the other nodes of the URL, as long as none can tell the outcomes.
+
+        A search finds only the leader, but its followers have applied the same requests.
+        """
+        nodes = self._route.nodes
+        for node in nodes:
+            seconds = min(self._route.connect_seconds / len(nodes), self.deadline - now())
+            if lost.needs_other_node and node.address != asked_address and seconds > 0:
+                # The application has not asked for this login, so it must not lock the user out.
+                limited = replace(node, connect_timeout_seconds=seconds, repeats_login=True)
+                yield Attempt(node, limited, self._route.findings.hello_seconds(0), 0)
 
     def on_dial_error(self, error: ClientError, lost: LostRequests | None) -> None:
         """End the attempts, unless a load balancer or an election can lead to another node."""

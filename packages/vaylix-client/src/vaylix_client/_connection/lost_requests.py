@@ -26,6 +26,7 @@ from vaylix_protocol import (
     ReadPrefix,
     RecoverAfter,
     RemoteProtocolError,
+    refusals,
 )
 from vaylix_protocol.recovery import entry_key, read_entry
 
@@ -76,6 +77,8 @@ class LostRequests:
         """Whether no further question can tell more."""
         # The entries of the answer; None while the outcomes are unknown.
         self._applied: dict[bytes, bytes] | None = None
+        self.needs_other_node = False
+        """Whether the node that was asked cannot tell the outcomes, as after its restart."""
         self._has_writes = not self.is_decided
         if self._has_writes:
             origin.given_up.add(origin.name)
@@ -102,6 +105,9 @@ class LostRequests:
 
     def take(self, answer: Outcome) -> None:
         """Handle the outcome of the question."""
+        self.needs_other_node = isinstance(answer, ErrorReply) and refusals.is_unrecoverable(
+            answer.message
+        )
         if isinstance(answer, Entries):
             self._applied, self.is_decided = dict(answer.pairs), True
             self._origin.given_up.discard(self._origin.name)
@@ -111,6 +117,11 @@ class LostRequests:
             self.explain(server_error(answer))
         else:
             self.is_decided = not isinstance(answer, NotSentError | OutcomeUnknownError)
+
+    def take_from_other(self, answer: Outcome) -> None:
+        """Handle the outcome of the question at a further node. Only an answer decides anything."""
+        if isinstance(answer, Entries):
+            self.take(answer)
 
     def explain(self, failure: ClientError) -> None:
         """Record why the outcomes are still unknown."""
@@ -134,9 +145,6 @@ class LostRequests:
                 each.reads_only or type(each) is Exec for each in (request.command, *queued)
             )
             return _not_executed(request.error) if reads_only else outcome
-        # The commands behind the expiry of a transaction run on their own.
-        if any(entry_key(each.request_id) in self._applied for each in self._among(queued)):
-            return outcome
         entry = self._applied.get(entry_key(request.request_id))
         # A read that is not logged may have been executed.
         if entry is None:
@@ -149,11 +157,6 @@ class LostRequests:
             return read_entry(entry, request.command, queued)
         except RemoteProtocolError:
             return outcome
-
-    def _among(self, commands: Sequence[Command]) -> list[LostRequest]:
-        wanted = set(map(id, commands))
-        requests = self._requests.values() if wanted else ()
-        return [each for each in requests if id(each.command) in wanted]
 
 
 def _not_executed(error: ClientError) -> NotSentError:

@@ -8,7 +8,7 @@ from datetime import timedelta
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._base.arguments import lifetime_ms, to_bytes
+from vaylix_client._base.arguments import lifetime_ms, to_bytes, value_bytes
 from vaylix_client._item import HOLDER_FORMAT
 from vaylix_client._locks.lease import TAKES_TURNS, Lease
 from vaylix_client._locks.lock_steps import nested_error
@@ -31,7 +31,7 @@ class LockBase:
         self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value, *, identify: bool
     ) -> None:
         self._key = to_bytes(name)
-        self._value = to_bytes(value)
+        self._value = value_bytes(value)
         self._names_process = identify and not self._value
         ttl_seconds = _seconds(ttl)
         # Written the other way round, the comparisons would let NaN pass.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._connection.failover import LEFT
+from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health
@@ -15,10 +16,13 @@ from vaylix_protocol import Health
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from vaylix_client._base.logins import Login
     from vaylix_client._call import Outcome
     from vaylix_client._connection.failover import Failover
     from vaylix_client._connection.lost_requests import LostRequests
+    from vaylix_client._connection.search import Attempt
     from vaylix_client.blocking._link import SocketLink
+    from vaylix_protocol import Command
 
 
 def fail_over(
@@ -78,4 +82,18 @@ def _ask(failover: Failover, link: SocketLink, lost: LostRequests | None) -> boo
         return False
     if lost is not None and (question := lost.question(link.origin)) is not None:
         lost.take(link.exchange_all([RawCommand(question)], None, failover.deadline)[0])
+        for attempt in failover.other_nodes(lost, link.address, time.monotonic):
+            lost.take_from_other(_ask_at(attempt, link.login, question))
     return lost is None or lost.is_decided
+
+
+def _ask_at(attempt: Attempt, login: Login, question: Command) -> Outcome:
+    latest = time.monotonic() + attempt.limited.connect_timeout_seconds
+    try:
+        link = dial(attempt.limited, login, attempt.hello_seconds)
+    except ClientError as error:
+        return error
+    try:
+        return link.exchange_all([RawCommand(question)], None, latest)[0]
+    finally:
+        link.abort(LEFT)

@@ -7,7 +7,7 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final, Self
 
-from vaylix_client._base.arguments import to_bytes
+from vaylix_client._base.arguments import value_bytes
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
@@ -138,7 +138,7 @@ class Lock(LockBase):
 
         Raise `LockLostError` if the lock was lost, and the errors of `Client.execute`.
         """
-        self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
+        self._run(change_value(self._runtime, self._held_here(), value_bytes(value)))
 
     def __enter__(self) -> Self:
         return self._acquire(nesting.Block().encloses_caller)

@@ -128,8 +128,8 @@ class Pool(BlockingCommands):
     def _run_pipeline(self, pipeline: Pipeline) -> None:
         self._lend(lambda client: client._run_pipeline(pipeline))  # noqa: SLF001 - one family
 
-    def _run_transaction(self, transaction: Transaction) -> None:
-        self._lend(lambda client: client._run_transaction(transaction))  # noqa: SLF001 - as above
+    def _run_multi(self, transaction: Transaction) -> None:
+        self._lend(lambda client: client._run_multi(transaction))  # noqa: SLF001 - as above
 
     def _checkout(self, waiter: Waiter, deadline: float = inf) -> Client:
         seconds = time_limit(self._settings.call_timeout_seconds, deadline - time.monotonic())

@@ -21,7 +21,7 @@ from vaylix_server.commands.handlers import (
     users,
     wait,
 )
-from vaylix_server.state.machine import BASELINE_VERSION
+from vaylix_server.settings.previous_release import OLDEST_VERSION
 
 if TYPE_CHECKING:
     from vaylix_server.commands.spec import Record, Records
@@ -34,11 +34,15 @@ _EXTENSION_OPCODES: Final = set(range(vtp.EXTENSION_OPCODE_MIN, 0x100)) - {
 
 
 def extensions(version: int) -> list[vtp.Opcode]:
-    """Return the extensions that are admitted while that state machine version is active."""
+    """Return the extensions to list while that state machine version is active.
+
+    A node that has yet to apply the version of its cluster lists those of `OLDEST_VERSION`. It
+    refuses them as not executed meanwhile, which clients repeat, unlike a command that is unlisted.
+    """
     return sorted(
         kind.opcode
         for kind, record in COMMANDS.items()
-        if kind.opcode in _EXTENSION_OPCODES and record.since <= max(version, BASELINE_VERSION)
+        if kind.opcode in _EXTENSION_OPCODES and record.since <= max(version, OLDEST_VERSION)
     )
 
 

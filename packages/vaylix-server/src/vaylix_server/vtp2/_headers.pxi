@@ -72,7 +72,6 @@ cdef extern from "_requests.h":
         const uint8_t *body,
         size_t size,
         size_t payload_bytes_max,
-        bint may_pipeline,
         bint is_queued,
         unsigned *traits,
     )

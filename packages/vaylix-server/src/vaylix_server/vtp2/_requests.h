@@ -192,10 +192,9 @@ static void translate_command(Translation *translation, const Layout *layout) {
 /* Add a request to the draft: a command that is native, or MULTI or EXEC, which write nothing.
 
 Return its opcode, and add its traits. Return -1 for any other request; the draft must then return
-to a mark. `may_pipeline` admits a pipelined MULTI, which differs only after a refusal. */
+to a mark. */
 static int translate_request(Draft *draft, const uint8_t *body, size_t size,
-                             size_t payload_bytes_max, bool may_pipeline, bool is_queued,
-                             unsigned *traits) {
+                             size_t payload_bytes_max, bool is_queued, unsigned *traits) {
     if (size <= OPCODE_AT) return -1;
     unsigned flags = body[0], opcode = body[OPCODE_AT];
     const Layout *layout = &layouts[opcode];
@@ -207,7 +206,7 @@ static int translate_request(Draft *draft, const uint8_t *body, size_t size,
     Reader *reader = &translation.reader;
     if (flags) {
         if (flags & ~(unsigned)METADATA_FLAGS) return -1;
-        if (flags & HAS_SEQUENCE && (is_queued || (is_bracket && !may_pipeline))) return -1;
+        if (flags & HAS_SEQUENCE && (is_queued || is_bracket)) return -1;
         if (flags & HAS_DEADLINE && read_number(reader, 8) == 0) return -1;
         read_bytes(reader, (flags & HAS_TRACE ? ID_BYTES : 0) + (flags & HAS_SEQUENCE ? 8 : 0));
     }
