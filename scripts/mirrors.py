@@ -5,7 +5,7 @@ A tool that has a mirror of its own keeps it.
 
 from __future__ import annotations
 
-import ast
+import json
 import os
 import re
 import subprocess
@@ -17,6 +17,24 @@ from urllib.parse import urlsplit
 
 # Settings of pip that name files, and the variables from which uv takes them.
 _CERTIFICATES = {"cert": "SSL_CERT_FILE", "client-cert": "SSL_CLIENT_CERT"}
+# Asks the parser of `pip install`, since no command of pip shows which value is in effect:
+# `config list` sorts the files by name since pip 25.2, and `config get` reads only one of them.
+_PRINT_PIP_SETTINGS = """
+import json
+from pip._internal.commands import create_command
+
+parser = create_command("install").parser
+parser.set_defaults(index_url=None)
+options, _ = parser.parse_args([])
+print(json.dumps({
+    "index-url": options.index_url,
+    "extra-index-url": " ".join(options.extra_index_urls),
+    "trusted-host": " ".join(options.trusted_hosts),
+    "cert": options.cert,
+    "client-cert": options.client_cert,
+    "proxy": options.proxy,
+}))
+"""
 
 
 class _UvIndexes(NamedTuple):
@@ -53,10 +71,9 @@ def variables_for_uv() -> dict[str, str]:
         return {}
     variables = {"UV_DEFAULT_INDEX": settings["index-url"]}
     for name in _CERTIFICATES.keys() & settings:
-        variables[_CERTIFICATES[name]] = os.path.expanduser(settings[name])  # noqa: PTH111
+        variables[_CERTIFICATES[name]] = settings[name]
     if hosts := settings.get("trusted-host"):
-        # pip also takes them on separate lines.
-        variables["UV_INSECURE_HOST"] = " ".join(hosts.split())
+        variables["UV_INSECURE_HOST"] = hosts
     if proxy := settings.get("proxy"):
         variables[f"{urlsplit(settings['index-url']).scheme.upper()}_PROXY"] = proxy
     # Like pip, uv then trusts the certificate authorities that a company has installed.
@@ -64,36 +81,20 @@ def variables_for_uv() -> dict[str, str]:
 
 
 def _pip_settings() -> dict[str, str]:
-    """Return the settings of `pip install`, from its files and its variables."""
-    lines = (line.partition("=") for line in _pip_configuration().splitlines())
-    listed = {name: value for name, _, value in lines}
-    return {
-        name.removeprefix(section): ast.literal_eval(value)
-        # A later section overrides an earlier one.
-        for section in ("global.", "install.", ":env:.")
-        for name, value in listed.items()
-        if name.startswith(section) and value != "''"
-    }
-
-
-def _pip_configuration() -> str:
-    """Return the output of `pip config list`, or nothing if there is no pip.
+    """Return what the files and variables of pip set for `pip install`; nothing without a pip.
 
     The user's `python3` comes first: a virtual environment can have a pip.conf of its own, and
     the environment of nox often has no pip.
     """
     for python in ("python3", Path(sys.base_prefix, "bin", "python3"), sys.executable):
         try:
-            return subprocess.check_output(
-                [python, "-m", "pip", "config", "list"],
-                # With a higher value, from a variable or a file, pip prints nothing.
-                env=os.environ | {"PIP_QUIET": "0"},
-                stderr=subprocess.DEVNULL,
-                text=True,
+            output = subprocess.check_output(
+                [python, "-c", _PRINT_PIP_SETTINGS], stderr=subprocess.DEVNULL
             )
         except (OSError, subprocess.CalledProcessError):
             continue
-    return ""
+        return {name: value for name, value in json.loads(output).items() if value}
+    return {}
 
 
 def _uv_indexes() -> _UvIndexes:

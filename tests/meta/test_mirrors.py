@@ -43,6 +43,7 @@ dependencies = [{{ name = "library" }}]
 """
 UV_MIRROR = '[[index]]\nurl = "{mirror}"\ndefault = true\n'
 PIP_MIRROR = "[global]\nindex-url = {mirror}\n"
+OLD_MIRROR = "[global]\nindex-url = {closed}\n"
 
 pytestmark = [
     pytest.mark.medium,
@@ -132,6 +133,20 @@ def test_the_locked_version_comes_from_the_mirror(machine, settings):
     lock = (machine.root / "uv.lock").read_text()
     assert machine.install() == ["library-1"]
     assert (machine.root / "uv.lock").read_text() == lock
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"XDG_CONFIG_DIRS": "{root}/z", "z/pip/pip.conf": OLD_MIRROR, "pip/pip.conf": PIP_MIRROR},
+        {"HOME": "{root}/z", "z/.pip/pip.conf": OLD_MIRROR, "pip/pip.conf": PIP_MIRROR},
+        {"PIP_CONFIG_FILE": "a/pip.conf", "a/pip.conf": PIP_MIRROR, "etc/pip/pip.conf": OLD_MIRROR},
+    ],
+)
+def test_of_two_files_uv_gets_the_one_that_pip_prefers_whatever_their_names(machine, settings):
+    machine.urls["root"] = str(machine.root)
+    machine.configure(settings)
+    assert variables_for_uv()["UV_DEFAULT_INDEX"] == machine.urls["mirror"]
 
 
 def test_a_warm_cache_needs_no_index(machine):
