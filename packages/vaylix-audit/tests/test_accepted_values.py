@@ -55,6 +55,23 @@ def test_a_status_that_is_no_enum_is_refused(path):
         append(path, status="ok")
 
 
+@pytest.mark.parametrize(
+    ("fields", "what"),
+    [
+        ({"details": {"replicas": 3}}, "details['replicas'] of the event is 3, which is not a str"),
+        ({"details": {3: "replicas"}}, "a name in details of the event is 3"),
+        ({"username": b"ann"}, "username of the event is b'ann'"),
+        ({"opcode": None}, "opcode of the event is None"),
+        ({"latency_ms": 0.5}, "latency_ms of the event is 0.5"),
+    ],
+)
+def test_the_error_for_a_wrong_type_names_the_field_and_not_the_file_system(path, fields, what):
+    with pytest.raises(InvalidEventError) as raised:
+        append(path, **fields)
+    assert str(raised.value).startswith(f"invalid storage operation: {what}")
+    assert raised.value.code == "ENG-011"
+
+
 def test_details_may_begin_like_a_record(path):
     append(path, details={"audit_version": "1"})
     assert verified_event(path).details == {"audit_version": "1"}

@@ -299,17 +299,31 @@ def _line(hashed: str, sequence: int, previous_hash: str, event_hash: str) -> by
 
 def _check_values(event: AuditEvent, sequence: int) -> None:
     """Refuse values that would become a line that cannot be decoded."""
-    for number in (sequence, event.timestamp_ms, event.connection_id, event.latency_ms):
+    numbers = {
+        "sequence": sequence,
+        "timestamp_ms": event.timestamp_ms,
+        "connection_id": event.connection_id,
+        "latency_ms": event.latency_ms,
+    }
+    for name, number in numbers.items():
         # `bool` is a subclass of `int`, and JSON takes a float, too.
         if type(number) is not int or not 0 <= number <= U64_MAX:
-            raise InvalidEventError(f"{number!r} is not an unsigned number of 64 bits")
-    nullable = [text for text in (event.peer, event.username, event.error_code) if text is not None]
-    texts = [event.event_type, event.opcode, *nullable, *event.details, *event.details.values()]
-    for text in texts:
+            raise _invalid_field(name, number, "an unsigned number of 64 bits")
+    for name in ("event_type", "opcode", "peer", "username", "error_code"):
+        text = getattr(event, name)
+        if not isinstance(text, str) and not (text is None and name in _NULLABLE):
+            raise _invalid_field(name, text, "a string")
+    for name, text in event.details.items():
+        if not isinstance(name, str):
+            raise _invalid_field("a name in details", name, "a string")
         if not isinstance(text, str):
-            raise InvalidEventError(f"{text!r} is not a string")
+            raise _invalid_field(f"details[{name!r}]", text, "a string")
     if not hasattr(event.status, "value"):
-        raise InvalidEventError(f"{event.status!r} is not an AuditStatus")
+        raise _invalid_field("status", event.status, "an AuditStatus")
+
+
+def _invalid_field(name: str, value: object, expected: str) -> InvalidEventError:
+    return InvalidEventError(f"{name} of the event is {value!r}, which is not {expected}")
 
 
 def _decode_unescaped(text: str) -> AuditRecord | None:

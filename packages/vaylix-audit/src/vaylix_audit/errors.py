@@ -88,9 +88,17 @@ class AuditLogFailedError(AuditError):
 class AuditLogClosedError(AuditError):
     """The audit log has been closed."""
 
+    code = "ENG-011"
+    name = "Invalid Storage Operation"
+    _message = "invalid storage operation: {what}"
+
 
 class InvalidEventError(AuditError):
     """An event cannot be encoded. No event of that append was written; the log stays usable."""
+
+    code = "ENG-011"
+    name = "Invalid Storage Operation"
+    _message = "invalid storage operation: {what}"
 
 
 class InvalidLineError(AuditError):
