@@ -21,6 +21,7 @@ from vaylix_storage import (
     RetentionPolicy,
     SnapshotMeta,
     Store,
+    StoreSum,
     SyncPolicy,
 )
 from vaylix_storage.commands import SetCondition
@@ -489,3 +490,28 @@ def test_any_thread_may_call_anything_and_nothing_is_lost(tmp_path: Path) -> Non
             b"120",
             b"120",
         )
+
+
+def test_incr_and_decr_keep_the_expiry_also_in_a_batch_and_after_a_replay(tmp_path):
+    with Store.open(tmp_path, now_ms=lambda: 1000) as store:
+        store.set(b"tries", b"0", ttl_ms=500)
+        assert [store.incr(b"tries"), store.incr(b"tries"), store.decr(b"tries")] == [1, 2, 1]
+        with store.batch() as batch:
+            batch.incr(b"tries")
+            batch.add(b"tries", 5)
+            batch.decr(b"tries")
+        assert batch.results == (2, StoreSum(7, 500), 6)
+    with Store.open(tmp_path, now_ms=lambda: 1100) as store:
+        assert (store.get(b"tries"), store.ttl(b"tries")) == (b"6", 400)
+
+
+def test_an_int_is_stored_as_its_decimal_text_and_a_bool_is_refused(tmp_path):
+    with Store.open(tmp_path) as store:
+        store.set(b"a", -41)
+        with store.batch() as batch:
+            batch.set(b"b", 2**70)
+        for wrong in (True, 1.5):
+            with pytest.raises(TypeError):
+                store.set(b"a", wrong)
+        assert store.get_many(b"a", b"b") == [b"-41", b"1180591620717411303424"]
+        assert store.incr(b"a") == -40

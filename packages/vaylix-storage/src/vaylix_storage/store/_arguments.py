@@ -1,7 +1,7 @@
 """Checks of the arguments of a store, before anything is done.
 
-Exactly these types, no subclasses and nothing that could be converted: the log could not be read
-back with others, or memory would hold what a replay does not.
+Exactly these types, and no subclasses: the log could not be read back with others, or memory would
+hold what a replay does not.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ def _is_data_directory(path: Path, vfs: Vfs) -> bool:
 
 def set_command(
     key: bytes,
-    value: bytes,
+    value: bytes | int,
     *,
     ttl_ms: int | None = None,
     condition: SetCondition = SetCondition.NONE,
@@ -122,7 +122,10 @@ def set_command(
     if_version: int | None = None,
 ) -> Set:
     """Return the command of a SET, its arguments checked."""
+    if type(value) is int:
+        value = b"%d" % value
     check_bytes(key, value)
+    assert isinstance(value, bytes)
     if (
         ttl_ms is None
         and condition is SetCondition.NONE

@@ -9,10 +9,8 @@ from weakref import ref
 
 from vaylix_storage.commands import (
     Clear,
-    Decr,
     Del,
     Expire,
-    Incr,
     Persist,
     Rename,
     RevisionGuard,
@@ -24,9 +22,9 @@ from vaylix_storage.errors import (
     NotAnIntegerError,
     StorageError,
 )
-from vaylix_storage.keyspace._results import FailureCode
+from vaylix_storage.keyspace._results import Answer, FailureCode, Sum
 from vaylix_storage.store._arguments import add_command, check_bytes, check_number, set_command
-from vaylix_storage.store._items import StoreItem
+from vaylix_storage.store._items import StoreItem, StoreSum
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,12 +32,13 @@ if TYPE_CHECKING:
 
     from vaylix_storage.commands import SimpleCommand
     from vaylix_storage.keyspace._results import CommandFailure, SimpleResult
-    from vaylix_storage.store._items import StoreSum
     from vaylix_storage.store._lock import CallLock
 
 
 Results: TypeAlias = "tuple[SimpleResult | StoreSum, ...]"
-_CarryOut: TypeAlias = "Callable[[tuple[RevisionGuard, ...], tuple[SimpleCommand, ...]], Results]"
+_CarryOut: TypeAlias = (
+    "Callable[[tuple[RevisionGuard, ...], tuple[SimpleCommand, ...]], tuple[SimpleResult, ...]]"
+)
 
 
 def failure_of(failure: CommandFailure) -> StorageError:
@@ -65,6 +64,7 @@ class StoreBatch:
         "__weakref__",
         "_carry_out",
         "_commands",
+        "_counters",
         "_guards",
         "_lock",
         "_results",
@@ -77,6 +77,8 @@ class StoreBatch:
         self._carry_out = carry_out
         self._results: Results = ()
         self._guards: list[RevisionGuard] = []
+        # The positions of `incr` and `decr`, whose answer is the number alone.
+        self._counters: set[int] = set()
         self._thread_id = 0
         # None before and after the block.
         self._commands: list[SimpleCommand] | None = None
@@ -120,7 +122,14 @@ class StoreBatch:
             return
         if get_ident() != self._thread_id:
             raise _elsewhere()
-        self._results = self._carry_out(tuple(self._guards), tuple(commands))
+        results = self._carry_out(tuple(self._guards), tuple(commands))
+        self._results = tuple(map(self._answer, range(len(results)), results))
+
+    def _answer(self, position: int, result: SimpleResult) -> SimpleResult | StoreSum:
+        """Return the result of a write as the method of `Store` would."""
+        if not isinstance(result, Sum):
+            return True if result is Answer.OK else result
+        return result.value if position in self._counters else StoreSum(result.value, result.ttl_ms)
 
     @property
     def _is_open(self) -> bool:
@@ -128,6 +137,11 @@ class StoreBatch:
 
     def _add(self, command: SimpleCommand) -> None:
         self._open_commands().append(command)
+
+    def _count(self, key: bytes, delta: int) -> None:
+        command, commands = add_command(key, delta, None), self._open_commands()
+        self._counters.add(len(commands))
+        commands.append(command)
 
     def _open_commands(self) -> list[SimpleCommand]:
         """Return the writes so far; raise unless this is the block of the batch."""
@@ -155,7 +169,7 @@ class StoreBatch:
     def set(
         self,
         key: bytes,
-        value: bytes,
+        value: bytes | int,
         *,
         ttl_ms: int | None = None,
         condition: SetCondition = SetCondition.NONE,
@@ -181,13 +195,11 @@ class StoreBatch:
 
     def incr(self, key: bytes) -> None:
         """Add one to a decimal number; if that fails, nothing of the batch is done."""
-        check_bytes(key)
-        self._add(Incr(key))
+        self._count(key, 1)
 
     def decr(self, key: bytes) -> None:
         """Subtract one, as `incr` adds one."""
-        check_bytes(key)
-        self._add(Decr(key))
+        self._count(key, -1)
 
     def add(self, key: bytes, delta: int, *, ttl_ms: int | None = None) -> None:
         """Add to a decimal number; if that fails, nothing of the batch is done."""

@@ -14,12 +14,10 @@ from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage.commands import (
     Clear,
     Command,
-    Decr,
     Del,
     Exec,
     Expire,
     GetDel,
-    Incr,
     Persist,
     Rename,
     SetCondition,
@@ -28,7 +26,6 @@ from vaylix_storage.directory._engine import Engine
 from vaylix_storage.errors import DirectoryLockedError
 from vaylix_storage.keys._key_providers import FileKeyProvider
 from vaylix_storage.keyspace._results import (
-    Answer,
     CommandFailure,
     ExecResult,
     Result,
@@ -66,7 +63,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.log._options import RecoveryReport
-    from vaylix_storage.store._batch import Results
 
 
 _SCAN_COUNT_DEFAULT: Final = 100
@@ -245,7 +241,7 @@ class Store:
     def set(
         self,
         key: bytes,
-        value: bytes,
+        value: bytes | int,
         *,
         ttl_ms: int | None = None,
         condition: SetCondition = SetCondition.NONE,
@@ -253,6 +249,8 @@ class Store:
         if_version: int | None = None,
     ) -> bool:
         """Write a value; False if a condition did not hold and nothing was written.
+
+        An int is stored as its decimal text, and is read as bytes.
 
         Without `ttl_ms` or `keep_ttl` the key does not expire; a `ttl_ms` of 0 removes it.
         `keep_ttl` keeps the key's present expiry. `condition` requires the key to be absent (NX) or
@@ -284,19 +282,12 @@ class Store:
         return result if isinstance(result, bytes) else None
 
     def incr(self, key: bytes) -> int:
-        """Add one to the decimal integer in a key, and return the sum.
-
-        An absent key counts as 0. Afterwards the key has no expiry.
-
-        Raises NotAnIntegerError and IntegerOverflowError; nothing is changed then.
-        """
-        check_bytes(key)
-        return cast("int", self._write(Incr(key)))
+        """Add one as `add` does, which keeps the key's time to live, and return the sum."""
+        return self.add(key, 1).value
 
     def decr(self, key: bytes) -> int:
         """Subtract one, as `incr` adds one."""
-        check_bytes(key)
-        return cast("int", self._write(Decr(key)))
+        return self.add(key, -1).value
 
     def add(self, key: bytes, delta: int, *, ttl_ms: int | None = None) -> StoreSum:
         """Add `delta` to the decimal integer in a key, and keep the key's time to live.
@@ -523,14 +514,14 @@ class Store:
 
     def _apply_batch(
         self, guards: tuple[RevisionGuard, ...], commands: tuple[SimpleCommand, ...]
-    ) -> Results:
+    ) -> tuple[SimpleResult, ...]:
         """Log and apply the commands of a batch."""
         if not commands:
             core = self._core
             self._lock.run(lambda: check_guards(core.keyspace, guards, core.read_time()))
             return ()
         result = cast("ExecResult", self._write(Exec(commands), guards))
-        return tuple(map(_answer, result.results))
+        return result.results
 
 
 def _when_unlocked(open_engine: Callable[[], Engine], timeout_ms: int) -> Engine:
@@ -558,10 +549,3 @@ class _Release:
         engine.abandon()
         if was_open and not self._lock.is_inherited:
             warnings.warn(f"unclosed store {engine.directory.path}", ResourceWarning, stacklevel=2)
-
-
-def _answer(result: SimpleResult) -> SimpleResult | StoreSum:
-    """Return the result of a write in a batch as the method of `Store` would."""
-    if isinstance(result, Sum):
-        return StoreSum(result.value, result.ttl_ms)
-    return True if result is Answer.OK else result
