@@ -21,7 +21,8 @@ from vaylix_bench.latencies import Latencies
 from vaylix_bench.load import run
 from vaylix_bench.plan import Plan, Target, Workload
 from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
-from vaylix_client import blocking
+from vaylix_client import Client, blocking
+from vaylix_client._commands.admin_commands import AdminCommands
 from vaylix_server.testing import ServerProcess
 
 pytestmark = pytest.mark.long
@@ -304,3 +305,88 @@ def test_latencies_keep_three_digits():
         assert found == pytest.approx(exact, rel=0.011)
     assert summary.mean == pytest.approx(sum(values) / len(values) * 1_000_000, rel=0.01)
     assert Latencies().summary().max == 0
+
+
+@pytest.fixture
+def own_server(tmp_path):
+    with ServerProcess(tmp_path / "data") as process:
+        yield process
+
+
+def connect_to(server):
+    return blocking.connect(f"vaylix://127.0.0.1:{server.address[1]}")
+
+
+def backup_restore(server, seconds=1):
+    words = ["backup-restore", f"--addr={target_of(server).address}"]
+    words += ["--username=vaylix", "--password=vaylix", f"--duration-seconds={seconds}"]
+    return CliRunner().invoke(main, words, catch_exceptions=False)
+
+
+def test_backup_restore_refuses_a_server_with_a_foreign_key_and_writes_nothing(own_server):
+    with connect_to(own_server) as client:
+        client.set("orders/1\n", "paid")
+    result = backup_restore(own_server)
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "the server has the foreign key 'orders/1\\n'" in result.stderr
+    with connect_to(own_server) as client:
+        assert client.list_all() == {"orders/1\n": b"paid"}
+
+
+def test_backup_restore_refuses_a_server_with_a_client_that_could_write(own_server, monkeypatch):
+    monkeypatch.setattr("vaylix_bench.sharing._PAUSE_SECONDS", 0)
+    with connect_to(own_server):
+        result = backup_restore(own_server)
+    assert result.exit_code == 1
+    assert "the server has another client at 127.0.0.1:" in result.stderr
+
+
+def test_backup_restore_waits_for_a_visitor_and_stops_at_a_write_after_its_dump(
+    own_server, monkeypatch
+):
+    def visit():
+        threading.Timer(0.2, connect_to(own_server).close).start()
+
+    def write():
+        with connect_to(own_server) as application:
+            application.set("orders/1", "paid")
+
+    # Each runs between a dump and its restore.
+    events = iter([visit, write])
+    monkeypatch.setattr("vaylix_bench.flows.refuse_foreign_keys", lambda _: next(events)())
+    monkeypatch.setattr("vaylix_bench.sharing._PAUSES_MAX", 1000)
+    result = backup_restore(own_server, seconds=100)
+    assert result.exit_code == 1
+    assert "the server has the foreign key 'orders/1'" in result.stderr
+    with connect_to(own_server) as client:
+        assert client.get("orders/1") == b"paid"
+
+
+def test_backup_restore_brings_no_deleted_key_back(own_server, monkeypatch):
+    async def backup(client):
+        await client.set("orders/1", "paid")
+        dump = await client.execute(AdminCommands.backup())
+        await client.delete("orders/1")
+        return dump
+
+    monkeypatch.setattr(Client, "backup", backup)
+    assert "the server has the foreign key 'orders/1'" in backup_restore(own_server).stderr
+    with connect_to(own_server) as client:
+        assert not client.exists("orders/1")
+
+
+def test_other_workloads_spare_an_application_and_do_not_hinder_backup_restore(own_server):
+    with connect_to(own_server) as client:
+        client.set("tx:000000", "paid")
+    for workload in ("transaction-flow", "set"):
+        asyncio.run(run(plan_for(workload, keyspace=1), target_of(own_server)))
+    with connect_to(own_server) as client:
+        assert client.getdel("tx:000000") == b"paid"
+    assert backup_restore(own_server).exit_code == 0
+
+
+def test_the_managed_server_of_backup_restore_is_not_refused(tmp_path):
+    binary = Path(sys.executable).with_name("vaylix")
+    words = ["managed-backup-restore", f"--server-bin={binary}", f"--workdir={tmp_path}"]
+    result = CliRunner().invoke(main, [*words, "--duration-seconds=1"])
+    assert result.exit_code == 0, result.output

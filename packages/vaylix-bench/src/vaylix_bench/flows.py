@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
+import secrets
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_client
 from vaylix_bench.plan import Plan, Workload
+from vaylix_bench.sharing import refuse_foreign_keys, refuse_shared_server
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -20,7 +23,8 @@ if TYPE_CHECKING:
 
 
 _SEED: Final = 0x5EED
-_PASSWORD: Final = "password1234"  # noqa: S105 - of short-lived test users
+# Unknown to others, since an interrupted run leaves its users behind.
+_PASSWORD: Final = f"a1{secrets.token_hex(16)}"
 
 
 async def run_flows(plan: Plan, leader: Leader, tally: Tally) -> None:
@@ -52,7 +56,7 @@ def _transactions(client: Client, plan: Plan, worker: int) -> Callable[[int], Aw
     async def flow(_number: int) -> None:
         async with client.transaction() as transaction:
             for _ in range(4):
-                transaction.set(f"tx:{draw.randrange(plan.keyspace):06}", value)
+                transaction.set(f"bench-tx-{draw.randrange(plan.keyspace):06}", value)
 
     return flow
 
@@ -62,7 +66,10 @@ def _restores(client: Client, plan: Plan, worker: int) -> Callable[[int], Awaita
         key = f"backup:{worker % plan.keyspace}:stable"
         await client.set(key, f"{'v' * plan.value_size}:{number}")
         dump = await client.backup()
+        # A scan lacks the keys that the user may not read, and those deleted since the dump.
+        refuse_foreign_keys(entry["key"] for entry in json.loads(dump)["entries"])
         await client.restore_check(dump)
+        await refuse_shared_server(client)
         await client.restore(dump)
 
     return flow

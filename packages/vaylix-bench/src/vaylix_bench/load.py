@@ -13,9 +13,10 @@ from vaylix_bench.flows import run_flows
 from vaylix_bench.leader import Leader
 from vaylix_bench.plan import Plan, Target, Workload
 from vaylix_bench.report import Report
+from vaylix_bench.sharing import refuse_shared_server
 from vaylix_bench.tally import Tally
 from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
-from vaylix_client import ClientError, ConnectError
+from vaylix_client import ClientError, ConnectError, connect
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -43,7 +44,8 @@ async def run(
     `progress` is called with the elapsed seconds, once a second.
 
     Setting `stop` ends the run at once, with a report of what was answered until then. Raises
-    OSError or `ClientError` when the server cannot be reached or refuses the login.
+    OSError or `ClientError` when the server cannot be reached or refuses the login, and
+    `SharedServerError` when a restore could undo the writes of others.
     """
     tally, leader, stop = Tally(), Leader(target), stop or asyncio.Event()
     await _first_of(_load(plan, leader, tally, progress), stop.wait())
@@ -84,6 +86,9 @@ async def _load(
         # Reads alone may be meant for a follower.
         if plan.seed_keys or plan.workload not in {Workload.GET, Workload.PING}:
             await leader.check_role()
+    if plan.workload is Workload.BACKUP_RESTORE:
+        async with await connect(leader.url, **leader.options) as client:
+            await refuse_shared_server(client)
     await _seed(plan, leader.target)
     ticking = asyncio.create_task(_report_progress(progress, plan.duration_seconds))
     try:

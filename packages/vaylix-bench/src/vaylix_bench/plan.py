@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     import ssl
 
+CLIENT_NAME: Final = "vaylix-bench"
+
 
 class Workload(enum.StrEnum):
     """The kind of operation that a run repeats and times.
