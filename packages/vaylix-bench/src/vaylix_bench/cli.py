@@ -24,6 +24,7 @@ from vaylix_bench.load import run
 from vaylix_bench.managed import ManagedServers, serve
 from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
 from vaylix_bench.report import Report
+from vaylix_bench.sharing import SharedServerError
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 from vaylix_client.flags import LocalPath
@@ -292,7 +293,7 @@ def _exit_on_failure() -> Iterator[None]:
     """Exit with a one-line message if the run cannot take place."""
     try:
         yield
-    except (OSError, ClientError) as error:
+    except (OSError, ClientError, SharedServerError) as error:
         # A timeout has no text.
         click.echo(f"cannot run: {str(error) or 'the server timed out'}", err=True)
         sys.exit(1)
