@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 
 import pytest
@@ -522,7 +522,7 @@ async def test_a_read_and_the_shell_leave_a_follower_that_is_cut_off(tmp_path):
 
 
 @pytest.mark.parametrize("shows_kinds", [False, True])
-def test_a_forwarded_or_recovered_conflict_shows_a_hash_only_with_its_kind(
+def test_a_forwarded_or_recovered_conflict_shows_the_value_of_a_hash_only_with_kinds(
     cluster, balancer, key, shows_kinds
 ):
     value = encode_hash({b"f": b"v"})
@@ -536,7 +536,9 @@ def test_a_forwarded_or_recovered_conflict_shows_a_hash_only_with_its_kind(
             with pytest.raises(ConflictError) as raised, client.transaction() as tx:
                 tx.check(stale), tx.delete(key)
             (item,) = raised.value.items
-            assert (item.value, item.kind) == ((value, KIND) if shows_kinds else (None, 0))
+            assert (item.exists, item.kind) == (True, KIND)
+            with nullcontext() if shows_kinds else pytest.raises(WrongKindError):
+                assert item.value == value
             assert item == client.read(key)
             with pytest.raises(WrongKindError):
                 client.incr(key)

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Final, Protocol, Self, cast
+from typing import Final, NoReturn, Protocol, Self, TypeVar, cast
+
+import msgspec
 
 import vaylix_protocol as vtp
+from vaylix_client.errors import ClientError, WrongKindError
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
+
+H = TypeVar("H", vtp.Items, vtp.ItemGroup)
 
 # A stored format: what follows the owner id of a lock with `identify` and no value.
 HOLDER_FORMAT: Final = "␛pid=%d host=%b".encode()
 HOLDER_PATTERN: Final = re.compile(
     CLIENT_LOCK_OWNER.pattern + r"␛pid=(\d{1,10}) host=(?s:(.*))".encode()
+)
+_WITH_ITEMS: Final[frozenset[type]] = frozenset(
+    (vtp.Items, vtp.ItemPage, vtp.AtomicResult, vtp.ChangedItems)
 )
 
 
@@ -28,8 +36,8 @@ class Guarded(Protocol):
 class Item:
     """The state of a key at the moment when the server read it.
 
-    - `value`: `None` if the key is absent, or holds a hash and the connection option `kinds` is
-      off.
+    - `value`: `None` if the key is absent. If the key holds a hash, reading `value` raises
+      `WrongKindError`, unless the connection option `kinds` is on.
     - `revision`: a number that the key gets with each new value, above all its earlier revisions; 0
       if the key is absent.
     - `ttl`: the seconds from that moment until the key expires; `None` if the key is absent or does
@@ -49,7 +57,16 @@ class Item:
         """Convert an item of `vaylix_protocol`; `now_ms` is the server's time in its reply."""
         ttl = max(0, item.expires_at_ms - now_ms) / 1000 if item.expires_at_ms else None
         fields = item.key.decode(), item.value, item.revision, ttl, item.expires_at_ms
-        return cast("Self", _TypedItem(*fields, item.kind)) if item.kind else cls(*fields)
+        if not item.kind:
+            return cls(*fields)
+        if item.value is None:
+            return cast("Self", _HashItem(fields[0], *fields[2:], item.kind))
+        return cast("Self", _TypedItem(*fields, item.kind))
+
+    @property
+    def exists(self) -> bool:
+        """Whether the key exists, as a string or as a hash."""
+        return bool(self.kind) or self.value is not None
 
     @property
     def kind(self) -> int:
@@ -65,7 +82,7 @@ class Item:
 
         After `Lock.set_value`, it is the value given there.
         """
-        value = self.value or b""
+        value = b"" if self.kind else self.value or b""
         owner = HOLDER_PATTERN.match(value) or CLIENT_LOCK_OWNER.match(value)
         return None if owner is None else value[owner.end() :]
 
@@ -83,7 +100,7 @@ class Item:
 
         `Client.watch` compares the tags of a key to detect its changes.
         """
-        return vtp.Tag(self.revision, 0 if self.value is None else 1)
+        return vtp.Tag(self.revision, int(self.exists))
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +108,46 @@ class _TypedItem(Item):
     """A subclass, so that the fields and the text of a string's item have no kind."""
 
     kind: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _HashItem(Item):
+    """The item of a hash for a program that expects strings. Its `value` stays unset."""
+
+    value: bytes | None = field(init=False, repr=False, compare=False)
+    kind: int = 0
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name != "value":
+            raise AttributeError(name)
+        code = vtp.ErrorCode.WRONG_KIND
+        error = WrongKindError.of(code, code.message(key=self.key))
+        error.hint = "skip an item whose `kind` is not 0, or connect with kinds=True to read it"
+        raise error
+
+    def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
+        return type(self), (self.key, self.revision, self.ttl, self.expires_at_ms, self.kind)
+
+
+def without_hash_values(reply: vtp.Reply | ClientError) -> vtp.Reply | ClientError:
+    """Return a reply whose hashes have a kind but no value, for a client without `kinds`.
+
+    The server cannot do this: if a client does not ask for kinds, its prefixes lack the hashes.
+    """
+    if type(reply) in _WITH_ITEMS:
+        return _without_hash_values(cast("vtp.Items", reply))
+    if type(reply) is vtp.Changes:
+        groups = tuple(map(_without_hash_values, reply.groups))
+        return msgspec.structs.replace(reply, groups=groups)
+    return reply
+
+
+def _without_hash_values(holder: H) -> H:
+    if vtp.TypedItem not in map(type, holder.items):
+        return holder
+    replace = msgspec.structs.replace
+    items = [replace(item, value=None) if item.kind else item for item in holder.items]
+    return replace(holder, items=tuple(items))
 
 
 @dataclass(frozen=True, slots=True)

@@ -280,7 +280,7 @@ class OnceKeyInUseError(ServerError):
 
 
 class WrongKindError(ServerError):
-    """ENG-020 a command for strings was used on a hash.
+    """ENG-020 a command for strings, or `Item.value` without `kinds`, was used on a hash.
 
     ENG-021 the value given to `set_typed` is not a valid encoding of its `kind` (data type).
     """

@@ -48,8 +48,7 @@ def prefix_state(runtime: Runtime, prefix: Key) -> Steps[tuple[list[Item], Tag]]
         items += page.items
         tag = page.tag
         if not page.has_more:
-            # An item without a value marks the end of a page of hashes.
-            return [item for item in items if item.value is not None], tag
+            return items, tag
 
 
 class PrefixCopy:

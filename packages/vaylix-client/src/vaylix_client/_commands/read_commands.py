@@ -24,8 +24,8 @@ class ReadCommands:
     def read(key: Key) -> Call[Item]:
         """Return an `Item` with the value, revision and time to live of `key`.
 
-        An absent key has the value `None` and the revision 0. On any node of a cluster, the read
-        sees every write that was acknowledged before the read began.
+        Only an absent key has the value `None` and the revision 0. On any node of a cluster, the
+        read sees every write that was acknowledged before the read began.
         """
         return call_of(Read((to_bytes(key),)), reply.item)
 

@@ -63,7 +63,7 @@ class Holder:
 
         A lock of the HTTP port gives `None`, too, since another key records its holder.
         """
-        if item.value is None or item.lock_value is None or item.ttl is None:
+        if item.lock_value is None or item.value is None or item.ttl is None:
             return None
         if found := HOLDER_PATTERN.match(item.value):
             return cls(host=found[2].decode(errors="replace"), pid=int(found[1]), ttl=item.ttl)
@@ -106,7 +106,7 @@ def find_holder(item: Item) -> Steps[Holder | None]:
         holder = session_holder((yield from send(ReadCommands.read(item.key.encode() + LOCK))))
     if holder is None or holder.session is None:
         return holder
-    if item.value is None:
+    if not item.exists:
         # Another port has deleted the key, which frees it.
         return None
     with suppress(PermissionDeniedError, QuotaExceededError, *_UNREADABLE):

@@ -182,7 +182,7 @@ class Lease:
         item, known = result.items[0], self.stored.revision
         self.may_be_stored = self.owns(item.value)
         if item.value is None:
-            self.lose("its key has expired or was deleted")
+            self.lose("its key was replaced" if item.kind else "its key has expired or was deleted")
         # The owner id is not enough: a restore keeps it, and changes the revision.
         elif self.may_be_stored and (item.revision <= known or self._changed_from >= known):
             self.on_changed(item.revision, item.value.removeprefix(self._prefix))

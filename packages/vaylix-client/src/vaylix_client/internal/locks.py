@@ -104,6 +104,6 @@ def _marks_http_lock(companion: Item) -> bool:
 
 def _plain_key(item: Item) -> HeldLock:
     value = None
-    if item.value is not None and not item.kind:
+    if not item.kind and item.value is not None:
         value = item.value[:_VALUE_BYTES_MAX].decode(errors="backslashreplace")
     return HeldLock(item.key, Holder(value=value, ttl=item.ttl), is_plain_key=True)
