@@ -237,7 +237,10 @@ class DataCommands:
     @command
     @staticmethod
     def mget(*keys: Key) -> Call[list[bytes | None]]:
-        """Return the value of each key in the given order, with `None` for an absent key."""
+        """Return the value of each key in the given order, with `None` for an absent key.
+
+        As in Redis, a hash gives `None`, too. The client's `read_many` tells the two apart.
+        """
         return call_of(MGet(tuple(map(to_bytes, keys))), reply.values)
 
     @command
@@ -403,7 +406,7 @@ class DataCommands:
     @command
     @staticmethod
     def list_all() -> Call[dict[str, bytes]]:
-        """Return all keys with their values (LIST).
+        """Return all keys with their values (LIST), except hashes, which `read_prefix` includes.
 
         They must fit into one reply of the server. For more keys, use `scan`.
         """

@@ -86,7 +86,7 @@ def update(
         expiration = Expiration(TimeUnit.MILLISECONDS, positive_lifetime_ms(ex, "ex"))
     while True:
         item = yield from _read(runtime, name, deadline, latest)
-        if item.kind or (item.revision and item.value is None):
+        if item.kind:
             code = ErrorCode.WRONG_KIND
             raise WrongKindError.of(code, code.message(key=item.key))
         write = _write_of(name, change(item.value), expiration)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_client._item import without_hash_values
 from vaylix_client.errors import ClientError, NotSentError, OutcomeUnknownError, server_error
 from vaylix_protocol import (
     Atomic,
@@ -74,6 +75,8 @@ class LostRequests:
         self._requests = {request.error: request for request in requests}
         self.is_decided = reads_only or all(request.command.reads_only for request in requests)
         """Whether no further question can tell more."""
+        self.shows_hashes = False
+        """Whether the items of recovered replies keep the values of hashes."""
         # The entries of the answer; None while the outcomes are unknown.
         self._applied: dict[bytes, bytes] | None = None
         self._has_writes = not self.is_decided
@@ -146,9 +149,10 @@ class LostRequests:
                 else _not_executed(request.error)
             )
         try:
-            return read_entry(entry, request.command, queued)
+            reply = read_entry(entry, request.command, queued)
         except RemoteProtocolError:
             return outcome
+        return reply if self.shows_hashes else without_hash_values(reply)
 
     def _among(self, commands: Sequence[Command]) -> list[LostRequest]:
         wanted = set(map(id, commands))
