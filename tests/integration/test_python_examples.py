@@ -42,6 +42,9 @@ RUN_BY = {
         "seconds_to_wait": "the_rate_limit",
         "pay": "a_repeated_payment",
     },
+    (RECIPES, "packages/vaylix-server/tests/app/test_pytest_plugin.py"): {
+        "vaylix_url": "the_recipe_of_the_guide"
+    },
     (REDIS, HERE): dict.fromkeys(("from_url", "hset", "pipeline"), "the_redis_client"),
     ("docs/reference/backup-behaviour.md", "tests/integration/test_operations_recipes.py"): {
         "BackupDirectory": "a_short_recipe"

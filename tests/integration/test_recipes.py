@@ -47,7 +47,7 @@ def play(url, scenario):
 
 
 def test_each_block_has_its_test():
-    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 6]
+    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 7]
 
 
 @pytest.mark.medium

@@ -1,9 +1,11 @@
-"""A toy server, for tests of programs that use this package.
+"""A toy server, for tests of how a program handles lost connections and error replies.
 
-It speaks real VTP2 and keeps its keys in a dictionary. It knows the data commands, logins,
-transactions, and what locks and watches need. A test sets up other commands and failures: `replies`
-answers a kind of command with a fixed reply, `faults` makes it misbehave. It is no database: one
-user, no quotas, time passes for keys only in `advance`, and SCAN cursors are simple offsets.
+`faults` makes it misbehave, and `replies` answers a kind of command with a fixed reply. For all
+other tests, use a real server: the fixture `vaylix_url` of `vaylix_server.pytest_plugin`.
+
+The toy speaks real VTP2, but only imitates data commands, logins, transactions, locks and watches,
+so its results can differ from a server's. It has one user, no quotas and no hashes. Time passes for
+keys only in `advance`, and SCAN cursors are simple offsets.
 """
 
 from __future__ import annotations
