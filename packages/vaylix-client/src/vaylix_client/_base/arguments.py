@@ -40,7 +40,7 @@ def value_bytes(value: Value) -> bytes:
     """Return a value as bytes. A `bool` is refused: it would come back as a true `b"0"`."""
     if isinstance(value, str | bytes):
         return to_bytes(value)
-    if isinstance(value, int) and not isinstance(value, bool):
+    if isinstance(value, int) and not isinstance(value, bool):  # type: ignore[redundant-expr]
         return b"%d" % value
     raise TypeError(f"expected str, bytes or int as a value, got {type(value).__name__}")
 
