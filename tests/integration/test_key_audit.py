@@ -381,7 +381,7 @@ async def test_a_write_that_the_client_recovers_stays_unknown(tmp_path, monkeypa
             lose_messages(monkeypatch, nodes[0], lambda _: True)
             assert await client.incr(A) == 2
     found = [record for node in nodes for record in changes(node.settings.data_dir)]
-    assert found == ["INCR c/a applied", "INCR c/a unknown SRV-035"]
+    assert found == ["ADD c/a applied", "ADD c/a unknown SRV-035"]
 
 
 async def test_any_key_stays_one_line_of_text(data):

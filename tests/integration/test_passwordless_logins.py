@@ -210,13 +210,17 @@ async def test_unread_replies_do_not_keep_requests_alive_beyond_the_expiry(issue
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("bursts_before", [0, 1, 2], ids=["multi", "commands", "exec"])
+@pytest.mark.parametrize(
+    ("requests_before", "needs_multi"),
+    [(0, False), (1, False), (1, True), (2, True), (5, True)],
+    ids=["health", "atomic", "multi", "command", "exec"],
+)
 @pytest.mark.parametrize("is_blocking", [False, True])
 async def test_a_transaction_outlasts_an_expiry_during_a_renewal(
-    issuer, monkeypatch, is_blocking, bursts_before
+    issuer, monkeypatch, is_blocking, requests_before, needs_multi
 ):
     old, new = issuer.token(), issuer.token()
-    reads = iter([old] * (1 + bursts_before))
+    reads = iter([old] * (1 + requests_before))
     monkeypatch.setattr("vaylix_client._connection.renewal.CHECK_SECONDS", 0)
     monkeypatch.setattr("vaylix_client._base.secret_files.secret_in", lambda *_: next(reads, new))
     options = {"ssl": issuer.context("db1"), "token_file": "token"}
@@ -231,15 +235,19 @@ async def test_a_transaction_outlasts_an_expiry_during_a_renewal(
             asyncio.run_coroutine_threadsafe(expire(), loop).result()
         return verify(token)
 
+    def fill(transaction):
+        transaction.incr("shop/n")
+        transaction.incr("shop/n")
+        if needs_multi:
+            transaction.ping()
+
     def add_blocking():
         with blocking.connect(address, **options) as client, client.transaction() as both:
-            both.incr("shop/n")
-            both.incr("shop/n")
+            fill(both)
 
     async def add():
         async with await connect(address, **options) as client, client.transaction() as both:
-            both.incr("shop/n")
-            both.incr("shop/n")
+            fill(both)
 
     issuer.verify = verify_late
     async with issuer.serve() as server:

@@ -23,7 +23,8 @@ def url(tmp_path_factory):
 def transact(client, count):
     with client.transaction() as transaction:
         for _ in range(count - 1):
-            transaction.get("key")
+            # Unlike that of MULTI, the error of an ATOMIC names its limit itself.
+            transaction.ping()
 
 
 CALLS = {

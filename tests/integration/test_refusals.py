@@ -123,8 +123,8 @@ async def test_a_call_behind_a_refused_one_lasts_until_its_reply_or_a_close(monk
     monkeypatch.setattr("vaylix_client.aio._LEAVE_SECONDS", 0)
     async with ToyServer() as server, await vaylix_client.connect(server.url) as client:
         server.replies[vtp.Get] = refusals.LEFT_CLUSTER
-        server.faults[vtp.Incr] = Fault.HOLD
-        refused, slow = map(asyncio.ensure_future, (client.get("k"), client.incr("n")))
+        server.faults[vtp.SetNx] = Fault.HOLD
+        refused, slow = map(asyncio.ensure_future, (client.get("k"), client.setnx("n", 1)))
         with pytest.raises(NotLeaderError):
             await refused
         with pytest.raises(NotLeaderError):
@@ -135,7 +135,7 @@ async def test_a_call_behind_a_refused_one_lasts_until_its_reply_or_a_close(monk
                 await slow
         else:
             server.release()
-            assert await slow == 1
+            assert await slow
         await server.departure()
 
 
