@@ -31,8 +31,6 @@ def vaylix_target(given: dict[str, Any]) -> Target:
             url = parse_url(given["url"])
         except ConfigurationError as error:
             raise click.UsageError(f"--url: {error.message}") from None
-        for text in url.warnings:
-            click.echo(f"warning: {text}", err=True)
         return _of_url(url, given)
     host, _, port = given["addr"].rpartition(":")
     if not host or not port.isdecimal():
