@@ -167,7 +167,7 @@ def test_a_token_file_is_refused_instead_of_trying_the_default_password(nodes):
 
 def test_a_url_that_asks_for_tls_sends_no_password_in_clear():
     with toy_server_thread() as server:
-        result = bench(f"--url={server.url}?tls=true&x=y")
+        result = bench(f"--url={server.url}?tls=true")
         assert result.exit_code != 0
-        assert "warning: the URL parameter 'x' is ignored" in result.stderr
+        assert "unknown parameter 'tls'" in result.stderr
         assert server.received == []

@@ -301,8 +301,9 @@ def test_a_server_that_never_answers_the_hello_is_given_up(
     assert "not connected within" in result.stderr
 
 
-def test_a_url_that_asks_for_tls_sends_no_password_in_clear(server: ToyServer) -> None:
-    result = CliRunner().invoke(main, ["--url", f"{server.url}?sslmode=require&x=y", "ping"])
-    assert result.exit_code == 3
-    assert "warning: the URL parameter 'x' is ignored" in result.stderr
+@pytest.mark.parametrize("tail", ["/1", "?db=1", "?sslmode=require"])
+def test_a_url_that_cannot_be_followed_sends_nothing(server: ToyServer, tail: str) -> None:
+    result = CliRunner().invoke(main, ["--url", server.url + tail], input="clear\n")
+    assert result.exit_code == 1
+    assert "[CLI-008]" in result.stderr
     assert server.received == []

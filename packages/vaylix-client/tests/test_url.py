@@ -17,7 +17,7 @@ from vaylix_client.url import parse_url
         ("vaylix://db", "db", 9173),
         ("vaylix://db:1", "db", 1),
         ("vaylix://[::1]:7", "::1", 7),
-        ("vaylix://u:p@db:65535/path?x=y#fragment", "db", 65535),
+        ("vaylix://u:p@db:65535/?", "db", 65535),
     ],
 )
 def test_host_and_port_have_defaults(text: str, host: str, port: int) -> None:
@@ -36,69 +36,42 @@ def test_a_written_empty_password_is_empty_and_an_absent_one_is_not_there() -> N
     assert parse_url("vaylix://:pw@db").user is None
 
 
-def test_the_query_is_form_decoded_and_unknown_keys_are_ignored() -> None:
-    url = parse_url("vaylix://db?ca_cert=%2Fa+b.pem&colour=red&output=JSON&output=json&ssl=TRUE")
-    assert url.ca_cert == "/a b.pem"
-    assert url.output == "json"
-    assert url.tls
-    assert parse_url("vaylix://db?output=JSON&output=table&output=plain").output == "table"
-
-
-def test_of_repeated_parameters_tls_no_auth_and_no_compression_win() -> None:
-    assert parse_url("vaylix://db?ssl=true&ssl=false").tls
-    url = parse_url("vaylix://db?auth=TRUE&auth=False&compression=zstd&compression=NONE")
-    assert not url.authenticate
-    assert not url.compression
-    assert parse_url("vaylix://db?auth=true&compression=lz4").authenticate
-    values = ("none", "None", "NONE", "zstd", "no", "")
-    found = [parse_url(f"vaylix://db?compression={value}").compression for value in values]
-    assert found == [False, False, False, True, True, True]
+def test_the_query_is_form_decoded_and_choices_have_any_case() -> None:
+    url = parse_url("vaylix://db?ca_cert=%2FA+b.pem&output=JSON&ssl=TRUE&ssl=true&compression=None")
+    assert (url.ca_cert, url.output, url.tls, url.compression) == ("/A b.pem", "json", True, False)
+    url = parse_url("vaylix://db?auth=False&recover=false")
+    assert (url.tls, url.authenticate, url.recover) == (False, False, False)
 
 
 @pytest.mark.parametrize(
-    "query",
+    ("tail", "message"),
     [
-        *("tls=true", "tls=1", "tls", "SSL=true", "sslmode=require", "sslmode=verify-full"),
-        *("useSSL=true", "ssl-mode=REQUIRED", "secure=yes", "encrypt=true", "tlsCAFile=/ca.pem"),
-        "auth=true&amp;ssl=true",
+        *((tail, "no numbered databases") for tail in ("/1", "/0", "/hunter2", "?db=1", ",b/1")),
+        ("#hunter2", "has a fragment"),
+        ("?password=hunter2", "unknown parameter 'password'; use only ssl, auth,"),
+        ("?hunter2", "a parameter without a value"),
+        ("?a%1B%0A=1", r"'a\\x1b\\n'"),
+        *(
+            (f"?{query}", "ssl=true for TLS")
+            for query in ("tls=true", "tls", "SSL=true", "sslmode=require", "auth=true&amp;ssl=true")
+        ),
+        *(
+            (f"?{name}={value}", f"write {name}=true or {name}=false")
+            for name in ("ssl", "auth", "recover")
+            for value in ("yes", "0", "", "true ", "tru\u0435", "hunter2")
+        ),
+        ("?compression=lz4", "write compression=none or compression=zstd"),
+        ("?output=hunter2", "write output=plain or"),
+        ("?ssl=false&ssl=true", "two values for ssl"),
+        ("?ca_cert=hunter2&ca_cert=b", "two values for ca_cert"),
     ],
 )
-def test_a_request_for_tls_in_the_spelling_of_another_product_gets_tls(query: str) -> None:
-    with pytest.warns(UserWarning, match="only turns TLS on.*write ssl=true"):
-        assert resolve(f"vaylix://db?{query}", {}).tls is not None
-
-
-@pytest.mark.parametrize("query", ["ssl=false&tls=true", "ssl=False&ssl=true", "tls&ssl=false"])
-def test_a_url_that_both_refuses_and_asks_for_tls_is_an_error(query: str) -> None:
-    with pytest.raises(ConfigurationError, match="ssl=false, and asks for TLS"):
-        parse_url(f"vaylix://db?{query}")
-
-
-@pytest.mark.parametrize(
-    "query",
-    ["password=hunter2", "tls=false", "sslmode=disable", "lossless=1", "compression=hunter2"],
-)
-def test_any_other_unknown_parameter_gets_a_warning_without_its_value(query: str) -> None:
-    name = query.partition("=")[0]
-    with pytest.warns(UserWarning, match=f"'{name}' is ignored") as caught:
-        blocking.Pool(f"vaylix://db?{query}").close()
-    assert [each.filename for each in caught] == [__file__]
-    assert "hunter2" not in str(caught[0].message)
-    assert not parse_url(f"vaylix://db?{query}").tls
-
-
-@pytest.mark.parametrize("name", ["ssl", "auth"])
-@pytest.mark.parametrize("value", ["yes", "1", "0", "maybe", "", "true ", "tru\u0435", "no"])
-def test_a_switch_that_is_neither_true_nor_false_is_refused_by_name(name: str, value: str) -> None:
-    # Also behind a good one: who writes it twice does not know which one counts.
-    for query in (f"{name}={value}", f"{name}=true&{name}={value}"):
-        with pytest.raises(ConfigurationError) as caught:
-            parse_url(f"vaylix://db?{query}")
-        assert caught.value.code == "CLI-008"
-        assert caught.value.message == (
-            f"invalid client configuration: the URL says {name}={value}; "
-            f"write {name}=true or {name}=false"
-        )
+def test_what_a_client_would_ignore_is_refused_without_its_value(tail: str, message: str) -> None:
+    url = f"vaylix://ada:hunter2@db{tail}"
+    with pytest.raises(ConfigurationError, match=message) as caught:
+        blocking.Pool(url)
+    assert caught.value.code == "CLI-008"
+    assert "hunter2" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -124,7 +97,7 @@ def test_a_url_that_does_not_parse_is_cli_003(text: str) -> None:
 
 @pytest.mark.parametrize("character", ["/", "#", "?", "[", "?ssl=", "\u2100"])
 def test_a_password_that_is_not_encoded_is_never_shown(character: str) -> None:
-    for password in (f"hunter2{character}ff2024", f"2024{character}hunter2"):
+    for password in (f"hunter2{character}ff2024", f"2024{character}hunter2", f"a@b{character}hunter2=1"):
         with pytest.raises(ConfigurationError, match="percent-encode") as caught:
             parse_url(f"vaylix://app:{password}@db:9173")
         # The traceback may be logged, too.
@@ -135,6 +108,7 @@ def test_a_password_that_is_not_encoded_is_never_shown(character: str) -> None:
 
 def test_an_at_sign_in_the_query_is_no_password() -> None:
     assert parse_url("vaylix://db?ca_cert=/home/al@ice/ca.pem").host == "db"
+    assert parse_url("vaylix+unix:///home/al@ice/s").socket_path == "/home/al@ice/s"
 
 
 @pytest.mark.parametrize("text", ["vaylix://[fe80::1%25eth0]:7", "vaylix://[fe80::1%eth0]:7"])

@@ -131,10 +131,15 @@ def test_a_server_is_named_as_in_the_shell(tmp_path):
 
 
 def test_all_nodes_get_tls_if_one_url_asks_for_it(tmp_path):
-    urls = ["vaylix://db1?x=y", "vaylix://db2?tls=true"]
+    urls = ["vaylix://db1", "vaylix://db2?ssl=true"]
     settings = resolve(urls, {}, lambda: contexts_with(tmp_path))
     assert settings.options["ssl"]
-    assert "'x' is ignored" in settings.warnings[0]
+
+
+def test_a_database_number_is_refused_and_recovery_can_be_turned_off():
+    with pytest.raises(ConfigurationError, match="no numbered databases"):
+        resolve(["vaylix://db1/1"], {}, Contexts)
+    assert resolve(["vaylix://db1?recover=false"], {}, Contexts).options["recover"] is False
 
 
 def settings_of(monkeypatch, *arguments):

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._base.local_paths import local_path
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client.errors import configuration_error, invalid_file, unusable_file
+from vaylix_client.errors import ConfigurationError, configuration_error, invalid_file, unusable_file
 from vaylix_client.url import parse_url
 from vaylix_protocol.text_files import TextFileError, read_toml
 
@@ -124,7 +124,11 @@ def _context(file: Path, name: str, table: object) -> Context:
     if not isinstance(urls, list) or not urls or not all(isinstance(url, str) for url in urls):
         raise invalid_file(f'{where}: urls must be a list such as ["vaylix://db1:9173"]')
     for url in urls:
-        parse_url(url)
+        try:
+            parse_url(url)
+        except ConfigurationError as error:
+            error.hint = f"correct it in {where}"
+            raise
     secret = table.get("password_file")
     if not isinstance(secret, str | None):
         raise invalid_file(f"{where}: password_file must be a path in quotes")

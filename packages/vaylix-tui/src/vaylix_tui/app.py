@@ -102,7 +102,7 @@ class Console(TypeAheadApp):
         self.tabs: dict[str, ConsoleScreen] = {
             str(digit): screen for digit, screen in enumerate(screens, 1)
         }
-        for problem in (*settings.warnings, *panels.problems):
+        for problem in panels.problems:
             self.report(problem, Grade.WARNING)
         for panel in panels.panels:
             self._add_panel(panel)

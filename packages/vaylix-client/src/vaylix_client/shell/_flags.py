@@ -67,8 +67,6 @@ class ShellSettings:
     """The name of the context."""
     critical: bool = False
     read_only: bool = False
-    warnings: tuple[str, ...] = ()
-    """About the URLs."""
 
 
 def shell_settings(
@@ -103,7 +101,6 @@ def shell_settings(
         name=None if context is None else context.name,
         critical=context is not None and context.critical,
         read_only=context is not None and context.read_only,
-        warnings=tuple(dict.fromkeys(text for url in urls for text in url.warnings)),
     )
 
 

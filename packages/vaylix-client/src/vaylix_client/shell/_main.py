@@ -212,8 +212,6 @@ def _run(flags: Flags, work: _Work) -> int:
         has_lines = work.words or work.commands or work.file is not None
         check_standard_streams(is_read=not has_lines or work.value_file == "-")
         settings = shell_settings(flags, os.environ, read_contexts)
-        for text in settings.warnings:
-            complain(f"warning: {text}")
         screen = Screen(
             sys.stdout,
             output=settings.output,
