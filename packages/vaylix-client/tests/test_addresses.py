@@ -11,8 +11,9 @@ from contextlib import AsyncExitStack
 import pytest
 import trustme
 
-from support.client_kinds import call, opened
+from support.client_kinds import MAKERS, call, opened
 from vaylix_client import ConnectError, connect
+from vaylix_client._connection.wire import rotated
 from vaylix_client.testing import ToyServer
 
 NAME = "db.example"
@@ -58,6 +59,45 @@ async def test_a_silent_first_address_of_each_name_is_passed_over(kind, has_tls,
         resolve_to(monkeypatch, silent_port(stack), refusing_port(stack), server.port)
         async with opened(kind, f"vaylix://{NAME}:1,{NAME}:2,{NAME}:3", **options) as client:
             assert await call(client.ping) == "PONG"
+
+
+def add_unusable_address(position):
+    """Give `NAME` an address for which the kernel makes no socket, as for IPv6 on some machines."""
+    unusable = (socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_UDP, "", ("127.0.0.1", 1))
+    socket.getaddrinfo(NAME, 1).insert(position, unusable)
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+@pytest.mark.parametrize("position", [0, 1])
+async def test_an_unusable_address_does_not_end_the_redials(kind, position, monkeypatch):
+    dials = []
+
+    def counted(addresses, attempts):
+        dials.append(attempts)
+        if attempts == 3:
+            addresses[1 - position] = (*addresses[1 - position][:-1], ("127.0.0.1", server.port))
+        return rotated(addresses, attempts)
+
+    monkeypatch.setattr("vaylix_client.blocking._dial.rotated", counted)
+    monkeypatch.setattr("vaylix_client._aio.transports.rotated", counted)
+    # A busy machine must not end the redials either.
+    monkeypatch.setattr("vaylix_client._connection.search._TURNED_AWAY_SECONDS", 60)
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(ToyServer())
+        resolve_to(monkeypatch, refusing_port(stack))
+        add_unusable_address(position)
+        async with opened(kind, f"vaylix://{NAME}") as client:
+            assert await call(client.ping) == "PONG"
+    assert dials == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_an_unusable_address_does_not_hide_a_timeout(kind, monkeypatch):
+    async with AsyncExitStack() as stack:
+        resolve_to(monkeypatch, silent_port(stack))
+        add_unusable_address(1)
+        with pytest.raises(ConnectError, match="not connected within"):
+            await call(MAKERS[kind], f"vaylix://{NAME}", connect_timeout_seconds=0.1)
 
 
 async def test_if_all_addresses_refuse_the_error_says_so(monkeypatch):

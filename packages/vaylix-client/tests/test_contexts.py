@@ -47,6 +47,7 @@ def test_without_a_file_there_are_no_contexts(tmp_path):
         ('[contexts.a]\nurls = ["vaylix://db"]\nread_only = "yes"', "must be true or false"),
         ('[contexts.a]\nurls = "vaylix://db"', "urls must be a list"),
         ('[contexts.a]\nurls = ["redis://db"]', "unsupported URL scheme"),
+        ('[contexts.a]\nurls = ["vaylix://db/1"]', "has a path.*config.toml, context a"),
         ("[context.a]", "must consist of"),
         ("context = ", r"^\[CLI-003\] Unusable File: \S+ is not TOML: Invalid value"),
     ],

@@ -14,6 +14,10 @@ from vaylix_server import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 
 
+# With asyncio's default of 100, a burst of clients fails while the server is busy.
+_BACKLOG = 4096
+
+
 class UnixListener:
     """A Unix domain socket; see `vaylix_server.interfaces.Listener`."""
 
@@ -40,7 +44,7 @@ async def listen(host: str, port: int, session_factory: SessionFactory) -> Liste
     del port
     bound = _bind(Path(host))
     loop = asyncio.get_running_loop()
-    server = await loop.create_unix_server(session_factory, sock=bound, start_serving=False)
+    server = await loop.create_unix_server(session_factory, sock=bound, backlog=_BACKLOG, start_serving=False)
     return UnixListener(host, server)
 
 
@@ -57,7 +61,7 @@ def _bind(path: Path) -> socket.socket:
         bound.bind(str(path))
         path.chmod(0o666)  # For all users; they log in.
         # Without this, the socket would look abandoned while the server loads its data.
-        bound.listen()
+        bound.listen(_BACKLOG)
     except OSError:
         bound.close()
         raise

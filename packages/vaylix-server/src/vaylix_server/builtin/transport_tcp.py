@@ -6,15 +6,12 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from vaylix_node.internal.system.listening import bind_dual_stack, close_server
+from vaylix_node.internal.system.listening import BACKLOG, bind_dual_stack, close_server
 from vaylix_server.connections.tls_stream import TlsStream
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 from vaylix_server.system.platform import is_listening
 
-# How many connections the kernel may finish before the loop picks them up. After a failover all
-# clients come at once, and one that does not fit waits a second.
-_BACKLOG = 4096
 # Connections that are accepted and no sessions yet. They take reserved file descriptors.
 ACCEPTS_AHEAD_MAX = 24
 
@@ -80,7 +77,7 @@ class TcpListener:
         for bound in self._server.sockets:
             # The sockets of event loops have no `listen`, but a duplicate descriptor has.
             with socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate:
-                duplicate.listen(_BACKLOG)
+                duplicate.listen(BACKLOG)
 
     async def start_accepting(self) -> None:
         """Accept clients; raises OSError when the loop cannot."""
@@ -114,11 +111,11 @@ async def _listen(host: str, port: int, session_factory: SessionFactory) -> List
     acceptor = _Acceptor(session_factory)
     if bare_host == "::":
         server = await loop.create_server(
-            acceptor, sock=bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
+            acceptor, sock=bind_dual_stack(port), backlog=BACKLOG, start_serving=False
         )
     else:
         server = await loop.create_server(
-            acceptor, bare_host, port, backlog=_BACKLOG, start_serving=False
+            acceptor, bare_host, port, backlog=BACKLOG, start_serving=False
         )
     acceptor.server = server
     listener = TcpListener(server)

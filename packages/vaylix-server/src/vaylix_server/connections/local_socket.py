@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from vaylix_node.internal.system.listening import close_server
+from vaylix_node.internal.system.listening import BACKLOG, close_server
 from vaylix_server.access import Rights
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.session import Session
@@ -103,7 +103,7 @@ class LocalSocket:
         is replaced. Raises OSError.
         """
         server = await asyncio.get_running_loop().create_unix_server(
-            lambda: _PeerCredentials(make_session), sock=_bind(path)
+            lambda: _PeerCredentials(make_session), sock=_bind(path), backlog=BACKLOG
         )
         return cls(path, server)
 

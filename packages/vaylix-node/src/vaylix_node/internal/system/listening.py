@@ -5,10 +5,15 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+
+
+# How many connections the kernel may finish before the loop picks them up. After a failover all
+# clients come at once. One that does not fit waits a second over TCP, and fails on a Unix socket.
+BACKLOG: Final = 4096
 
 
 def bind_dual_stack(port: int) -> socket.socket:
