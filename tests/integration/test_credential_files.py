@@ -11,8 +11,8 @@ import trustme
 
 from support.resp_process import program
 from vaylix_client import ConfigurationError, ConnectError, aio
+from vaylix_client._base.secret_files import secret_in
 from vaylix_client.contexts import read_contexts
-from vaylix_client.internal.logins import secret_in
 from vaylix_server.app.server import compose
 from vaylix_server.audit.key import signing_key
 from vaylix_server.backups.continuous.names import BackupKey, read_key

@@ -53,7 +53,13 @@ def test_the_query_is_form_decoded_and_choices_have_any_case() -> None:
         ("?a%1B%0A=1", r"'a\\x1b\\n'"),
         *(
             (f"?{query}", "ssl=true for TLS")
-            for query in ("tls=true", "tls", "SSL=true", "sslmode=require", "auth=true&amp;ssl=true")
+            for query in (
+                "tls=true",
+                "tls",
+                "SSL=true",
+                "sslmode=require",
+                "auth=true&amp;ssl=true",
+            )
         ),
         *(
             (f"?{name}={value}", f"write {name}=true or {name}=false")
@@ -97,7 +103,11 @@ def test_a_url_that_does_not_parse_is_cli_003(text: str) -> None:
 
 @pytest.mark.parametrize("character", ["/", "#", "?", "[", "?ssl=", "\u2100"])
 def test_a_password_that_is_not_encoded_is_never_shown(character: str) -> None:
-    for password in (f"hunter2{character}ff2024", f"2024{character}hunter2", f"a@b{character}hunter2=1"):
+    for password in (
+        f"hunter2{character}ff2024",
+        f"2024{character}hunter2",
+        f"a@b{character}hunter2=1",
+    ):
         with pytest.raises(ConfigurationError, match="percent-encode") as caught:
             parse_url(f"vaylix://app:{password}@db:9173")
         # The traceback may be logged, too.

@@ -23,7 +23,12 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._base.local_paths import local_path
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client.errors import ConfigurationError, configuration_error, invalid_file, unusable_file
+from vaylix_client.errors import (
+    ConfigurationError,
+    configuration_error,
+    invalid_file,
+    unusable_file,
+)
 from vaylix_client.url import parse_url
 from vaylix_protocol.text_files import TextFileError, read_toml
 

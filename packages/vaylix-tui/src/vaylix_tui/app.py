@@ -138,7 +138,6 @@ class Console(TypeAheadApp):
             login.refusal = "no password was given"
         elif login is not None:
             login.is_default = self.settings.is_default_password
-            login.is_optional = self.settings.is_login_optional
         self.fleet.start()
         for digit, screen in self.tabs.items():
             self.install_screen(screen, digit)

@@ -13,7 +13,6 @@ from pathlib import Path
 from vaylix_server import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 
-
 # With asyncio's default of 100, a burst of clients fails while the server is busy.
 _BACKLOG = 4096
 
@@ -44,7 +43,9 @@ async def listen(host: str, port: int, session_factory: SessionFactory) -> Liste
     del port
     bound = _bind(Path(host))
     loop = asyncio.get_running_loop()
-    server = await loop.create_unix_server(session_factory, sock=bound, backlog=_BACKLOG, start_serving=False)
+    server = await loop.create_unix_server(
+        session_factory, sock=bound, backlog=_BACKLOG, start_serving=False
+    )
     return UnixListener(host, server)
 
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_client._base.login_sources import check_exclusive, login_options
 from vaylix_client._base.logins import DEFAULT_USER
-from vaylix_client._base.secret_files import secret_in
+from vaylix_client._base.settings import logs_in
 
 if TYPE_CHECKING:
     from vaylix_client.aio import Client
 
-__all__ = ["offers_certificate_login", "secret_in"]
+__all__ = ["check_exclusive", "login_options", "logs_in", "offers_certificate_login"]
 
 
 def offers_certificate_login(client: Client) -> bool:

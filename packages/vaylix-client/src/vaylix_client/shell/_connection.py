@@ -9,7 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in, needs_login
+from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in
 from vaylix_client._base.secret_files import TokenFile
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.failover import FAILURES, LEFT, Failover, is_redirected
@@ -33,7 +33,6 @@ from vaylix_client.errors import (
 )
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
 from vaylix_protocol import (
-    EXTENSION_OPCODE_MIN,
     AlterUserPassword,
     Auth,
     CountReply,
@@ -158,17 +157,7 @@ class ShellConnection:
 
     def log_in(self) -> Reply | None:
         """Send the login, if there shall be one now, and return its reply."""
-        return None if self._login is None or self._is_login_optional() else self._log_in()
-
-    def _is_login_optional(self) -> bool:
-        """Whether the login waits for a command that needs it.
-
-        A Unix socket may identify the user, and a script may log in by `auth`. An outdated password
-        must then neither fail the script nor lock the user out. After a login, every connection
-        repeats it, since the user of the socket may have more rights.
-        """
-        is_unused = self._login == self._node.login and not self._has_logged_in
-        return self._node.is_login_optional and is_unused
+        return None if self._login is None else self._log_in()
 
     def _log_in(self) -> Reply:
         assert self._login is not None
@@ -236,24 +225,7 @@ class ShellConnection:
         Raise `InvalidCallError` for one that cannot be sent, and `ConnectError` for a connection
         that was lost, from the error that tells what is known of the command.
         """
-        if isinstance(command, Auth) and self._is_login_optional():
-            # If this one fails, no command may run as another user.
-            self._login = None
-        try:
-            reply = self._exchange(command)
-        except InvalidCallError:
-            is_extension = command.opcode >= EXTENSION_OPCODE_MIN
-            if not (is_extension and self._is_login_optional() and self._queued is None):
-                raise
-            # The server refuses HEALTH before a login, so the client knows no extensions yet.
-            # WHOAMI is sent only now, since each request counts towards a rate limit.
-            reply = self._exchange(WhoAmI())
-            if not needs_login(reply):
-                raise
-        if needs_login(reply) and self._is_login_optional():
-            reply = self._log_in()
-            if isinstance(reply, Ok):
-                reply = self._exchange(command)
+        reply = self._exchange(command)
         if isinstance(command, Auth) and isinstance(reply, Ok):
             self._note_login((command.username, command.password), command)
         elif isinstance(command, AlterUserPassword) and isinstance(reply, Ok):
@@ -399,19 +371,7 @@ class ShellConnection:
 
     def client(self) -> Client:
         """Return a client with the present login, which follows the leader among the servers."""
-        if self._is_login_optional() and self._is_identified_by_socket():
-            self._login = None
         return Client(self.client_settings())
-
-    def _is_identified_by_socket(self) -> bool:
-        """Ask on a separate connection, since WHOAMI counts towards a connection's rate limit."""
-        link = dial(self._node, None)
-        try:
-            deadline = time.monotonic() + self._node.connect_timeout_seconds
-            (identity,) = link.exchange_all([RawCommand(WhoAmI())], None, deadline)
-        finally:
-            link.abort(LEFT)
-        return is_logged_in(None, identity)
 
     def client_settings(self) -> Settings:
         """Return the present server and login, with the other servers behind it."""
@@ -423,7 +383,6 @@ class ShellConnection:
             authenticate=login is not None,
             user=node.user if login is None else login[0],
             password=node.password if login is None else login[1],
-            is_login_optional=self._is_login_optional(),
             call_timeout_seconds=Settings.call_timeout_seconds,
         )
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_client._base.secret_files import secret_in
+from vaylix_client._base.login_sources import check_exclusive, login_options
 from vaylix_client._base.settings import ConnectOptions, Settings, merge
 from vaylix_client.errors import configuration_error
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
@@ -75,13 +75,16 @@ def shell_settings(
     """Merge all sources. Raise `ConfigurationError` (CLI-003, CLI-008)."""
     urls, context = _servers(flags, environment, contexts)
     first = urls[0]
-    if first.socket_path is not None:
-        # The system says who connects; what the environment has is for the port.
-        environment = {}
-    user = flags.user or (None if first.user else environment.get("VAYLIX_USER"))
-    options = _options(flags) | _secret(flags, first, context, environment)
-    if user:
-        options["user"] = user
+    options = _options(flags) | login_options(
+        first,
+        None if context is None else context.password_file,
+        environment,
+        has_data_dir=flags.data_dir is not None,
+        user=flags.user,
+        password=flags.password,
+        password_file=flags.password_file,
+        token_file=flags.token_file,
+    )
     from_url = flags.url is not None
     merged = [merge(url, options, from_url=from_url) for url in urls]
     connections = [
@@ -96,7 +99,7 @@ def shell_settings(
             for one in connections
         ),
         output=None if output is None else OutputMode(output),
-        names_user=bool(user or first.user),
+        names_user=bool(options.get("user") or first.user),
         has_password=not merged[0].is_default_password,
         name=None if context is None else context.name,
         critical=context is not None and context.critical,
@@ -108,7 +111,7 @@ def _servers(
     flags: Flags, environment: Mapping[str, str], contexts: Callable[[], Contexts]
 ) -> tuple[list[ConnectionUrl], Context | None]:
     """Return the servers to try, and the context they are from."""
-    _check_exclusive({"--url": flags.url, "--context": flags.context, "--data-dir": flags.data_dir})
+    check_exclusive({"--url": flags.url, "--context": flags.context, "--data-dir": flags.data_dir})
     if flags.url is not None:
         return [parse_url(flags.url)], None
     if flags.data_dir is not None:
@@ -126,40 +129,6 @@ def _servers(
         raise configuration_error("--host takes no port and no URL; write --url HOST:PORT")
     port = DEFAULT_PORT if flags.port is None else flags.port
     return [ConnectionUrl(host=flags.host or DEFAULT_HOST, port=port)], None
-
-
-def _secret(
-    flags: Flags, url: ConnectionUrl, context: Context | None, environment: Mapping[str, str]
-) -> ConnectOptions:
-    """Return the password or token file that wins over that of the URL, if there is one."""
-    _check_exclusive(
-        {
-            "--password": flags.password,
-            "--password-file": flags.password_file,
-            "--token-file": flags.token_file,
-        }
-    )
-    if flags.password is not None:
-        return {"password": flags.password}
-    if flags.password_file is not None:
-        return {"password": secret_in(flags.password_file)}
-    if flags.token_file is not None:
-        return {"token_file": flags.token_file}
-    if url.password is not None or url.token_file is not None:
-        return {}
-    if context is not None and context.password_file is not None:
-        return {"password": secret_in(context.password_file)}
-    if environment.get("VAYLIX_PASSWORD"):
-        return {"password": environment["VAYLIX_PASSWORD"]}
-    if file := environment.get("VAYLIX_PASSWORD_FILE"):
-        return {"password": secret_in(file)}
-    return {"token_file": file} if (file := environment.get("VAYLIX_TOKEN_FILE")) else {}
-
-
-def _check_exclusive(given: Mapping[str, str | None]) -> None:
-    names = [name for name, value in given.items() if value is not None]
-    if len(names) > 1:
-        raise configuration_error(f"{' and '.join(names)} exclude each other")
 
 
 def _options(flags: Flags) -> ConnectOptions:

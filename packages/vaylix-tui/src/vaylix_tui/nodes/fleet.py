@@ -81,9 +81,9 @@ class Fleet:
     def user(self) -> str:
         """The name of the user; empty where servers ask for none."""
         login = self.access.login
-        is_guess = login is not None and (login.is_default or login.is_optional)
+        is_guess = login is not None and login.is_default
         if is_guess or (login is None and "token_file" in self.access.options):
-            # Only the server knows the user of a token, a certificate or a socket.
+            # Only the server knows the user of a token or a certificate.
             for watcher in self._watchers.values():
                 if watcher.whoami and "username" in watcher.whoami:
                     return watcher.whoami["username"]
