@@ -11,6 +11,7 @@ import click
 from vaylix_bench.leader import join_address
 from vaylix_bench.plan import Target
 from vaylix_client import ConfigurationError
+from vaylix_client.internal.logins import logs_in
 from vaylix_client.url import parse_url
 
 if TYPE_CHECKING:
@@ -51,9 +52,7 @@ def _of_url(url: ConnectionUrl, given: dict[str, Any]) -> Target:
     """Read a URL as the client does: flags win, and the default login fills the gaps."""
     user = given["username"] or url.user
     password = url.password if given["password"] is None else given["password"]
-    sends_login = url.authenticate and (url.socket_path is None or user is not None)
-    if url.authenticate and not sends_login and password is not None:
-        click.echo("warning: over a Unix socket, the password needs --username", err=True)
+    sends_login = logs_in(url, user, url.token_file or password)
     if sends_login and password is None and url.token_file is not None:
         raise click.UsageError("--url: token_file is not supported; give a user with a password")
     of_url = {
