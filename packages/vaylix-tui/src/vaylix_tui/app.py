@@ -88,7 +88,7 @@ class Console(TypeAheadApp):
             is_read_only=settings.is_read_only,
             tell=self._mark_dirty,
         )
-        self.runner = Runner(lambda: self.fleet.access)
+        self.runner = Runner(lambda: self.fleet.access, lambda: self.fleet.cluster.unrelated)
         self.operations = Operations(self)
         self._tab_permissions: dict[str, str | None] = {}
         screens = (

@@ -3,6 +3,7 @@
 No attempt gets all of the time, so a node that hangs cannot keep a client from the others.
 
 - With several hosts, each node gets its share in turn, round after round, until one leads.
+  A standalone server is passed over. If no member of a cluster answers, two rounds end the search.
 - One host may be a load balancer. It is dialed again if no hello comes in time, and each attempt
   waits twice as long as the one before, so a slow server is reached, too. After the hello the login
   may take the rest of the time: repeating it would add to the load that makes it slow.
@@ -26,6 +27,7 @@ import msgspec
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import concerns_one_node
+from vaylix_client._connection.standalone import standalone_error
 from vaylix_client._connection.steps import Pause
 from vaylix_client._connection.wire import dial_error, is_dial_timeout, is_turned_away
 from vaylix_client.errors import AuthenticationError
@@ -48,6 +50,8 @@ TURNED_AWAY_MAX: Final = 10
 _TURNED_AWAY_SECONDS: Final = 0.5
 # A node may take half a second for each of these refusals.
 DOUBTS_MAX: Final = 6
+# The hosts may be one server, which has come back in the middle of the first such round.
+_STANDALONE_ROUNDS_MAX: Final = 2
 
 
 class Attempt(msgspec.Struct, frozen=True):
@@ -235,9 +239,10 @@ class Search:
                 share = 2 * _limit(share, seconds)
 
     def _in_cluster(self, left_address: str | None) -> Iterator[Attempt | Pause]:
-        route, number = self._route, 0
+        route, number, standalone_rounds = self._route, 0, 0
         successor = left_address and route.findings.of(left_address).successor
         while self._now() < self._deadline:
+            has_member = has_standalone = False
             for node in route.candidates(left_address):
                 if (left := self._deadline - self._now()) <= 0:
                     return
@@ -250,11 +255,15 @@ class Search:
                 hello_seconds = seconds if is_busy else self._hello_seconds(seconds)
                 self._address = node.address
                 yield Attempt(node, limited, hello_seconds, number)
-                if self._address:
-                    # The attempt has not failed, and the search goes on: the node does not lead.
+                # Without a failure, the search goes on only if the route has not kept the node.
+                if self._address in route.run_ids:
+                    self._note(standalone_error(node.address))
+                    has_standalone = True
+                elif self._address:
                     self._note(route.no_leader())
-                    self._is_login_accepted = True
-            if self._standing_doubt is not None:
+                    has_member = self._is_login_accepted = True
+            standalone_rounds += has_standalone and not has_member
+            if self._standing_doubt is not None or standalone_rounds == _STANDALONE_ROUNDS_MAX:
                 return
             now, number = self._now(), number + 1
             # Kept in the route, so that the next search does not begin with short pauses again.

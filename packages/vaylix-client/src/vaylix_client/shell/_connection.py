@@ -17,6 +17,7 @@ from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
 from vaylix_client._connection.search import Search
 from vaylix_client._connection.session import Cause
+from vaylix_client._connection.standalone import AT_ANY_SERVER
 from vaylix_client._connection.wire import is_dial_timeout, token_hint
 from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial, dial_leader, health_of, renewed, watch_node
@@ -38,6 +39,7 @@ from vaylix_protocol import (
     CountReply,
     DbSize,
     Discard,
+    Entries,
     ErrorCode,
     ErrorReply,
     Exec,
@@ -240,6 +242,8 @@ class ShellConnection:
         if self._is_left and not self._link.is_usable:
             self.open()
             self.log_in()
+        if not isinstance(command, AT_ANY_SERVER):
+            self._leave_standalone_server()
         is_reading = reads_only(command)
         try:
             (outcome,) = self._link.exchange_all([RawCommand(command, is_reading)], None)
@@ -267,6 +271,15 @@ class ShellConnection:
             isinstance(outcome, ErrorReply) and self._link.recovers and not self._link.is_usable
         )
         return outcome
+
+    def _leave_standalone_server(self) -> None:
+        """With several hosts, replace a server that lacks their keys, or raise its refusal."""
+        assert self._link is not None, "not connected"
+        if self._link.is_checked or self._route.is_single or self._queued is not None:
+            return
+        if self._status_of_node().is_alone and not self._link.is_checked:
+            self._link.abort(LEFT)
+            self._reconnect()
 
     def _must_leave(self, command: Command, refusal: ErrorReply) -> bool:
         """Return whether the next command dials again, which would lose a transaction or a pin."""
@@ -421,6 +434,7 @@ class ShellConnection:
                 continue
             if route.accepts(node, NodeStatus.of(health)):
                 self.close()
+                link.is_checked = isinstance(health, Entries)
                 self._link, self._node, self.address = link, node, node.address
                 self._watch(link, NodeStatus.of(health))
                 self._screen.log("client.session", f"connected to the leader, {node.address}")
@@ -433,6 +447,8 @@ class ShellConnection:
         status = NodeStatus.of(health)
         assert self._link is not None
         self._link.note_health(health)
+        if isinstance(health, Entries):
+            self._link.is_checked = self._route.has_keys_of_all(self.address, status)
         self._watch(self._link, status)
         return status
 

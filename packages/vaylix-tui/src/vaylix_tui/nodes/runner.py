@@ -19,9 +19,11 @@ from vaylix_client.internal.preflight import (
     unchecked_warning,
 )
 from vaylix_client.internal.reach import DumpCheck
+from vaylix_client.internal.standalone import AT_ANY_SERVER, standalone_error
 from vaylix_client.reports import NodeReply
 from vaylix_client.tools import run
 from vaylix_protocol import ErrorReply, Ok, Wait
+from vaylix_tui.facts.danger import LOCAL
 from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
@@ -86,10 +88,16 @@ class CheckedReply:
 
 
 class Runner:
-    """Executes commands on nodes, and retries none of them."""
+    """Executes commands on nodes, and retries none of them.
 
-    def __init__(self, access: Callable[[], Access]) -> None:
+    The `unrelated` addresses get only reports, and commands about the node itself.
+    """
+
+    def __init__(
+        self, access: Callable[[], Access], unrelated: Callable[[], Sequence[str]] = tuple
+    ) -> None:
         self._access = access
+        self._unrelated = unrelated
         self._clients: dict[_Lane, Client] = {}
         self._in_flight: dict[_Lane, int] = {}
         self._idle_timers: dict[_Lane, asyncio.TimerHandle] = {}
@@ -156,17 +164,25 @@ class Runner:
 
     async def ask(self, address: str, call: Call[T]) -> T:
         """Return the result of a call, without a timeout."""
+        self._check(address, [call.command])
         async with self._client((address, isinstance(call.command, Wait))) as client:
             return await client.execute(call)
 
     async def run_as_one(self, address: str, commands: Sequence[Command]) -> list[Reply]:
         """Execute commands as one transaction."""
+        self._check(address, commands)
         async with self._client((address, False)) as client:
             async with client.transaction() as transaction:
                 pending = [
                     transaction.execute(Call(command, lambda reply: reply)) for command in commands
                 ]
             return [each.result() for each in pending]
+
+    def _check(self, address: str, commands: Sequence[Command]) -> None:
+        if address in self._unrelated() and not all(
+            isinstance(each, AT_ANY_SERVER) or type(each) in LOCAL for each in commands
+        ):
+            raise standalone_error(address)
 
     async def close(self) -> None:
         """Close all connections."""
