@@ -98,7 +98,7 @@ class Issuer:
         return context
 
     @asynccontextmanager
-    async def serve(self, name="a", *, creates_users=True, **settings):
+    async def serve(self, name="a", *, creates_users=True, plugins=(), **settings):
         """Run a server with both logins on all ports."""
         usual = self.tls | {
             "port": 0,
@@ -110,7 +110,7 @@ class Issuer:
         }
         output = io.StringIO()
         own = Settings(**usual | settings)
-        server = compose(own, extra_plugins=[self], log=EventLog(output))
+        server = compose(own, extra_plugins=[self, *plugins], log=EventLog(output))
         async with server, AsyncExitStack() as connections:
             running = LoginServer(server, output, self.context("db1"), connections)
             running.admin = await running.login("vaylix", own.password)

@@ -23,7 +23,7 @@ async def test_an_exception_in_one_request_is_its_own(
     async with serve_in_memory(tmp_path) as server:
         client, other = await server.login(), await server.login()
 
-        def fail(*_: object) -> None:
+        def fail(*_: object, **__: object) -> None:
             raise ZeroDivisionError("planted")
 
         with monkeypatch.context() as patch:

@@ -2,8 +2,8 @@
 
 A client moves between the hosts of its URL. At two standalone servers it would find other keys, and
 get a lock that is held. So a standalone server without a data engine is used only if every host has
-answered with the same `run_id`, which a server draws at its start. A host that cannot be reached
-may be another server.
+answered with the same `run_id`, which is random for each run of a server. A host that
+cannot be reached may be another server.
 """
 
 from __future__ import annotations
