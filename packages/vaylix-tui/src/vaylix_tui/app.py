@@ -88,7 +88,7 @@ class Console(TypeAheadApp):
             is_read_only=settings.is_read_only,
             tell=self._mark_dirty,
         )
-        self.runner = Runner(lambda: self.fleet.access)
+        self.runner = Runner(lambda: self.fleet.access, lambda: self.fleet.cluster.unrelated)
         self.operations = Operations(self)
         self._tab_permissions: dict[str, str | None] = {}
         screens = (
@@ -102,7 +102,7 @@ class Console(TypeAheadApp):
         self.tabs: dict[str, ConsoleScreen] = {
             str(digit): screen for digit, screen in enumerate(screens, 1)
         }
-        for problem in (*settings.warnings, *panels.problems):
+        for problem in panels.problems:
             self.report(problem, Grade.WARNING)
         for panel in panels.panels:
             self._add_panel(panel)
@@ -138,7 +138,6 @@ class Console(TypeAheadApp):
             login.refusal = "no password was given"
         elif login is not None:
             login.is_default = self.settings.is_default_password
-            login.is_optional = self.settings.is_login_optional
         self.fleet.start()
         for digit, screen in self.tabs.items():
             self.install_screen(screen, digit)
