@@ -23,9 +23,11 @@ _QUOTED: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 # As in a POSIX shell, a backslash has no meaning here.
 _SINGLE_QUOTED: Final = re.compile(r"'([^']*)'")
 _JSON: Final = json.JSONDecoder()
-_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+# The escapes of `escape_controls`, so that each key of a listing can be given back.
+_CODE: Final = "u(?:00[0189][0-9a-f]|007f|061c|200[ef]|202[89a-e]|206[6-9])"
+_ESCAPE: Final = re.compile(rf"\\({_CODE}|.)", re.DOTALL)
 _ESCAPES: Final = {'"': '"', "\\": "\\", "n": "\n", "t": "\t"}
-_UNKNOWN_ESCAPE: Final = re.compile(rf"\\[^{re.escape(''.join(_ESCAPES))}]")
+_UNKNOWN_ESCAPE: Final = re.compile(rf"\\(?!{_CODE})[^{re.escape(''.join(_ESCAPES))}]")
 _UPPER_TO_LOWER: Final = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 
 
@@ -57,7 +59,7 @@ def scan_tokens(line: str, *, is_lenient: bool) -> Iterator[tuple[str, str]]:
 
 def has_unknown_escape(source: str) -> bool:
     """Whether the text would lose a backslash in double quotes."""
-    return _UNKNOWN_ESCAPE.search(source.replace("\\\\", "")) is not None
+    return _UNKNOWN_ESCAPE.search(source.replace("\\\\", " ")) is not None
 
 
 def _strict_token(line: str, position: int) -> tuple[str, int]:
@@ -90,4 +92,5 @@ def _lenient_token(line: str, position: int) -> tuple[str, int] | None:
 
 
 def _unescape(escape: re.Match[str]) -> str:
-    return _ESCAPES.get(escape[1], escape[1])
+    name = escape[1]
+    return chr(int(name[1:], 16)) if len(name) > 1 else _ESCAPES.get(name, name)
