@@ -462,7 +462,7 @@ def test_a_terminal_gets_tables_and_no_control_characters():
     value, entries = Value(b"a\x1b[2J\nb"), Entries(((b"k", b"\x9b1"), (b"l", b"\xc2\x9b")))
     for out, shown in (
         (Terminal(), "a\\u001b[2J\nb\nkey | value\n"),
-        (io.StringIO(), "a\x1b[2J\nb\nk=0x9b31, l=\x9b\n"),
+        (io.StringIO(), "a\x1b[2J\nb\nk=0x9b31, l=\\u009b\n"),
     ):
         Screen(out).show(value)
         Screen(out).show(entries)

@@ -217,13 +217,13 @@ def test_items_show_value_revision_and_time_to_live() -> None:
     assert format_reply(reply).split("\n") == [
         "k=v, revision=7, ttl_ms=500",
         "x=(nil), revision=0, ttl_ms=none",
-        "a\\n=0xff, revision=9, ttl_ms=none",
+        '"a\\n"=0xff, revision=9, ttl_ms=none',
     ]
     assert format_reply(reply, OutputMode.TABLE).split("\n")[:4] == [
-        "key | value | revision | ttl_ms",
-        "----+-------+----------+-------",
-        "k   | v     | 7        | 500   ",
-        "x   | (nil) | 0        | none  ",
+        "key   | value | revision | ttl_ms",
+        "------+-------+----------+-------",
+        "k     | v     | 7        | 500   ",
+        "x     | (nil) | 0        | none  ",
     ]
     assert json.loads(format_reply(reply, OutputMode.JSON))[:2] == [
         {"key": "k", "value": "v", "revision": 7, "ttl_ms": 500},

@@ -27,7 +27,7 @@ from vaylix_bench.report import Report
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 from vaylix_client.flags import LocalPath
-from vaylix_protocol.internal import hide_credentials_on_stderr
+from vaylix_protocol.internal import filter_stderr, join_lines, progress_stream, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -114,7 +114,7 @@ _WORKLOAD: Final = _option(
 class _Group(click.Group):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run as the command of the process."""
-        hide_credentials_on_stderr()
+        filter_stderr()
         return super().__call__(*args, **kwargs)
 
 
@@ -150,7 +150,7 @@ def _example_certs(out_dir: Path) -> None:
     )
     nothing = Summary(0, 0, 0, 0, 0, 0.0)
     report = Report(plan=plan, address=str(out_dir), completed=0, failed=0, latencies=nothing)
-    click.echo(report.as_json())
+    _emit(*report.as_json().split("\n"))
 
 
 def _add_profile(name: str, preset: _Preset) -> None:
@@ -251,12 +251,12 @@ def _measure(plan: Plan, target: Target, given: dict[str, Any]) -> None:
 
 def _print(report: Report, other: Report | None, *, as_text: bool) -> None:
     if not as_text:
-        click.echo(report.as_json(other))
+        _emit(*report.as_json(other).split("\n"))
         return
-    click.echo(report.as_text())
+    _emit(*report.as_lines())
     if other is not None:
         rate, p99 = report.ratios(other)
-        click.echo(f"{other.as_text()}\n{rate} times its rate, {p99} times its p99 latency")
+        _emit(*other.as_lines(), f"{rate} times its rate, {p99} times its p99 latency")
 
 
 def _run_plan(plan: Plan, target: Target) -> Report:
@@ -265,13 +265,23 @@ def _run_plan(plan: Plan, target: Target) -> Report:
 
         def show(passed: float) -> None:
             filled = "#" * round(25 * passed / plan.duration_seconds)
-            click.echo(f"\r{target.address} [{filled:<25}] {passed:.0f} s", err=True, nl=False)
+            _draw(f"{target.address} [{filled:<25}] {passed:.0f} s")
 
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         report = runner.run(_run_until_interrupted(plan, target, show))
     if show is not None:
-        click.echo("\r" + " " * 79 + "\r", err=True, nl=False)
+        _draw(" " * 79)
+        _draw("")
     return report
+
+
+def _draw(line: str) -> None:
+    """Write over the present line of the terminal."""
+    click.echo(f"\r{join_lines(line)}", progress_stream(), nl=False)  # noqa: TID251 - escaped
+
+
+def _emit(*lines: str) -> None:
+    click.echo(join_lines(*lines))  # noqa: TID251 - escaped
 
 
 async def _run_until_interrupted(
@@ -294,7 +304,7 @@ def _exit_on_failure() -> Iterator[None]:
         yield
     except (OSError, ClientError) as error:
         # A timeout has no text.
-        click.echo(f"cannot run: {str(error) or 'the server timed out'}", err=True)
+        say(f"cannot run: {str(error) or 'the server timed out'}")
         sys.exit(1)
 
 

@@ -85,7 +85,7 @@ class Report:
             fields["interrupted_after_seconds"] = self.interrupted_after_seconds
         return fields
 
-    def as_text(self) -> str:
+    def as_lines(self) -> list[str]:
         """Return a short human-readable summary."""
         plan, latencies = self.plan, self.latencies
         shape = f"{plan.connections} connections x {plan.pipeline_depth}"
@@ -102,7 +102,7 @@ class Report:
         if self.failed:
             lines.append(f"  {self.failed} of {self.failed + self.completed} operations failed:")
             lines += [f"    {error}" for error in self.errors]
-        return "\n".join(lines)
+        return lines
 
 
 def _time(microseconds: int) -> str:

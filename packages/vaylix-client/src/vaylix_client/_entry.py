@@ -27,9 +27,9 @@ def main() -> None:
     gc.disable()
     from vaylix_client.shell import main as command  # noqa: PLC0415  # See above.
     from vaylix_client.shell._streams import drop_output, unwritable_output  # noqa: PLC0415
-    from vaylix_protocol.internal import hide_credentials_on_stderr  # noqa: PLC0415
+    from vaylix_protocol.internal import filter_stderr  # noqa: PLC0415
 
-    hide_credentials_on_stderr()
+    filter_stderr()
     gc.freeze()
     gc.enable()
     try:

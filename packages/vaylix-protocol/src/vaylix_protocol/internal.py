@@ -1,22 +1,61 @@
-"""Keeps secrets and control characters out of standard error. Only for other Vaylix packages."""
+"""Keeps secrets and control characters out of line output. Only for other Vaylix packages."""
 
 from __future__ import annotations
 
 import io
 import shlex
 import sys
+from contextlib import suppress
 from typing import TextIO
 
+from vaylix_protocol._escapes import escape_controls, listed_name, quote
 from vaylix_protocol._url_secrets import without_credentials
 
+__all__ = [
+    "filter_stderr",
+    "join_lines",
+    "listed_name",
+    "notes_of",
+    "progress_stream",
+    "quote",
+    "say",
+    "shell_word",
+]
 
-def hide_credentials_on_stderr() -> None:
-    """Apply `without_credentials` to all that the process writes to `sys.stderr`.
+
+def join_lines(*lines: str) -> str:
+    """Return one text with exactly these lines; a line break within a line is escaped."""
+    return "\n".join(map(escape_controls, lines))
+
+
+def say(*lines: str) -> None:
+    """Write lines to standard error, if that is possible."""
+    if sys.stderr is not None:
+        with suppress(OSError):
+            sys.stderr.write(f"{join_lines(*lines)}\n")
+            sys.stderr.flush()
+
+
+def notes_of(error: BaseException) -> list[str]:
+    """Return the lines that `add_note` has put below an error, such as commands to run.
+
+    The message itself is one line, so that users' text in it cannot pass for such a command.
+    """
+    return getattr(error, "__notes__", [])
+
+
+def filter_stderr() -> None:
+    """Hide credentials and escape control characters in all that is written to `sys.stderr`.
 
     That includes the usage errors of click, which quote arguments, and tracebacks.
     """
     if sys.stderr is not None:
         sys.stderr = _Filtered(sys.stderr)
+
+
+def progress_stream() -> TextIO:
+    """Return standard error without the filter, for a progress bar: it must move the cursor."""
+    return sys.stderr.stream if isinstance(sys.stderr, _Filtered) else sys.stderr
 
 
 def shell_word(word: str) -> str:
@@ -37,17 +76,17 @@ class _Filtered(io.TextIOBase):
     """Has no `buffer`, so that click cannot write past it."""
 
     def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
+        self.stream = stream
 
     def write(self, text: str) -> int:
-        self._stream.write(without_credentials(text))
+        self.stream.write(escape_controls(without_credentials(text), kept="\n"))
         return len(text)
 
     def flush(self) -> None:
-        self._stream.flush()
+        self.stream.flush()
 
     def fileno(self) -> int:
-        return self._stream.fileno()
+        return self.stream.fileno()
 
     def isatty(self) -> bool:
-        return self._stream.isatty()
+        return self.stream.isatty()

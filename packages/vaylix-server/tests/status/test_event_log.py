@@ -22,7 +22,7 @@ def test_a_line_of_text_escapes_control_characters() -> None:
     output = io.StringIO()
     EventLog(output).warning("server.connection", SENT)
     assert output.getvalue() == (
-        "[WARN] [server.connection] name\\n[INFO] [server] forged \\x1b[31m\u20ac\n"
+        "[WARN] [server.connection] name\\n[INFO] [server] forged \\u001b[31m\u20ac\n"
     )
 
 

@@ -23,10 +23,10 @@ def main() -> None:
     signal.signal(signal.SIGINT, _exit_immediately)
     if os.isatty(0):
         threading.Thread(target=_exit_with_terminal, name="terminal", daemon=True).start()
-    from vaylix_protocol.internal import hide_credentials_on_stderr  # noqa: PLC0415
+    from vaylix_protocol.internal import filter_stderr  # noqa: PLC0415
     from vaylix_tui.cli import main as command  # noqa: PLC0415  # See above.
 
-    hide_credentials_on_stderr()
+    filter_stderr()
     # On Windows, click would expand variables in the password of a URL.
     command.main(prog_name="vaylix-tui", windows_expand_args=False)
 

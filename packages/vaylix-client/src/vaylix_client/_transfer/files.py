@@ -121,13 +121,15 @@ def _reported(name: str, repeat_with: Callable[[str, str], str] | None = None) -
         yield
     except FormatError as error:
         why = f"{name}, line {error.line}: {error}" if error.line else f"{name}: {error}"
+        failure = invalid_file(why)
         if repeat_with and len(error.formats) == 1:
             (other,) = error.formats
-            why += f"\n  If it is {FORMATS[other]}, {repeat_with('--format', other)}"
+            failure.add_note(f"  If it is {FORMATS[other]}, {repeat_with('--format', other)}")
         elif repeat_with and error.formats:
-            why += "\n  If it has one of these formats, add that option:"
-            why += "".join(f"\n    --format {each:<7}{FORMATS[each]}" for each in error.formats)
-        raise invalid_file(why) from None
+            failure.add_note("  If it has one of these formats, add that option:")
+            for each in error.formats:
+                failure.add_note(f"    --format {each:<7}{FORMATS[each]}")
+        raise failure from None
     except UnicodeError:
         raise invalid_file(f"{name} is damaged or incomplete UTF-16; use another copy") from None
     except GZIP_ERRORS as error:

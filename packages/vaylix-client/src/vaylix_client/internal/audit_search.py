@@ -17,7 +17,7 @@ from vaylix_client._call import call_of, text_entries
 from vaylix_client.errors import ClientError, RateLimitedError
 from vaylix_client.reports import Report, _grouped
 from vaylix_protocol import ErrorCode, SearchAudit
-from vaylix_protocol.grammar import escape_controls
+from vaylix_protocol.internal import quote
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -196,7 +196,7 @@ def shown_details(row: AuditRow) -> str:
 
 def _word(text: str) -> str:
     is_word = text and text.isprintable() and " " not in text and '"' not in text
-    return text if is_word else escape_controls(json.dumps(text, ensure_ascii=False))
+    return text if is_word else quote(text)
 
 
 async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:

@@ -12,9 +12,8 @@ from vaylix_client.errors import ClientError, UnsupportedCommandError
 from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
 from vaylix_client.shell._node_reports import ask_all, note_lines
 from vaylix_client.shell._progress import progress_bar
-from vaylix_client.shell._reports import aligned
+from vaylix_client.shell._reports import aligned, paragraphs
 from vaylix_protocol import SearchAudit
-from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -74,11 +73,10 @@ def _show(search: AuditSearch, notes: Sequence[str], screen: Screen) -> None:
     notes = [*notes, *report.notes]
     records = [{"node": row.node, **json.loads(row.text)} for row in report.rows]
     document = {"type": "audit", "summary": report.summary, "audit": records, "notes": notes}
-    table = aligned([_TITLES, *map(_cells, report.rows)]) if report.rows else ""
-    parts = (table, escape_controls(report.summary), note_lines(notes))
-    screen.show_document(document, "\n\n".join(filter(None, parts)))
+    table = aligned([_TITLES, *map(_cells, report.rows)]) if report.rows else []
+    screen.show_document(document, *paragraphs(table, [report.summary], note_lines(notes)))
 
 
 def _cells(row: AuditRow) -> list[str]:
     cells = (shown_time(row.time_ms), row.node, row.user, row.host, row.event, row.result)
-    return [escape_controls(cell or "-") for cell in (*cells, shown_details(row))]
+    return [cell or "-" for cell in (*cells, shown_details(row))]

@@ -11,9 +11,8 @@ from vaylix_client import reports
 from vaylix_client.blocking import Client
 from vaylix_client.errors import ClientError, ServerError
 from vaylix_client.internal.audit_search import shown_time
-from vaylix_client.shell._reports import aligned, member_addresses
+from vaylix_client.shell._reports import aligned, member_addresses, paragraphs
 from vaylix_client.url import split_address
-from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -59,15 +58,16 @@ def show_report(topic: str, settings: Settings, screen: Screen) -> None:
     tables = {topic: [row._asdict() for row in report.rows]}
     if topic == "backups":
         tables["dumps"] = [row._asdict() for row in reports.dump_rows(replies)]
-    parts = [report.summary, *(_table(name, rows) for name, rows in tables.items() if rows)]
-    parts.append(note_lines(notes))
+    parts = [_table(name, rows) for name, rows in tables.items() if rows]
     document = {"type": topic, "summary": report.summary, **tables, "notes": notes}
-    screen.show_document(document, "\n\n".join(filter(None, parts)))
+    screen.show_document(
+        document, *paragraphs(report.summary.splitlines(), *parts, note_lines(notes))
+    )
 
 
-def note_lines(notes: Sequence[str]) -> str:
-    """Return the notes of a report as text."""
-    return "\n".join(f"NOTE: {escape_controls(note)}" for note in notes)
+def note_lines(notes: Sequence[str]) -> list[str]:
+    """Return the notes of a report as lines."""
+    return [f"NOTE: {note}" for note in notes]
 
 
 def ask_all(
@@ -138,7 +138,7 @@ def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address:
         return Answer(reports.NodeReply(name, health, {}, f"{error.message} ({error.code})"), first)
 
 
-def _table(name: str, rows: Sequence[Mapping[str, object]]) -> str:
+def _table(name: str, rows: Sequence[Mapping[str, object]]) -> list[str]:
     columns = [column.split("=") for column in _COLUMNS[name].split()]
     fields = [column[-1].lower() for column in columns]
     cells = ([_cell(field, row[field]) for field in fields] for row in rows)
@@ -150,5 +150,5 @@ def _cell(field: str, value: object) -> str:
         return shown_time(value)
     if isinstance(value, float):
         return f"{value:.1f}"
-    text = "-" if value is None or value == "" else escape_controls(str(value))
+    text = "-" if value is None or value == "" else str(value)
     return text[:_NAME_WIDTH_MAX] if field == "name" else text

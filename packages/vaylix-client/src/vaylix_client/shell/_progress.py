@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from vaylix_protocol.internal import progress_stream
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -30,7 +32,7 @@ def progress_bar(
         length,
         label=label.ljust(9),
         show_pos=True,
-        file=sys.stderr,
+        file=progress_stream(),
         update_min_steps=steps_min,
     ) as bar:
         yield bar.update

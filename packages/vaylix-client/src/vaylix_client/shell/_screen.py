@@ -9,8 +9,6 @@ from contextlib import contextmanager, suppress
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Final
 
-import click
-
 from vaylix_client.hints import remedy_for
 from vaylix_client.shell._reports import format_report
 from vaylix_client.shell._streams import (
@@ -21,6 +19,7 @@ from vaylix_client.shell._streams import (
 )
 from vaylix_protocol import Entries, ErrorReply, ShowBackups, ShowLocks, Value, without_credentials
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
+from vaylix_protocol.internal import join_lines, listed_name, notes_of, quote, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -36,11 +35,12 @@ _PADDING: Final = re.compile(" +$", re.MULTILINE)
 class Screen:
     """Results go to `out`. With `is_strict`, refusals go to standard error.
 
-    On a terminal entries are tables, if no `output` was asked for, and control characters are
-    escaped, since a stored value could otherwise rewrite the screen.
+    On a terminal entries are tables, if no `output` was asked for. Control characters are escaped,
+    since stored text could otherwise rewrite the screen, or pass for another line. Only values and
+    JSON reach a file or pipe unchanged.
 
-    JSONL and RAW are for programs, and therefore quiet. With JSONL a refusal is a result, too; with
-    RAW it never is.
+    JSONL, RAW and QUOTED are for programs, and therefore quiet. With JSONL a refusal is a result,
+    too; with the other two it never is.
     """
 
     def __init__(
@@ -53,11 +53,13 @@ class Screen:
     ) -> None:
         self._out = out
         self._output = output or (OutputMode.TABLE if out.isatty() else OutputMode.PLAIN)
-        self._is_quiet = is_quiet or output in {OutputMode.JSONL, OutputMode.RAW}
+        self._has_only_data = output in {OutputMode.RAW, OutputMode.QUOTED}
+        self._is_quiet = is_quiet or self._has_only_data or output is OutputMode.JSONL
         self.is_strict = is_strict
         self._shows_reports = output is None and out.isatty()
-        if output is OutputMode.JSON and isinstance(out, io.TextIOWrapper) and not out.isatty():
-            # Readers of JSON expect UTF-8, whatever the code page of the system is.
+        is_utf8 = output in {OutputMode.JSON, OutputMode.QUOTED}
+        if is_utf8 and isinstance(out, io.TextIOWrapper) and not out.isatty():
+            # Readers of these expect UTF-8, whatever the code page of the system is.
             out.reconfigure(encoding="utf-8", errors=out.errors)
 
     def with_output(self, output: OutputMode) -> Screen:
@@ -71,12 +73,12 @@ class Screen:
 
     def log(self, topic: str, text: str) -> None:
         """Report what the shell does, unless it is quiet."""
-        self.note(f"[INFO] [{topic}] {text}")
+        self.note(escape_controls(f"[INFO] [{topic}] {text}"))
 
     def note(self, text: str) -> None:
         """Write a text that is no result, unless the shell is quiet."""
         if not self._is_quiet:
-            self.write(without_credentials(text))
+            self.write(*without_credentials(text).split("\n"))
 
     def show(self, reply: Reply) -> None:
         """Write a result."""
@@ -89,16 +91,19 @@ class Screen:
             lines = text.split("\n")
             lines[1] = lines[1][: get_terminal_size().columns]
             text = "\n".join(lines)
-        self.write(text)
+        if self._out.isatty():
+            # The padding of a table would wrap around in a narrow window.
+            text = _PADDING.sub("", escape_controls(text, kept="\n\t"))
+        self._write_text(text)
 
     def show_answer(self, command: Command, reply: Reply) -> None:
         """Write the result of a command; a few have a layout of their own on a terminal."""
         if (
             self._shows_reports
             and isinstance(reply, Entries)
-            and (text := format_report(command, reply))
+            and (lines := format_report(command, reply))
         ):
-            self.write(text)
+            self.write(*lines)
         else:
             self.show(reply)
         if self._shows_reports and isinstance(command, ShowBackups):
@@ -106,13 +111,14 @@ class Screen:
         if self._shows_reports and isinstance(command, ShowLocks):
             self.hint('these are lockouts after failed logins; "holder --prefix" lists held locks')
 
-    def show_document(self, document: Mapping[str, object], text: str) -> None:
-        """Write a result of the shell's own: `document` in the JSON modes, else `text`."""
+    def show_document(self, document: Mapping[str, object], *lines: str) -> None:
+        """Write a result of the shell's own: `document` in the JSON modes, else `lines`."""
         if self._output is OutputMode.JSONL:
-            text = json.dumps(document, separators=(",", ":"))
+            self.write(json.dumps(document, separators=(",", ":")))
         elif self._output is OutputMode.JSON:
-            text = json.dumps(document, indent=2)
-        self.write(text)
+            self._write_text(json.dumps(document, indent=2))
+        else:
+            self.write(*lines)
 
     @property
     def takes_long_values(self) -> bool:
@@ -143,11 +149,21 @@ class Screen:
                 self.write("")
 
     def show_keys(self, page: ScanPage) -> None:
-        """Write each key of a page on a line; JSONL has the page."""
+        """Write each key of a page on a line, unlike that of any other key; JSONL has the page."""
         if self._output is OutputMode.JSONL:
             self.show(page)
         elif page.keys:
-            self.write("\n".join(format_reply(Value(key)) for key in page.keys))
+            form = quote if self._output is OutputMode.QUOTED else self._listed
+            self._write_text("\n".join(form(key.decode()) for key in page.keys))
+
+    def _listed(self, key: str) -> str:
+        try:
+            if not key.isascii():
+                key.encode(self._out.encoding or "utf-8")
+        except UnicodeEncodeError:
+            # The stream writes an escape for it, and another key may contain that text.
+            return quote(key)
+        return listed_name(key)
 
     def refuse(
         self, text: str, reply: Reply | None = None, hint: str = "", *, is_answer: bool = True
@@ -160,7 +176,7 @@ class Screen:
         if self.is_strict and hint:
             # The reason for an exit code is one line.
             text, hint = f"{text}; {hint}", ""
-        if self.is_strict or self._output is OutputMode.RAW or (self._is_quiet and not is_answer):
+        if self.is_strict or self._has_only_data or (self._is_quiet and not is_answer):
             complain(text)
         elif self._output is not OutputMode.JSONL:
             self.write(text)
@@ -189,11 +205,11 @@ class Screen:
         if text:
             complain(f"hint: {text}")
 
-    def write(self, text: str) -> None:
-        """Write a text; for a terminal, escape it."""
-        if self._out.isatty():
-            # The padding of a table would wrap around in a narrow window.
-            text = _PADDING.sub("", escape_controls(text, kept="\n\t"))
+    def write(self, *lines: str) -> None:
+        """Write lines; control characters within them are escaped."""
+        self._write_text(join_lines(*lines))
+
+    def _write_text(self, text: str) -> None:
         try:
             self._out.write(f"{text}\n")
             self._out.flush()
@@ -213,10 +229,8 @@ class Screen:
 def as_reply(error: ClientError) -> ErrorReply:
     """Return an error of the client in the form of those of the server."""
     message = f"{error.message}; {error.hint}" if error.hint else error.message
-    return ErrorReply(error.code, error.name, message)
+    return ErrorReply(error.code, error.name, "\n".join([message, *notes_of(error)]))
 
 
-def complain(text: str) -> None:
-    """Write to standard error, if that is possible."""
-    with suppress(OSError):
-        click.echo(escape_controls(text, kept="\n\t"), err=True)
+# The shell's name for a message on standard error.
+complain: Final = say

@@ -13,7 +13,7 @@ from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import deferred_interrupt
 from vaylix_client.tools import PrefixDeletion, Usage
 from vaylix_protocol import CountReply
-from vaylix_protocol.grammar import escape_controls
+from vaylix_protocol.internal import listed_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -63,9 +63,9 @@ def show_holder(client: Client, name: str, screen: Screen) -> str | None:
 def show_holders(client: Client, prefix: str, screen: Screen) -> None:
     """Show the held locks below a prefix."""
     locks, _, note = _run(client, list_locks(prefix))
-    rows = [(escape_controls(lock.name), str(lock)) for lock in locks]
+    rows = [(listed_name(lock.name), str(lock)) for lock in locks]
     document = {"type": "holders", "locks": list(map(_lock_document, locks)), "note": note or None}
-    screen.show_document(document, aligned([("LOCK", "HOLDER"), *rows]))
+    screen.show_document(document, *aligned([("LOCK", "HOLDER"), *rows]))
     screen.hint(note)
 
 
@@ -84,7 +84,7 @@ def show_usage(client: Client, request: UsageRequest, screen: Screen) -> None:
                 advance(int(100 * usage.scanned) - int(100 * before))
     finally:
         if usage.scanned:
-            screen.show_document(_usage_document(usage), _usage_text(usage))
+            screen.show_document(_usage_document(usage), *_usage_lines(usage))
 
 
 def _usage_document(usage: Usage) -> dict[str, object]:
@@ -99,7 +99,7 @@ def _usage_document(usage: Usage) -> dict[str, object]:
     }
 
 
-def _usage_text(usage: Usage) -> str:
+def _usage_lines(usage: Usage) -> list[str]:
     row = "{:>14}  {:>5}  {:>10}  {:>9}  {}".format
     lines = [row("BYTES", "SHARE", "KEYS", "NO EXPIRY", "PREFIX")]
     for group in usage.tree():
@@ -111,12 +111,12 @@ def _usage_text(usage: Usage) -> str:
     if usage.largest:
         lines += ["", f"{'BYTES':>14}  EXPIRES  LARGEST KEYS"]
     for key, count, expires in usage.largest:
-        lines.append(f"{count:14,}  {'yes' if expires else 'no':7}  {key}")
+        lines.append(f"{count:14,}  {'yes' if expires else 'no':7}  {listed_name(key)}")
     if usage.lacks:
         lines += ["", usage.lacks]
     if usage.scanned < 1:
         lines += ["", f"SAMPLE: these figures cover {usage.scanned:.1%} of the keys."]
-    return "\n".join(map(escape_controls, lines))
+    return lines
 
 
 def _run(client: Client, operation: Steps[T]) -> T:

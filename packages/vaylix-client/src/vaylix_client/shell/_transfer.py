@@ -138,7 +138,8 @@ def _is_current(health: dict[str, str], request: ExportRequest) -> bool:
             f"this node is not up to date with a leader ({cause}), so it may lack keys",
         )
         advice = repeat_with("--allow-stale-replica")
-        error.hint = f"export from the leader.\n  To take what this node has, {advice}"
+        error.hint = "export from the leader."
+        error.add_note(f"  To take what this node has, {advice}")
         raise error
     return not cause
 
@@ -163,16 +164,16 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
                 importer.run(advance)
         except BaseException as error:
             verb = "Stopped after writing" + ("" if tally.is_exact else " at least")
-            complain(_summary(verb, tally, source, request))
+            complain(*_summary(verb, tally, source, request))
             if tally.has_refused_hash and isinstance(error, ClientError):
                 options = [ONLY_STRINGS, *(each.option for each in _unaccepted(source, request))]
-                error.hint += f"\n  To import only the strings, {_accepting(options)}"
+                error.add_note(f"  To import only the strings, {_accepting(options)}")
             raise
     summary = _summary("Imported", tally, source, request)
     if omissions := _unaccepted(source, request):
-        complain(summary)
+        complain(*summary)
         raise _incomplete(omissions, source, tally)
-    screen.write(summary)
+    screen.write(*summary)
 
 
 def _unaccepted(source: Source, request: ImportRequest) -> list[Omission]:
@@ -205,7 +206,7 @@ def _incomplete(omissions: list[Omission], source: Source, tally: Tally) -> Serv
         )
     if all(each.option for each in omissions):
         advice = _accepting(each.option for each in omissions)
-        error.hint += f"\n  To accept the import without them, {advice}"
+        error.add_note(f"  To accept the import without them, {advice}")
     return error
 
 
@@ -232,7 +233,7 @@ def _open_source(request: ImportRequest, kinds: frozenset[int], stack: ExitStack
     )
 
 
-def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) -> str:
+def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) -> list[str]:
     counts = {
         "already there with the same value": tally.unchanged,
         "replaced, since they exist with another value": tally.replaced,
@@ -244,7 +245,7 @@ def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) ->
         verb = "Dry run: nothing was written. Would import"
     lines = [f"{verb} {_keys(tally.written)} from {source.name}."]
     lines += [f"  {what}: {number:,}" for what, number in counts.items() if number]
-    return "\n".join(lines + [f"  note: {text}" for text in source.warnings])
+    return lines + [f"  note: {text}" for text in source.warnings]
 
 
 def _keys(number: int) -> str:

@@ -1,5 +1,6 @@
 """The text language: parse a line into a command, show a reply, and one table behind both."""
 
+from vaylix_protocol._escapes import escape_controls
 from vaylix_protocol.grammar._completion import command_phrase, completions, usage_hint
 from vaylix_protocol.grammar._errors import Conflict
 from vaylix_protocol.grammar._format import OutputMode, commands_markdown, format_reply
@@ -8,7 +9,6 @@ from vaylix_protocol.grammar._lexer import tokenize
 from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typed_line
 from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
-from vaylix_protocol.grammar._text import escape_controls
 from vaylix_protocol.grammar._warnings import line_warnings
 
 __all__ = [

@@ -6,6 +6,7 @@ import enum
 import json
 from typing import TYPE_CHECKING, TypeAlias
 
+from vaylix_protocol._escapes import escape_controls, listed_name
 from vaylix_protocol._replies import (
     AtomicResult,
     Bool,
@@ -31,7 +32,7 @@ from vaylix_protocol._replies import (
 from vaylix_protocol.grammar._items import format_ttl, item_lines, items_json, items_table
 from vaylix_protocol.grammar._json_lines import json_line
 from vaylix_protocol.grammar._table import COMMANDS
-from vaylix_protocol.grammar._text import format_data, format_table
+from vaylix_protocol.grammar._text import format_data, format_key, format_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -44,8 +45,8 @@ class OutputMode(enum.Enum):
     """How replies are shown.
 
     PLAIN, TABLE and JSON differ only for replies that list `Entries` or `Item`s. JSONL is one line
-    of JSON for any reply. RAW tells the caller to write values as unchanged bytes; `format_reply`,
-    which returns text, treats it as PLAIN.
+    of JSON for any reply. RAW tells the caller to write values as unchanged bytes, and QUOTED to
+    write each key of `keys` as an operand; `format_reply` treats both as PLAIN.
     """
 
     PLAIN = "plain"
@@ -53,6 +54,7 @@ class OutputMode(enum.Enum):
     JSON = "json"
     JSONL = "jsonl"
     RAW = "raw"
+    QUOTED = "quoted"
 
 
 def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
@@ -61,11 +63,14 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
     Data that is not UTF-8 is shown as `0x` and hexadecimal digits, keys and values of entries
     included. Entries are sorted by key, then value; within the results of EXEC they keep the order
     in which the server sent them. The mode JSONL neither sorts nor uses the `0x` form.
+
+    Errors and listings have their control characters escaped, and a key that has any is quoted.
+    JSON, and the values of commands such as GET and MGET, are exact: escape them for a terminal.
     """
     if mode is OutputMode.JSONL:
         return json_line(reply)
     if isinstance(reply, ErrorReply):
-        return f"ERROR [{reply.code}] {reply.name}: {reply.message}"
+        return escape_controls(f"ERROR [{reply.code}] {reply.name}: {reply.message}")
     if isinstance(reply, Entries):
         return _format_entries(sorted(_rows(reply)), mode)
     if isinstance(reply, ScanPage):
@@ -138,7 +143,7 @@ def _format_result(reply: Reply) -> str:
 
 
 def _format_page(page: ScanPage, *, empty: str) -> str:
-    keys = ", ".join(format_data(key) for key in page.keys)
+    keys = ", ".join(map(format_key, page.keys))
     return f"cursor={page.cursor}, keys=[{keys if page.keys else empty}]"
 
 
@@ -151,9 +156,9 @@ def _format_entries(rows: Sequence[Row], mode: OutputMode) -> str:
         items = [{"key": key, "value": value} for key, value in rows]
         return json.dumps(items, indent=2, ensure_ascii=False)
     if mode is OutputMode.TABLE:
-        return format_table(("key", "value"), rows)
+        return format_table(("key", "value"), ((listed_name(key), value) for key, value in rows))
     return _format_plain(rows)
 
 
 def _format_plain(rows: Iterable[Row]) -> str:
-    return ", ".join(f"{key}={value}" for key, value in rows)
+    return ", ".join(f"{listed_name(key)}={escape_controls(value)}" for key, value in rows)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol._escapes import escape_controls
 from vaylix_protocol._replies import ItemPage
-from vaylix_protocol.grammar._text import escape_controls, format_data, format_table
+from vaylix_protocol.grammar._text import format_data, format_key, format_table
 from vaylix_protocol.hashes import KIND, decode_hash
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ def items_json(reply: Items | ItemPage) -> str:
 def _rows(reply: Items | ItemPage | AtomicResult) -> list[tuple[str, str, str, str]]:
     return [
         (
-            format_data(item.key),
+            format_key(item.key),
             _shown_value(item),
             str(item.revision),
             format_ttl(_ttl_ms(item, reply.now_ms)),
@@ -93,4 +94,4 @@ def _continuation(reply: Items | ItemPage | AtomicResult) -> str:
         return ""
     if not reply.items:
         return "\n(more)"
-    return f"\n(more after {escape_controls(format_data(reply.items[-1].key))})"
+    return f"\n(more after {format_key(reply.items[-1].key)})"

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import re
 import unicodedata
 from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol._escapes import escape_controls, listed_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 
 _WIDE: Final = frozenset(("W", "F"))
-_SHORT_ESCAPES: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
-# C0, DEL, C1, and what turns the direction of writing: a terminal obeys all of them.
-_CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 
 
 def format_data(data: bytes) -> str:
@@ -24,18 +22,9 @@ def format_data(data: bytes) -> str:
         return f"0x{data.hex()}"
 
 
-def escape_controls(text: str, *, kept: str = "") -> str:
-    r"""Return `text` with control characters as `\n` or `\u001b`, except those in `kept`.
-
-    JSON has the same escapes, so a JSON string in `text` keeps its meaning.
-    """
-
-    def escaped(control: re.Match[str]) -> str:
-        if control[0] in kept:
-            return control[0]
-        return _SHORT_ESCAPES.get(control[0], f"\\u{ord(control[0]):04x}")
-
-    return _CONTROLS.sub(escaped, text)
+def format_key(key: bytes) -> str:
+    """Return a key as listings show it."""
+    return listed_name(format_data(key))
 
 
 def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
+from vaylix_protocol.internal import say
 from vaylix_server.app.process import run_server
 from vaylix_server.cli.healthcheck import healthcheck
 from vaylix_server.cli.options import (
@@ -80,7 +81,7 @@ def _serve(
         sys.exit(run_server(configuration.settings, notes=configuration.notes))
     except OSError as error:
         # Not even an event loop could be made.
-        click.echo(str(refusal(error)), err=True)
+        say(str(refusal(error)))
         sys.exit(EXIT_FAILURE)
 
 
@@ -130,11 +131,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if error.filename is None:
             # Click failed to write the help text.
             _exit_without_output(OutputError(error))
-        click.echo(str(refusal(error)), err=True)
+        say(str(refusal(error)))
         sys.exit(EXIT_FAILURE)
 
 
 def _exit_without_output(error: OutputError) -> NoReturn:
     if not error.is_closed_pipe:
-        click.echo(str(error), err=True)
+        say(str(error))
     sys.exit(error.exit_code)

@@ -43,9 +43,9 @@ def main() -> None:
         from vaylix_server.cli.healthcheck import main as run_command  # noqa: PLC0415
     else:
         from vaylix_server.cli.command import main as run_command  # noqa: PLC0415
-    from vaylix_protocol.internal import hide_credentials_on_stderr  # noqa: PLC0415
+    from vaylix_protocol.internal import filter_stderr  # noqa: PLC0415
 
-    hide_credentials_on_stderr()
+    filter_stderr()
     gc.freeze()
     gc.enable()
     if is_interruptible:

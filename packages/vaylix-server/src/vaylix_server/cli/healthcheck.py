@@ -33,6 +33,7 @@ from vaylix_protocol import (
     Role,
     ServerHello,
 )
+from vaylix_protocol.internal import say
 from vaylix_server.errors import ServerError, StartupError
 
 if TYPE_CHECKING:
@@ -267,7 +268,7 @@ def healthcheck(**given: Any) -> None:  # noqa: ANN401 - what click gives
     try:
         _probe(options)
     except ServerError as error:
-        click.echo(str(error), err=True)
+        say(str(error))
         sys.exit(1)
 
 
@@ -324,7 +325,7 @@ def _server_variables(config: str | None) -> Mapping[str, str]:
         if config is not None:
             found = read_file_settings(config, [*names, "user", "password"])
             return {**{variable_of(name): str(found[name]) for name in found}, **_environment()}
-        click.echo(f"ignoring the configuration of the server: {error}", err=True)
+        say(f"ignoring the configuration of the server: {error}")
         return _environment()
     if not settings.uses_default_credentials:
         names += ["user", "password"]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
+from vaylix_protocol.internal import join_lines, notes_of, say
 from vaylix_server.cli.protocol_flags import plugin_problems, protocol_options
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import (
@@ -125,11 +126,17 @@ class ServerCommand(click.Group):
         """Run the server or a tool; exit with a message on a `ServerError`."""
         try:
             return super().invoke(ctx)
+        except click.UsageError as error:
+            # The message of another subclass may be a whole help text.
+            if type(error) not in {click.UsageError, click.BadParameter}:
+                raise
+            text = join_lines(error.format_message(), *notes_of(error))
+            raise click.UsageError(text, error.ctx) from None
         except SettingsError as error:
-            click.echo(f"Error: {error}", err=True)
+            say(f"Error: {error}")
             sys.exit(EXIT_USAGE)
         except ServerError as error:
-            click.echo(str(error), err=True)
+            say(str(error))
             sys.exit(EXIT_FAILURE)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -158,7 +165,7 @@ def _show_summary(ctx: click.Context, _param: click.Parameter, is_given: bool) -
     with formatter.section("Common flags"):
         formatter.write_dl(list(_COMMON_FLAGS.items()))
     command.format_epilog(ctx, formatter)
-    click.echo(formatter.getvalue().rstrip("\n"))
+    click.echo(formatter.getvalue().rstrip("\n"))  # noqa: TID251 - our own text
     ctx.exit()
 
 
@@ -244,8 +251,8 @@ def _complete(
 def _show_version(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:  # noqa: FBT001
     if is_given and not ctx.resilient_parsing:
         native = "on" if IS_NATIVE else "off"
-        click.echo(f"vaylix {SERVER_VERSION} (native module: {native})")
+        click.echo(f"vaylix {SERVER_VERSION} (native module: {native})")  # noqa: TID251
         if not IS_NATIVE:
             # Scripts read the standard output.
-            click.echo(explain_slowness(), err=True)
+            say(explain_slowness())
         ctx.exit()

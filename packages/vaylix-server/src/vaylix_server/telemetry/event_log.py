@@ -18,6 +18,7 @@ import traceback
 from typing import TextIO
 
 from vaylix_protocol import without_credentials
+from vaylix_protocol.grammar import escape_controls
 from vaylix_protocol.times import time_text
 from vaylix_server.telemetry.sampling import Sampler
 
@@ -87,8 +88,7 @@ class EventLog:
             event = {"time": _now(), "level": level, "component": component, "message": text}
             return json.dumps(event) + "\n"
         # Text from clients may have line ends; escaped, it cannot look like another line.
-        escaped = "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
-        line = f"[{level}] [{component}] {escaped}\n"
+        line = f"[{level}] [{component}] {escape_controls(text)}\n"
         return f"{_now()} {line}" if self._has_time else line
 
     def _write(self, text: str) -> bool:

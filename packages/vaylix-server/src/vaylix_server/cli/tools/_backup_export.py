@@ -20,7 +20,6 @@ from vaylix_server.backups.continuous.undo.exported_keys import belongs_to_holde
 from vaylix_server.backups.continuous.undo.key_history import KeyHistory, Kind
 from vaylix_server.backups.continuous.undo.removed_keys import RemovedKeys
 from vaylix_server.cli.tools._backup_output import (
-    emit_lines,
     erase_progress,
     keys_text,
     note,
@@ -44,6 +43,7 @@ from vaylix_server.cli.tools._backup_source import (
 )
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
+    emit,
     errors_reported,
     examples,
     parse_time,
@@ -184,10 +184,10 @@ def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
         lines.append(line := encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
         count, size = count + 1, size + len(line)
         if size >= _WRITE_BYTES:
-            emit_lines(*lines)
+            emit(*lines)
             lines, size = [], 0
     if lines:
-        emit_lines(*lines)
+        emit(*lines)
     return count
 
 
@@ -227,7 +227,7 @@ def history_command(
         has_hinted = False
         for change in history.changes(chosen, request):
             erase_progress()
-            emit_lines(_change_line(change, has_value=values))
+            emit(_change_line(change, has_value=values))
             if change.kind in {Kind.DELETED, Kind.CLEARED} and not has_hinted:
                 has_hinted = True
                 note("`vaylix backup export --deleted-since TIME` has the last value of each key")
@@ -242,7 +242,7 @@ def history_command(
     for line in history.damage:
         say(f"unusable: {line}")
     if history.damage:
-        click.echo("changes may be missing; `vaylix backup verify` checks all files", err=True)
+        say("changes may be missing; `vaylix backup verify` checks all files")
         sys.exit(EXIT_CORRUPT)
 
 

@@ -1,41 +1,30 @@
-"""What the commands of `vaylix backup` print. Text from clients and nodes is escaped."""
+"""What the commands of `vaylix backup` print."""
 
 from __future__ import annotations
 
 import sys
 from typing import TYPE_CHECKING
 
-import click
-
-from vaylix_protocol.grammar import escape_controls
+from vaylix_protocol import internal
 from vaylix_protocol.reach import describe_reach
 from vaylix_protocol.times import time_text
-from vaylix_server.cli.tools._common import (
-    emit,
-    now_ms,
-)
+from vaylix_server.cli.tools._common import draw_progress, emit, now_ms
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_server.backups.continuous.undo.deletions import Deletion
 
 
-def emit_lines(*lines: str) -> None:
-    """Print results on standard output."""
-    # Values and names come from clients and nodes. The escapes are those of JSON.
-    emit("\n".join(map(escape_controls, lines)).encode(errors="backslashreplace"))
-
-
 def erase_progress() -> None:
     """Erase a progress bar on the terminal, also that of an import in the same pipe."""
     if sys.stderr.isatty():
-        click.echo("\r\x1b[K", err=True, nl=False)
+        draw_progress("\r\x1b[K")
 
 
 def say(line: str) -> None:
-    """Print a line on standard error."""
+    """Print a line on standard error, in place of a progress bar."""
     erase_progress()
-    click.echo(escape_controls(line), err=True)
+    internal.say(line)
 
 
 def note(text: str) -> None:
@@ -47,12 +36,12 @@ def show_state(restored: Restored) -> None:
     """Print where a state comes from, and its size."""
     machine = restored.machine
     show_reach(restored)
-    emit_lines(f"database={restored.database.name}")
-    emit_lines(f"chain={restored.chain}")
-    emit_lines(f"time={time_text(restored.time_ms)}")
-    emit_lines(f"sequence={machine.last_applied}")
-    emit_lines(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
-    emit_lines(f"users={len(machine.access.users)}")
+    emit(f"database={restored.database.name}")
+    emit(f"chain={restored.chain}")
+    emit(f"time={time_text(restored.time_ms)}")
+    emit(f"sequence={machine.last_applied}")
+    emit(f"keys={machine.keyspace.key_count(max(now_ms(), machine.last_timestamp_ms))}")
+    emit(f"users={len(machine.access.users)}")
 
 
 def note_damage(restored: Restored) -> None:

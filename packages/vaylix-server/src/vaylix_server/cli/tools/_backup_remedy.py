@@ -18,13 +18,14 @@ if TYPE_CHECKING:
 
 @contextmanager
 def alternatives_as_lines(request: Request) -> Iterator[None]:
-    """Raise the cause of an UnmetError, with a line for each alternative in its remedy."""
+    """Raise the cause of an UnmetError, with a line for each alternative below its remedy."""
     try:
         yield
     except UnmetError as unmet:
         if lines := [*_lines(request, unmet.alternatives)]:
-            heading = f"{unmet.cause.remedy}. This is what the backup can give:"
-            unmet.cause.remedy = "\n  ".join((heading, *lines))
+            unmet.cause.remedy = f"{unmet.cause.remedy}. This is what the backup can give:"
+            for line in lines:
+                unmet.cause.add_note(f"  {line}")
         raise unmet.cause from None
 
 

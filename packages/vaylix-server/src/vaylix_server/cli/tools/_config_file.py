@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 from click.core import ParameterSource
 
+from vaylix_protocol.internal import say
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
 from vaylix_server.cli.protocol_flags import declared_choices
 from vaylix_server.errors import SettingsError
@@ -131,7 +132,7 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
     except SettingsError as error:
         if not is_implicit:
             raise
-        click.echo(f"warning: {CONFIG_VARIABLE} is ignored: {error}", err=True)
+        say(f"warning: {CONFIG_VARIABLE} is ignored: {error}")
         return {}
     names = {name for name in found if ctx.get_parameter_source(name) is ParameterSource.DEFAULT}
     provider = str(found.get("key_provider")).lower()
@@ -154,10 +155,9 @@ def _unfit(names: set[str], directory: Path, data_dir: object, key_file: Path | 
     is_own = is_same(directory, data_dir or data_dir_variable() or Settings.data_dir)
     unfit = set() if is_own else names & _HISTORY_SETTINGS
     for name in sorted(unfit):
-        click.echo(
+        say(
             f"note: {flag_of(name)[2:]} of {CONFIG_VARIABLE} is not applied to {directory}; "
-            "pass --config to apply it",
-            err=True,
+            "pass --config to apply it"
         )
     provider = FileKeyProvider(key_file or directory / KEY_FILE_NAME, vfs=RealVfs())
     try:

@@ -36,6 +36,7 @@ from vaylix_audit.errors import (
     InvalidTextError,
     LostRecordsError,
 )
+from vaylix_protocol.internal import say
 from vaylix_server.audit.key import KEY_NAME, signing_key
 from vaylix_server.audit.outside_rotation import rotation_remedy
 from vaylix_server.cli.tools._common import (
@@ -92,7 +93,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None, copies: tuple[st
         results = verifier.verify()
     except _VERIFY_ERRORS as error:
         is_broken = isinstance(error, BrokenChainError | InvalidTextError)
-        click.echo(_explained(error, path, verifier.files), err=True)
+        say(_explained(error, path, verifier.files))
         sys.exit(EXIT_CORRUPT if is_broken else EXIT_FAILURE)
     for name, value in results.items():
         emit(f"{name}={value}")
@@ -173,7 +174,7 @@ def _verify_copies(files: tuple[str, ...]) -> None:
     for chain in chains:
         log = f"log={chain.log_id or '-'}"
         if chain.problem is not None:
-            click.echo(f"SRV-028 {log}: {chain.problem}; compare with the server's log", err=True)
+            say(f"SRV-028 {log}: {chain.problem}; compare with the server's log")
         emit(
             f"{log} records={chain.last - chain.first + 1} first_sequence={chain.first} "
             f"last_sequence={chain.last} last_hash={chain.last_hash}"
@@ -223,7 +224,7 @@ def tail_command(data_dir: Path, audit_log_path: Path | None, count: int) -> Non
     try:
         records = read_records(path, count=count)
     except AuditError as error:
-        click.echo(_explained(error, path, [path]), err=True)
+        say(_explained(error, path, [path]))
         sys.exit(EXIT_FAILURE)
     for record in records:
         emit(encode_record(record).decode().rstrip("\n"))

@@ -16,7 +16,6 @@ from vaylix_server.backups.continuous.recovery.restore import install, rebuild
 from vaylix_server.backups.continuous.recovery.verify import find_damage
 from vaylix_server.cli.tools._backup_export import export_command, history_command
 from vaylix_server.cli.tools._backup_output import (
-    emit_lines,
     say,
     show_state,
 )
@@ -31,6 +30,7 @@ from vaylix_server.cli.tools._backup_source import (
 )
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
+    emit,
     errors_reported,
     examples,
     now_ms,
@@ -82,7 +82,7 @@ def list_command(backup_url: str | None, backup_key_file: Path | None) -> None:
     with errors_reported():
         files = open_backup(backup_url, backup_key_file)
         databases = list_databases(files)
-    emit_lines(*describe(databases, files.key, with_chains=True))
+    emit(*describe(databases, files.key, with_chains=True))
 
 
 @backup.command(
@@ -136,11 +136,11 @@ def _verify(
     for line in damage:
         say(f"unusable: {line}")
     if damage:
-        click.echo("the newest state can be restored, but some earlier times may not", err=True)
+        say("the newest state can be restored, but some earlier times may not")
         sys.exit(EXIT_CORRUPT)
     _check_age(restored.database, listed_ms)
     count = sum(1 for _ in restored.database.files())
-    click.echo(f"the backup restores, and its {count} files are intact", err=True)
+    say(f"the backup restores, and its {count} files are intact")
 
 
 def _check_age(database: Database, listed_ms: int) -> None:

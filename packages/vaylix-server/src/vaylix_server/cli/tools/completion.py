@@ -15,4 +15,5 @@ def completion(ctx: click.Context, shell: str) -> None:
     """Print a shell completion script."""
     script = get_completion_class(shell)
     assert script is not None
-    emit(script(ctx.find_root().command, {}, "vaylix", "_VAYLIX_COMPLETE").source())
+    source = script(ctx.find_root().command, {}, "vaylix", "_VAYLIX_COMPLETE").source()
+    emit(*source.split("\n"))

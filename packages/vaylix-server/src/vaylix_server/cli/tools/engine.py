@@ -12,6 +12,7 @@ import click
 from vaylix_node.internal.system.clock import TimeKeeper
 from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_protocol import ErrorCode
+from vaylix_protocol.internal import say
 from vaylix_protocol.reach import describe_reach
 from vaylix_server.access import AccessState, decode_access_state
 from vaylix_server.app.backend_opening import open_backend
@@ -99,7 +100,7 @@ def copy_users() -> None:
     except (StorageError, OSError) as error:
         raise refusal(error) from error
     emit(f"copied users={len(shared.users)} roles={len(shared.roles)} to {settings.data_dir}")
-    click.echo(describe_reach(read_at_ms), err=True)
+    say(describe_reach(read_at_ms))
 
 
 @engine.command()
@@ -195,7 +196,7 @@ async def _rewrap(
 def _configured_engine() -> tuple[Settings, Plugins, DataEngine]:
     configuration = server_configuration()
     for note in configuration.notes:
-        click.echo(f"warning: {note}", err=True)
+        say(f"warning: {note}")
     settings, tool = configuration.settings, click.get_current_context().info_name
     if settings.data_engine is None or settings.data_engine_url is None:
         raise SettingsError(
