@@ -42,7 +42,8 @@ from vaylix_client.shell._streams import (
 from vaylix_client.shell._words import ClientCommand, checked_words, quoted
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_protocol import RevisionGuard
-from vaylix_protocol.grammar import OutputMode
+from vaylix_protocol.grammar import OutputMode, escape_controls
+from vaylix_protocol.internal import notes_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -139,7 +140,8 @@ class _Work(msgspec.Struct, frozen=True, kw_only=True):
     "--output",
     type=click.Choice([mode.value for mode in OutputMode]),
     help="plain, table, json: how entries are shown. jsonl: a line of JSON for every reply. "
-    "raw: values byte for byte.  [default: table on a terminal, else plain]",
+    "raw: values byte for byte. quoted: the result of `keys` as operands for a script.  "
+    "[default: table on a terminal, else plain]",
 )
 @click.option(
     "-c", "commands", metavar="COMMAND", multiple=True, help="Run this command; can be repeated."
@@ -181,7 +183,7 @@ def main(
         words = ("help", words[0])
     name = words[0].lower() if words else ""
     if name == "completion":
-        click.echo(completion_script(words[1:]))
+        click.echo(completion_script(words[1:]))  # noqa: TID251 - our own text
         return
     if words and name not in EXPLANATIONS:
         words = checked_words(words, has_value=value_file is None)
@@ -278,7 +280,7 @@ def is_terminal() -> bool:
 
 def _ask(user: str) -> str:
     try:
-        return getpass(f"Password of {user}: ")
+        return getpass(f"Password of {escape_controls(user)}: ")
     except EOFError:
         return ""
 
@@ -291,7 +293,7 @@ def _report(error: ClientError, work: _Work) -> int:
             complain(str(error))
         return error.exit_code
     if work.is_strict:
-        complain(str(underlying_error(error)))
+        complain(str(underlying_error(error)), *notes_of(error))
         return exit_code_of(underlying_error(error))
-    complain(str(error))
+    complain(str(error), *notes_of(error))
     return _FAILURE
