@@ -84,7 +84,7 @@ class GivenInput(LineInput):
 
     def confirm(self, question: str) -> bool:
         """See `LineInput`."""
-        click.echo(question, nl=False, err=True)
+        click.echo(question, nl=False, err=True)  # noqa: TID251 - `filter_stderr` escapes it
         return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
