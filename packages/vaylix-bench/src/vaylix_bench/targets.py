@@ -12,6 +12,7 @@ from vaylix_bench.leader import join_address
 from vaylix_bench.plan import Target
 from vaylix_client import ConfigurationError
 from vaylix_client.url import parse_url
+from vaylix_protocol.internal import say
 
 if TYPE_CHECKING:
     from vaylix_client.url import ConnectionUrl
@@ -32,7 +33,7 @@ def vaylix_target(given: dict[str, Any]) -> Target:
         except ConfigurationError as error:
             raise click.UsageError(f"--url: {error.message}") from None
         for text in url.warnings:
-            click.echo(f"warning: {text}", err=True)
+            say(f"warning: {text}")
         return _of_url(url, given)
     host, _, port = given["addr"].rpartition(":")
     if not host or not port.isdecimal():
@@ -55,7 +56,7 @@ def _of_url(url: ConnectionUrl, given: dict[str, Any]) -> Target:
     password = url.password if given["password"] is None else given["password"]
     sends_login = url.authenticate and (url.socket_path is None or user is not None)
     if url.authenticate and not sends_login and password is not None:
-        click.echo("warning: over a Unix socket, the password needs --username", err=True)
+        say("warning: over a Unix socket, the password needs --username")
     if sends_login and password is None and url.token_file is not None:
         raise click.UsageError("--url: token_file is not supported; give a user with a password")
     of_url = {
