@@ -102,6 +102,7 @@ def test_read_and_add_are_commands_like_any_other():
         ("lock -- true", "missing argument"),
         ("lock job --ttl 0 -- true", "give from 0.1"),
         ("lock job --wait nan -- true", "not a number of seconds"),
+        ("lock job --grace inf -- true", "must outlast --grace"),
         ("lock job --wiat 1 -- true", "--wait"),
         ("watch", "usage: watch [--prefix] <key>"),
         ("watch a b", "usage: watch"),
@@ -290,3 +291,14 @@ class TestProcesses:
             assert shell.stdout.readline() == "term\n"
             shell.send_signal(signal.SIGCONT)
             assert shell.wait() == 76
+
+    def test_the_grace_period_changes_neither_renewals_nor_the_tolerated_outage(self, client):
+        with locked(
+            "trap 'echo term; exit' TERM; echo ready; read x", "--ttl", "2", "--grace", "600"
+        ) as shell:
+            shell.stdout.readline()
+            assert 600 < client.ttl("job") <= 663
+            assert not select.select([shell.stdout], [], [], 3)[0]
+            shell.send_signal(signal.SIGSTOP)
+            assert select.select([shell.stdout], [], [], 60)[0]
+            assert shell.stdout.readline() == "term\n"

@@ -7,6 +7,8 @@
    sending, and ends a tenth early, which allows for clocks that run at different rates.
 4. A lost lease stays lost, whatever reply comes later: the holder may have acted on it.
 5. A guard can also fail because of the holder's own change of the value, which is no loss.
+6. A margin lets the key outlive the lease, so that a holder has time to stop after the loss. It
+   changes neither when the lease is renewed nor when it is lost.
 
 Times are seconds of the clock of locks.
 """
@@ -65,7 +67,9 @@ class Lease:
     `caller` stands for the task or thread that acquires it.
     """
 
-    def __init__(self, key: bytes, owner: str, value: bytes, ttl_ms: int, caller: object) -> None:
+    def __init__(
+        self, key: bytes, owner: str, value: bytes, ttl_ms: int, caller: object, margin_ms: int = 0
+    ) -> None:
         self.key = key
         self.caller = caller
         # Set while a block holds it: whether the present call comes from within that block.
@@ -81,7 +85,7 @@ class Lease:
         self.may_be_stored = False
         # Set when the block is left. A single assignment, which no exception can interrupt.
         self.is_ended = False
-        self._ttl_ms = ttl_ms
+        self._ttl_ms = ttl_ms + margin_ms
         # The revision under which the latest change of the value was sent.
         self._changed_from = 0
         self._loss: str | None = None

@@ -38,6 +38,8 @@ class LockBase:
         if not TTL_SECONDS_MIN <= ttl_seconds <= TTL_SECONDS_MAX:
             raise _invalid("ttl", ttl, f"from {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds")
         self._ttl_ms = lifetime_ms(ttl)
+        # See `Lease`. The shell sets it for the job of `lock`.
+        self._margin_ms = 0
         self._wait_seconds = inf if wait is None else _seconds(wait)
         if not self._wait_seconds >= 0:
             raise _invalid("wait", wait, "0 or more seconds, or None to wait without a limit")
@@ -86,7 +88,7 @@ class LockBase:
         if self._names_process:
             value = HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
         owner = TAKES_TURNS.decode() + os.urandom(14).hex()
-        return Lease(self._key, owner, value, self._ttl_ms, caller)
+        return Lease(self._key, owner, value, self._ttl_ms, caller, self._margin_ms)
 
     @property
     def _is_inherited(self) -> bool:

@@ -6,9 +6,12 @@ import os
 import sys
 from contextlib import ExitStack
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+import click
 
 from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lock_base import TTL_SECONDS_MAX
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE
@@ -27,10 +30,18 @@ if TYPE_CHECKING:
     from vaylix_client.shell._screen import Screen
 
 
+# The lock outlives its lease by the job's grace period. That gets a tenth more, for clocks that run
+# at different rates, and a second for SIGKILL to take effect.
+_GRACE_FACTOR: Final = 1.1
+_KILL_SECONDS: Final = 1.0
+
+
 def run_locked(
     settings: ShellSettings, screen: Screen, ask: Callable[[str], str] | None, request: LockRequest
 ) -> int:
     """Return the exit code of the command. Raise `ClientError`, also for a lock that was lost."""
+    if request.grace > TTL_SECONDS_MAX:
+        raise click.UsageError(f"the lock must outlast --grace; give at most {TTL_SECONDS_MAX}")
     if settings.read_only:
         screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
         return DENIED
@@ -39,10 +50,13 @@ def run_locked(
         # Before and after the job, a signal must not leave the lock behind.
         stack.enter_context(exit_on_termination())
         value = os.fsencode(request.value)
-        with client.lock(
+        lock = client.lock(
             request.name, ttl=request.ttl, wait=request.wait, value=value, identify=True
-        ) as lock:
-            lease = lock._acquired()  # noqa: SLF001 - the same family of classes
+        )
+        margin_seconds = _GRACE_FACTOR * request.grace + _KILL_SECONDS
+        lock._margin_ms = round(1000 * margin_seconds)  # noqa: SLF001 - the same family of classes
+        with lock:
+            lease = lock._acquired()  # noqa: SLF001
             return run_job(
                 request.command,
                 {**os.environ, NAME_VARIABLE: request.name, TOKEN_VARIABLE: str(lock.token)},

@@ -5,6 +5,9 @@ the shell's process group, where terminal and job control work as for any comman
 supervisor adopts orphans and finds all descendants, also daemons. Elsewhere it misses a process
 whose parent has ended before the first signal.
 
+The job gets SIGTERM when the lease ends, and SIGKILL a grace period later. The lock lasts so much
+longer at the server. So a supervisor that was paused grants only what is left of that period.
+
 It is run as a script, and imports only the standard library, so that it starts quickly:
 
     _supervisor.py CHANNEL CLOCK_ID VALID_UNTIL GRACE_SECONDS COMMAND...
@@ -30,7 +33,7 @@ from typing import Final
 
 assert sys.platform != "win32", "Windows has `_windows_job`"
 
-# A signal to forward or 0, and until when the lock is valid.
+# A signal to forward or 0, and until when the lease is valid; -inf once it is lost.
 MESSAGE: Final = struct.Struct("=id")
 FORWARDED: Final = (
     signal.SIGHUP,
@@ -46,6 +49,7 @@ _NOT_EXECUTABLE: Final = 126
 _NO_SUCH_COMMAND: Final = 127
 # A terminal sends these to the whole process group, so the job may have them already.
 _OF_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
+_OF_JOB_CONTROL: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 _SAME_SIGNAL_SECONDS: Final = 0.5
 _DELIVERY_SECONDS: Final = 0.05
 # Once the shell is gone the lock is not renewed.
@@ -109,7 +113,7 @@ class _Supervisor:
         self._clock_id = clock_id
         self._valid_until = valid_until
         self._grace_seconds = grace
-        self._kill_at = inf
+        self._kill_at = valid_until + grace
         self._job = 0
         self._exit_code: int | None = None
         self._received_at: dict[int, float] = {}
@@ -129,12 +133,20 @@ class _Supervisor:
         self._received_at.clear()
         if self._now() >= self._valid_until:
             return _LOCK_LOST
+        # Ctrl-Z stops the whole process group, but not the descendants that have left it.
+        inherited = {number: signal.signal(number, signal.SIG_IGN) for number in _OF_JOB_CONTROL}
+
+        def prepare_job() -> None:
+            for number, action in inherited.items():
+                signal.signal(number, action)
+            _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+
         try:
             # Kept until the end: its finalizer would reap the job.
             job = subprocess.Popen(  # noqa: S603 - the user's own command
                 command,
                 close_fds=False,
-                preexec_fn=lambda: _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL),  # noqa: PLW1509 - no threads
+                preexec_fn=prepare_job,  # noqa: PLW1509 - no threads
             )
         except OSError as error:
             with suppress(OSError):
@@ -176,9 +188,10 @@ class _Supervisor:
     def _on_messages(self, data: bytes) -> None:
         if not data:
             self._channel = None
-            self._kill_at = min(self._now() + _ORPHAN_GRACE_SECONDS, self._valid_until)
+            self._kill_at = min(self._now() + _ORPHAN_GRACE_SECONDS, self._kill_at)
         for number, valid_until in MESSAGE.iter_unpack(data):
             self._valid_until = valid_until
+            self._kill_at = max(self._kill_at, valid_until + self._grace_seconds)
             if number and self._exit_code is None and not self._job_has(number):
                 send_signal({self._job}, number)
 
@@ -194,7 +207,9 @@ class _Supervisor:
 
     def _end_all(self) -> None:
         grace_end = self._now() + self._grace_seconds
-        left = send_signal(self._processes(), signal.SIGTERM)
+        # The end of a lease is noticed up to one poll late, which is no pause.
+        is_late = self._now() >= self._kill_at + _POLL_SECONDS
+        left = send_signal(self._processes(), signal.SIGKILL if is_late else signal.SIGTERM)
         send_signal(left, signal.SIGCONT)
         while left:
             self._poll()
