@@ -34,9 +34,11 @@ _REMEDIES: Final = {
     ErrorCode.PERMISSION_DENIED: "SHOW GRANTS lists what this user may do, and an administrator "
     "can GRANT PERMISSION to one of its roles",
     ErrorCode.UNKNOWN_PERMISSION: "SHOW GRANTS FOR ROLE admin lists all permissions but monitor",
-    ErrorCode.USER_EXISTS: "choose another name, or change the user with ALTER USER",
+    ErrorCode.USER_EXISTS: "choose another name, or change the user with ALTER USER; "
+    "IF NOT EXISTS (in Python, exist_ok=True) accepts an existing user",
     ErrorCode.USER_NOT_FOUND: "SHOW USERS lists the names",
-    ErrorCode.ROLE_EXISTS: "choose another name, or use that role",
+    ErrorCode.ROLE_EXISTS: "choose another name, or accept that role with IF NOT EXISTS "
+    "(in Python, exist_ok=True)",
     ErrorCode.ROLE_NOT_FOUND: "SHOW ROLES lists the names, and CREATE ROLE adds one",
     ErrorCode.PROTECTED_ROLE: "create another role for other rights",
     ErrorCode.LAST_ADMIN: "grant the role admin to another user first",

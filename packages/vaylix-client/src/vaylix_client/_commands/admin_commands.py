@@ -5,9 +5,13 @@ None of them can be queued in a transaction.
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
 from vaylix_client import _call as reply
 from vaylix_client._call import Call, call_of
 from vaylix_client._commands.command import command
+from vaylix_client.errors import AlreadyExistsError
 from vaylix_protocol import (
     AlterUserPassword,
     Backup,
@@ -60,6 +64,14 @@ from vaylix_protocol import (
     UnlockUser,
     WhoAmI,
 )
+
+if TYPE_CHECKING:
+    from vaylix_protocol import Reply
+
+
+def _created_or_existing(answer: Reply) -> None:
+    with suppress(AlreadyExistsError):
+        reply.nothing(answer)
 
 
 class AdminCommands:
@@ -172,14 +184,18 @@ class AdminCommands:
 
     @command
     @staticmethod
-    def create_user(username: str, password: str) -> Call[None]:
+    def create_user(username: str, password: str, *, exist_ok: bool = False) -> Call[None]:
         """Create a user without roles.
 
         With the word `"certificate"` or `"token"` as `password`, the user has no password, and logs
-        in with a TLS client certificate or a token such as a JWT. Raise `AlreadyExistsError` if the
-        name is taken, and `PasswordPolicyError` if the password is too weak.
+        in with a TLS client certificate or a token such as a JWT. Raise `PasswordPolicyError` if
+        the password is too weak.
+
+        If the name is taken, that user keeps its password and roles. The call then raises
+        `AlreadyExistsError`, unless `exist_ok` is true.
         """
-        return call_of(CreateUser(username, password), reply.nothing)
+        decode = _created_or_existing if exist_ok else reply.nothing
+        return call_of(CreateUser(username, password), decode)
 
     @command
     @staticmethod
@@ -206,9 +222,13 @@ class AdminCommands:
 
     @command
     @staticmethod
-    def create_role(role: str) -> Call[None]:
-        """Create a role without permissions. Raise `AlreadyExistsError` if the name is taken."""
-        return call_of(CreateRole(role), reply.nothing)
+    def create_role(role: str, *, exist_ok: bool = False) -> Call[None]:
+        """Create a role without permissions.
+
+        If the name is taken, that role keeps its permissions. The call then raises
+        `AlreadyExistsError`, unless `exist_ok` is true.
+        """
+        return call_of(CreateRole(role), _created_or_existing if exist_ok else reply.nothing)
 
     @command
     @staticmethod
