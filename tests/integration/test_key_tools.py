@@ -1,6 +1,7 @@
 """The shell's commands on many keys and on locks, against a real server."""
 
 import asyncio
+import io
 import json
 import os
 import pty
@@ -134,11 +135,11 @@ def test_a_key_with_the_name_of_an_option_can_be_read(client, shell, line):
     assert "stored" in shell(*line.split())[1]
 
 
-def test_a_transaction_that_was_given_up_deletes_no_prefix(client, shell, tmp_path):
+def test_a_transaction_that_was_given_up_deletes_no_prefix(client, shell, monkeypatch):
     client.mset({"a/1": "", "b/1": ""})
-    script = tmp_path / "script"
-    script.write_text("multi\nmistake\ndel --prefix a/ --yes\nexec\ndel --prefix b/ --yes\n")
-    shell("--file", str(script))
+    script = b"multi\nmistake\ndel --prefix a/ --yes\nexec\ndel --prefix b/ --yes\n"
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(script)))
+    shell()
     assert list(client.scan()) == ["a/1"]
 
 

@@ -460,6 +460,22 @@ def encrypt(recipe: Recipe) -> None:
         client.login(password=PASSWORD)
 
 
+def run_file_of_users_twice(recipe: Recipe) -> None:
+    recipe.path("users.txt").write_text(recipe.take("text").text)
+    with recipe.run(ServerProcess(recipe.path(DATA))) as server, server.client() as client:
+        first = recipe.sh()
+        assert (first.returncode, first.stdout, first.stderr) == (0, "OK\n" * 4, "")
+        recipe.commands('alter user analyst password "changed since 1"')
+        second = recipe.again()
+        assert (second.returncode, second.stdout) == (0, "OK\n" * 4)
+        assert second.stderr.splitlines() == [
+            "warning: line 1: the role reports exists already, and is unchanged",
+            "warning: line 3: the user analyst exists already, and keeps its login and roles",
+        ]
+        client.login("analyst", "changed since 1")
+        assert get(client, b"shop/a") is None
+
+
 def rotate_password(recipe: Recipe) -> None:
     write = vtp.Set(b"shop/a", b"1")
     with (
@@ -758,6 +774,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Monitoring": monitor,
     "The password of the administrator": set_password,
     "Encryption on the wire": encrypt,
+    "Keep users in a file": run_file_of_users_twice,
     "Rotate a password": rotate_password,
     "After a leak": end_leaked_password,
     "Log in by certificate": log_in_by_certificate,
@@ -776,6 +793,7 @@ SHORT = (
     *("Install and run", "Settings", "Monitoring", "Permissions", "Audit log", "Log in by token"),
     *("The password of the administrator", "Rotate a password", "Encryption on the wire"),
     *("Write a dump", "Check a dump without a server", "Dump", "After a leak"),
+    "Keep users in a file",
 )
 
 

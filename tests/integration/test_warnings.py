@@ -62,7 +62,6 @@ async def enter(driver, line, consent=None):
 async def test_the_shell_warns_of_each_misleading_ok_and_of_no_other(tmp_path):
     script = [
         ("revoke permission write on shpo/* from shop", "shpo/*; it still has write on shop/*"),
-        ("revoke permission write on 'shop/*' from shop", "quotes are part of the pattern"),
         ("revoke role admin from web", "has no role admin; it still has shop"),
         ("grant permission write on shop/a to shop", ""),
         ("revoke permission write on shop/a from shop", "but the role shop still has write on"),
@@ -71,8 +70,6 @@ async def test_the_shell_warns_of_each_misleading_ok_and_of_no_other(tmp_path):
         ("revoke permission monitor from shop", ""),
         ("revoke role shop from web", ""),
         ("grant permission read on */a/* to shop", "only the first *"),
-        ("grant permission read on 'a*' to shop", "quotes are part of the pattern"),
-        (f"alter user web password '{PASSWORD}'", "quotes are part of the password"),
         ("grant permission read on shop/ to shop", "only the key shop/; shop/* covers"),
         ("grant permission read on shop: to shop", "only the key shop:; shop:* covers"),
         ("grant permission read on */ to shop", ""),
@@ -144,12 +141,12 @@ async def test_the_console_has_the_same_warnings_and_recalls_no_password(tmp_pat
         await driver.see("it still has write on shop/*")
         assert "done" not in driver.screen
         await enter(driver, "del old # mode")
-        await driver.see("to confirm")
-        await driver.see("are operands, not a comment")
-        await driver.press("escape")
+        await driver.see("would be operands, not a comment")
+        await enter(driver, "create role shop if not exists", "shop")
+        await driver.see("the role shop exists already, and is unchanged")
         await enter(driver, "atuh web hunter2")
         await driver.press("colon", "up")
-        await driver.see("del old # mode")
+        await driver.see(":create role shop if not exists")
         assert "hunter2" not in driver.screen
 
 

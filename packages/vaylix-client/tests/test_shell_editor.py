@@ -31,7 +31,7 @@ from vaylix_client.shell._input import InputInterruptedError
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._screen import Screen
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
-from vaylix_protocol import Auth, Clear, Get, Incr, Ping
+from vaylix_protocol import Auth, Clear, Get, Incr, Multi, Ping
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -120,10 +120,13 @@ def test_a_refused_login_is_not_repeated_by_itself(keyboard: PipeInput, tmp_path
         assert [type(command) for command in server.received] == [Auth, Ping, Ping]
 
 
-def test_a_transaction_ends_with_its_connection(keyboard: PipeInput, tmp_path: Path) -> None:
+@pytest.mark.parametrize("lost", [Multi, Get])
+def test_a_transaction_ends_with_its_connection(
+    keyboard: PipeInput, tmp_path: Path, lost: type[Multi | Get]
+) -> None:
     out = io.StringIO()
     with toy_server_thread() as server:
-        server.faults[Get] = Fault.DROP
+        server.faults[lost] = Fault.DROP
         keyboard.send_text("multi\rset a 1\rget a\rset b 1\rexec\rset c 1\r\x04")
         at_prompt(server, Editor(tmp_path / "history.txt"), out)
         assert list(server.store.values) == [b"c"]
@@ -144,9 +147,9 @@ def test_what_is_pasted_is_one_command_a_line_but_for_quoted_line_ends(
     keyboard: PipeInput, tmp_path: Path
 ) -> None:
     editor = Editor(tmp_path / "history.txt")
-    for text in ("set a 1\nset b 2", 'set c "1\n2"'):
+    for text in ("del a\nset b 2", 'set c "1\n2"'):
         keyboard.send_text(f"\x1b[200~{text}\x1b[201~\r")
-    assert [editor.read_line() for _ in range(3)] == ["set a 1", "set b 2", 'set c "1\n2"']
+    assert [editor.read_line() for _ in range(3)] == ["del a", "set b 2", 'set c "1\n2"']
 
 
 def test_keys_that_are_no_text_are_reported_and_the_session_goes_on(

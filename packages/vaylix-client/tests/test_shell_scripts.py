@@ -278,21 +278,40 @@ def test_a_quiet_pipe_has_one_answer_for_each_line_also_without_a_login(server):
     assert (result.stdout, "[SRV-008]" in result.stderr) == ("PONG\n", True)
 
 
+@pytest.mark.parametrize(
+    ("wrong", "exit_code"), [("gett a", 2), ("exec", 1), ("get nobody", 5), ("multi", 1)]
+)
+def test_a_file_stops_at_its_first_refusal(server, tmp_path, wrong, exit_code):
+    (tmp_path / "script").write_text(f"set first 1\n{wrong}\nclear\n")
+    assert on(server, "--file", tmp_path / "script").exit_code == exit_code
+    assert server.store.values[b"first"] == b"1"
+
+
 def test_a_script_that_cannot_be_read_is_named(tmp_path):
     result = run("--file", tmp_path / "none.txt")
-    assert result.exit_code == 1
+    assert result.exit_code == 2
     assert "none.txt: No such file or directory" in result.stderr
 
 
 # Transactions
 
 
-@pytest.mark.parametrize("wrong", ["sett eve 100", "info", "set eve " + "x" * 9_000_000])
+@pytest.mark.parametrize(
+    "wrong", ["sett eve 100", "del eve # old", "info", "set eve " + "x" * 9_000_000]
+)
 def test_a_refused_line_ends_its_transaction_and_is_named(server, wrong):
     script = f"multi\nset ada 0\n{wrong}\nset ada 1\nexec\nget ada\nset last 1\n"
     result = on(server, "--quiet", stdin=script.encode())
     assert "transaction not executed: line 3 was refused; nothing was changed\n" in result.stdout
     assert result.stdout.endswith("NOT_FOUND\nOK\n")
+
+
+@pytest.mark.parametrize("begin", ["multi # transfer", "MULTI;", "mutli"])
+def test_what_follows_a_mistyped_multi_does_not_run_on_its_own(server, begin):
+    server.store.values.clear()
+    script = f"{begin}\nset a 1\nexec\nmultiply\nset b 1\n"
+    assert "not executed: line 1 was refused" in on(server, stdin=script.encode()).stdout
+    assert list(server.store.values) == [b"b"]
 
 
 def test_what_follows_a_refused_multi_does_not_run_on_its_own(server):

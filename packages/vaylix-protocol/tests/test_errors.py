@@ -56,6 +56,7 @@ def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row])
 
     # Those that version 0.9 does not have.
     complete += [
+        "CMD-009",
         "ENG-018",
         "ENG-019",
         "ENG-020",
@@ -89,7 +90,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 8, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 10}
+FAMILIES = {"CMD": 9, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 10}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

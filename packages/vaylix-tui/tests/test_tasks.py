@@ -373,6 +373,27 @@ async def test_a_second_multi_keeps_the_queue():
             await driver.see(answer)
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["multi", "set a 1", "del b # old"],
+        ["multi", "set a 1", "sett b 1"],
+        ["multi", "set a 1", "del --prefix b"],
+        ["multi", "set a 1", r'watch "b\c"'],
+        ["multi", *["set a 1"] * 128],
+        ["multi # transfer"],
+    ],
+)
+async def test_exec_applies_nothing_after_a_refused_line(lines):
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        for text in (*lines, "set c 1"):
+            driver.console.run_line(text)
+        await driver.see("not queued")
+        driver.console.run_line("exec")
+        await driver.see("transaction not executed")
+        assert asked(toys, "node-1") == []
+
+
 async def test_a_transaction_is_queued_and_runs_as_one():
     async with ToyCluster() as toys, console_on(toys) as driver:
         for text in ("multi", "incr visits", "get visits", "exec"):
@@ -432,7 +453,7 @@ async def test_a_command_beyond_the_transaction_limit_is_refused():
     async with ToyCluster() as toys, console_on(toys) as driver:
         for text in ("multi", *["incr visits"] * 128):
             driver.console.run_line(text)
-        await driver.see("NOT queued: a transaction holds at most 127 commands")
+        await driver.see("transaction given up: a transaction holds at most 127 commands")
 
 
 async def test_a_command_is_unsupported_only_if_the_node_reports_so():

@@ -84,6 +84,7 @@ class ErrorCode(enum.Enum):
         "Unterminated Quoted String",
         "unterminated quoted string starting at byte {start}",
     )
+    CMD_009 = ("CMD-009", "Ambiguous Line", "{detail}")
     ENG_001 = (
         "ENG-001",
         "Project Directories Unavailable",
@@ -328,6 +329,7 @@ class ErrorCode(enum.Enum):
     CONFLICTING_OPTIONS = CMD_006
     EXPECTED_QUOTE = CMD_007
     UNTERMINATED_STRING = CMD_008
+    AMBIGUOUS_LINE = CMD_009
     STORAGE_DIRECTORIES_UNAVAILABLE = ENG_001
     STORAGE_IO_FAILED = ENG_002
     SNAPSHOT_ENCODING_FAILED = ENG_003

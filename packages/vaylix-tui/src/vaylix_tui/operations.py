@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -14,14 +15,15 @@ from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceeded
 from vaylix_client.hints import remedy_for
 from vaylix_client.internal import lockouts
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
+from vaylix_client.internal.transaction_guard import TransactionGuard
 from vaylix_client.tools import PrefixDeletion, run
 from vaylix_protocol import without_credentials
 from vaylix_protocol.grammar import (
+    IfNotExists,
     OutputMode,
     command_phrase,
     format_reply,
     help_text,
-    line_warnings,
     parse_typed_line,
 )
 from vaylix_tui.context import Live, present, subject
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
 _PROMOTION_SECONDS: Final = 15.0
 _QUEUE_MAX: Final = 127
 _NOTHING_QUEUED: Final = "nothing is queued; multi begins a transaction"
+_DISCARDED: Final = "transaction discarded"
 _EFFECTS_MAX: Final = 8
 
 
@@ -49,7 +52,8 @@ class Operations:
 
     def __init__(self, console: ConsoleContext) -> None:
         self._console = console
-        self._queue: list[vtp.Command] | None = None
+        self._transaction = TransactionGuard()
+        self._queue: list[vtp.Command] = []
 
     async def carry_out(
         self, node: NodeFacts, command: vtp.Command, title: str, lines: Live[Sequence[str]] = ()
@@ -128,7 +132,11 @@ class Operations:
         return (await self._attempt(node, command, title)).reply
 
     async def _attempt(
-        self, node: NodeFacts | None, command: vtp.Command, title: str
+        self,
+        node: NodeFacts | None,
+        command: vtp.Command,
+        title: str,
+        creation: IfNotExists | None = None,
     ) -> CheckedReply:
         """Do as `attempt`, and also return any warning, which is reported in place of "done"."""
         console = self._console
@@ -138,10 +146,7 @@ class Operations:
         if not reads_only(command):
             console.say(f"{title} …")
         try:
-            if self._goes_to_all(command):
-                checked = await console.runner.run_at_all(console.fleet.cluster, command)
-            else:
-                checked = await console.runner.run_checked(node.address, command)
+            checked = await self._send(node, command, creation)
         except OutcomeUnknownError as error:
             failure = f"outcome unknown: {error.message}"
         except ClientError as error:
@@ -159,6 +164,17 @@ class Operations:
             failure = checked.with_remarks(without_credentials(failure))
         console.report(f"{title}: {failure}")
         raise InputError(failure)
+
+    async def _send(
+        self, node: NodeFacts, command: vtp.Command, creation: IfNotExists | None
+    ) -> CheckedReply:
+        runner = self._console.runner
+        if self._goes_to_all(command):
+            return await runner.run_at_all(self._console.fleet.cluster, command)
+        checked = await runner.run_checked(node.address, command)
+        if creation is not None and (remark := creation.remark(checked.reply)):
+            return replace(checked, reply=vtp.Ok(), warning=remark)
+        return checked
 
     def _follow_own_password(self, command: vtp.Command) -> None:
         """Log in again if a command has ended the console's other connections."""
@@ -402,35 +418,54 @@ class Operations:
 
     def run_line(self, line: str) -> None:
         """Run a command line in the syntax of the shell, or open the screen that it names."""
-        if not line.strip() or self._console.open_tab_by_title(line.strip()):
+        line = line.strip()
+        if not line or self._console.open_tab_by_title(line):
             return
         try:
-            command = parse_typed_line(line.strip())
+            parsed = parse_typed_line(line)
         except (vtp.CommandError, vtp.LocalProtocolError) as error:
-            self._console.say(str(error), Grade.BAD)
+            self.refuse_line(line, str(error))
             return
-        match command:
-            case vtp.Del((b"--prefix", prefix)) if self._queue is None:
+        in_transaction = self._transaction.is_open or self._transaction.fault is not None
+        match parsed:
+            case vtp.Del((b"--prefix", prefix)) if not in_transaction:
                 self.delete_prefix(prefix.decode())
             case vtp.Del(keys) if any(key.partition(b"=")[0] == b"--prefix" for key in keys):
-                self._console.say("usage: del --prefix <prefix>, in no transaction", Grade.BAD)
+                self.refuse_line(line, "usage: del --prefix <prefix>, in no transaction")
+            case IfNotExists(command):
+                self._dispatch(line, command, parsed)
             case _:
-                self._dispatch(line.strip(), command)
-        if warnings := line_warnings(line.strip()):
-            self._console.report("; ".join(warnings), Grade.WARNING)
+                self._dispatch(line, parsed)
 
-    def _dispatch(self, line: str, command: vtp.Command | vtp.Help | vtp.Exit) -> None:
-        console = self._console
+    def refuse_line(self, line: str, why: str) -> None:
+        """Say why a command line is not run, and give up the transaction that it belongs to."""
+        if self._transaction.on_failed("a line was refused", line):
+            why = f"transaction given up: {why}"
+        self._console.say(why, Grade.BAD)
+
+    def _dispatch(
+        self,
+        line: str,
+        command: vtp.Command | vtp.Help | vtp.Exit,
+        creation: IfNotExists | None = None,
+    ) -> None:
+        console, transaction = self._console, self._transaction
         if isinstance(command, vtp.Exit):
             console.exit()
         elif isinstance(command, vtp.Help):
             console.read("Commands", help_text(line.partition(" ")[2]))
         elif isinstance(command, vtp.Auth):
             console.log_in(command.username, command.password)
-        elif self._queue is not None:
-            self._continue_transaction(self._queue, command)
+        elif transaction.skips(command):
+            if refusal := transaction.skip(command):
+                console.say(refusal, Grade.BAD)
+            else:
+                console.say(_DISCARDED)
+        elif transaction.is_open:
+            self._continue_transaction(line, command)
         elif isinstance(command, vtp.Multi):
             self._queue = []
+            transaction.on_accepted(command)
             console.say("MULTI: commands are queued until exec or discard")
         elif isinstance(command, vtp.Exec | vtp.Discard):
             console.say(_NOTHING_QUEUED)
@@ -438,26 +473,28 @@ class Operations:
             console.open_tab_by_title("Clients")
             console.ask_anew()
         else:
-            console.work(self._run_command(line, command))
+            console.work(self._run_command(line, command, creation))
 
-    def _continue_transaction(self, queue: list[vtp.Command], command: vtp.Command) -> None:
-        console = self._console
+    def _continue_transaction(self, line: str, command: vtp.Command) -> None:
+        console, queue = self._console, self._queue
         if isinstance(command, vtp.Multi):
             queued = counted(len(queue), "command")
             console.say(f"a transaction of {queued} is open; exec or discard ends it", Grade.BAD)
         elif isinstance(command, vtp.Discard):
-            self._queue = None
-            console.say("transaction discarded")
+            self._transaction.on_accepted(command)
+            console.say(_DISCARDED)
         elif isinstance(command, vtp.Exec):
-            self._queue = None
+            self._transaction.on_accepted(command)
             console.work(self._execute(queue))
         elif len(queue) == _QUEUE_MAX:
-            console.say(f"NOT queued: a transaction holds at most {_QUEUE_MAX} commands", Grade.BAD)
+            self.refuse_line(line, f"a transaction holds at most {_QUEUE_MAX} commands")
         else:
             queue.append(command)
             console.say(f"{len(queue)} queued; exec runs them, discard drops them")
 
-    async def _run_command(self, line: str, command: vtp.Command) -> None:
+    async def _run_command(
+        self, line: str, command: vtp.Command, creation: IfNotExists | None
+    ) -> None:
         node = self._console.node_for(command)
         if node is None:
             return
@@ -466,30 +503,26 @@ class Operations:
             where = "all nodes" if self._goes_to_all(command) else self.target(node, command).name
             return f"{_title(line, command)} at {where}"
 
-        cautions = [f"{Grade.WARNING.sign} {each}" for each in line_warnings(line)]
-
         def lines() -> list[str]:
             found = self._effects(self.target(node, command), command)
-            return [*cautions, *map(without_credentials, found)]
+            return list(map(without_credentials, found))
 
         if not await self.consented(node, command, question, lines):
             return
         title = question()
         with suppress(InputError):
-            checked = await self._attempt(self.target(node, command), command, title)
+            checked = await self._attempt(self.target(node, command), command, title, creation)
             if not (checked.warning and isinstance(checked.reply, vtp.Ok | vtp.CountReply)):
-                self._show_reply(command, checked, title, cautions)
+                self._show_reply(command, checked, title)
 
-    def _show_reply(
-        self, command: vtp.Command, checked: CheckedReply, title: str, cautions: Sequence[str]
-    ) -> None:
+    def _show_reply(self, command: vtp.Command, checked: CheckedReply, title: str) -> None:
         reply, done = checked.reply, f"{title}: done, by {self._console.user}"
         text = format_reply(reply, OutputMode.TABLE)
         if isinstance(command, vtp.ShowLocks):
             text += "\n\nThese are lockouts after failed logins; :holder lists held locks."
         if reads_only(command):
             remarks = [f"{checked.grade.sign} {checked.remarks}"] if checked.remarks else []
-            self._console.read(title, "\n\n".join((*cautions, *remarks, text)))
+            self._console.read(title, "\n\n".join((*remarks, text)))
         elif isinstance(reply, vtp.Ok):
             self._console.report(checked.with_remarks(done), checked.grade)
         elif isinstance(reply, vtp.Bool | vtp.Integer | vtp.CountReply):

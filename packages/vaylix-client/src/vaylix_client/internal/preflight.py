@@ -55,12 +55,8 @@ def operand_warning(command: vtp.Command) -> str:
     match command:
         case vtp.GrantPermission(_, pattern):
             return _grant_permission(pattern)
-        case vtp.CreateUser(name, password):
-            return _password(password) or _kept_quotes(name, "name")
-        case vtp.AlterUserPassword(_, password):
-            return _password(password)
-        case vtp.CreateRole(name) | vtp.BackupTo(name):
-            return _kept_quotes(name, "name")
+        case vtp.CreateUser(_, password) | vtp.AlterUserPassword(_, password):
+            return "the ; at the end is part of the password" if password.endswith(";") else ""
     return ""
 
 
@@ -78,13 +74,7 @@ def _grant_permission(pattern: str) -> str:
         return "only the first * of a grant is a wildcard; a later one matches only itself"
     if "*" not in pattern and pattern.endswith(_SEPARATORS):
         return f"this grant covers only the key {pattern}; {pattern}* covers the keys that begin so"
-    return _kept_quotes(pattern, "pattern")
-
-
-def _password(password: str) -> str:
-    if password.endswith(";"):
-        return "the ; at the end is part of the password"
-    return _kept_quotes(password, "password")
+    return ""
 
 
 def _alter_user(command: vtp.AlterUserPassword) -> Steps[str]:
@@ -103,11 +93,6 @@ def _alter_user(command: vtp.AlterUserPassword) -> Steps[str]:
     return _joined(warning, f"these nodes stay members: {', '.join(members)}", _AFTER_LEAK)
 
 
-def _kept_quotes(operand: str, name: str) -> str:
-    is_quoted = len(operand) > 1 and operand[0] == operand[-1] == "'"
-    return f"the single quotes are part of the {name}" if is_quoted else ""
-
-
 def _revoke_permission(permission: str, pattern: str, role: str) -> Steps[str]:
     fields = yield from _read(vtp.ShowGrantsForRole(role))
     if fields is None:
@@ -121,7 +106,6 @@ def _revoke_permission(permission: str, pattern: str, role: str) -> Steps[str]:
         return f"{revoked} is revoked, but the role {role} still has {_listed(remaining)}"
     return _joined(
         f"nothing was revoked: the role {role} has no grant of exactly {revoked}",
-        _kept_quotes(pattern, "pattern"),
         f"it still has {_listed(others)}" if others else "",
     )
 

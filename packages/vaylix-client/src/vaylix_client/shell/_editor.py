@@ -24,10 +24,14 @@ from vaylix_client.shell._history import (
     encode_history,
     write_private,
 )
-from vaylix_client.shell._input import NOT_TEXT, InputInterruptedError, UnreadableLineError
+from vaylix_client.shell._input import (
+    NOT_TEXT,
+    InputInterruptedError,
+    UnreadableLineError,
+    is_one_line,
+)
 from vaylix_client.shell._own_commands import WATCH_OPERANDS, own_completions
-from vaylix_protocol import CommandError
-from vaylix_protocol.grammar import command_phrase, completions, parse_typed_line, usage_hint
+from vaylix_protocol.grammar import command_phrase, completions, usage_hint
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -151,7 +155,8 @@ class Editor:
             raise InputInterruptedError from None
         except UnicodeEncodeError as error:
             raise UnreadableLineError(NOT_TEXT) from error
-        self._pasted.extend(_commands_in(line))
+        # A pasted text is one command only if its line ends are quoted.
+        self._pasted.extend([line] if is_one_line(line) else line.split("\n"))
         return self._pasted.popleft()
 
     def location(self, line: str) -> str:
@@ -186,16 +191,6 @@ class Editor:
         if self._history_file is not None:
             with suppress(OSError):
                 write_private(self._history_file, encode_history(self._history.get_strings()))
-
-
-def _commands_in(text: str) -> list[str]:
-    """Return the lines of what was pasted; a quoted value may have several."""
-    if "\n" in text:
-        try:
-            parse_typed_line(text)
-        except CommandError:
-            return text.split("\n")
-    return [text]
 
 
 def _phrase(line: str) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import sys
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import click
@@ -146,14 +145,23 @@ def _lines_of(stream: BinaryIO) -> Iterator[str]:
                 line = text.readline(LINE_BYTES_MAX + 1)
 
 
+def is_one_line(text: str) -> bool:
+    """Whether each CR and LF before the end of `text` lies within an operand."""
+    # No escape stands for a CR, so each one in a token was typed there.
+    text = text.rstrip().replace("\n", "\r")
+    if not (count := text.count("\r")):
+        return True
+    try:
+        tokens = [] if text.lstrip().startswith("#") else tokenize(text, is_lenient=True)
+    except CommandError:
+        return False
+    return "".join(tokens).count("\r") == count
+
+
 def _without_stray_cr(line: str) -> str:
     """Return the line, unless a CR in it may be meant as a line end as well as a space."""
-    if not (count := line.rstrip().count("\r")):
+    if "\r" not in line or is_one_line(line):
         return line
-    with suppress(CommandError):
-        tokens = [] if line.lstrip().startswith("#") else tokenize(line, is_lenient=True)
-        if "".join(tokens).count("\r") == count:
-            return line
     raise UnreadableLineError(
         "line has a CR outside of quotes; remove it, or save the script with LF or CRLF line ends"
     )

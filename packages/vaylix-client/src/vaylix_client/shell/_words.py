@@ -26,8 +26,8 @@ Words = tuple[str, ...]
 DELETE_NAMES: Final = ("del", "delete", "unlink")
 _ALL_DATA: Final = "vaylix_client.all_data"
 _TYPED: Final = "vaylix_client.typed"
-# An argument with a leading # gets quotes, so that it causes no warning about a comment.
-_UNQUOTED_WORD: Final = re.compile(r"(?!#)[^\s\"']+")
+# An argument that begins like a comment or like JSON gets quotes, so that it is taken as it is.
+_UNQUOTED_WORD: Final = re.compile(r"(?![#{\[])[^\s\"']+")
 # Short flags may be joined, and -c to its command. A key such as `-cache` is no flag.
 _SHORT_FLAGS: Final = re.compile(rf"-[qh]+\Z|-[qh]*c(?=\Z|(?i:{'|'.join(ROOT_WORDS)})(\s|\Z))")
 # Where the commands have values and passwords, which may be any text.

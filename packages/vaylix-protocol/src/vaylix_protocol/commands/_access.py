@@ -18,6 +18,7 @@ _PASSWORD_POLICY: Final = (
     "The password needs 12 bytes, a letter and a digit.\n"  # noqa: S105
     "  For a login without one, write `with certificate` or `with token` after the name"
 )
+_REPEATABLE: Final = "With `if not exists` at the end, an existing {} is no error, and is unchanged"
 
 
 class CreateUser(CommandBase, frozen=True, gc=False):
@@ -30,7 +31,9 @@ class CreateUser(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.CREATE_USER
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax(
-            "create user <username> password <password>", "Create a user", remark=_PASSWORD_POLICY
+            "create user <username> password <password>",
+            "Create a user",
+            remark=f"{_PASSWORD_POLICY}.\n  {_REPEATABLE.format('user')}",
         ),
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
@@ -95,7 +98,7 @@ class CreateRole(CommandBase, frozen=True, gc=False):
 
     opcode: ClassVar[Opcode] = Opcode.CREATE_ROLE
     spec: ClassVar[Spec] = Spec(
-        syntax=Syntax("create role <role>", "Create a role"),
+        syntax=Syntax("create role <role>", "Create a role", remark=_REPEATABLE.format("role")),
         layout=(NAME,),
         reply=ReplyKind.OK,
         permission="role_admin",

@@ -5,17 +5,18 @@ from vaylix_protocol.grammar._errors import Conflict
 from vaylix_protocol.grammar._format import OutputMode, commands_markdown, format_reply
 from vaylix_protocol.grammar._help import help_text
 from vaylix_protocol.grammar._lexer import tokenize
-from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typed_line
+from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command
 from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
 from vaylix_protocol.grammar._text import escape_controls
-from vaylix_protocol.grammar._warnings import line_warnings
+from vaylix_protocol.grammar._typed_lines import IfNotExists, parse_typed_line, typed_tokens
 
 __all__ = [
     "COMMANDS",
     "ROOT_WORDS",
     "CommandSpec",
     "Conflict",
+    "IfNotExists",
     "OutputMode",
     "command_phrase",
     "commands_markdown",
@@ -23,10 +24,10 @@ __all__ = [
     "escape_controls",
     "format_reply",
     "help_text",
-    "line_warnings",
     "parse_command",
     "parse_typed_line",
     "suggestion",
     "tokenize",
+    "typed_tokens",
     "usage_hint",
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
-from vaylix_protocol.grammar._table import COMMANDS, LOGIN_METHODS, USAGE
+from vaylix_protocol.grammar._table import COMMANDS, IF_NOT_EXISTS, LOGIN_METHODS, USAGE
 
 
 def completions(line: str) -> tuple[str, ...]:
@@ -29,6 +29,10 @@ def completions(line: str) -> tuple[str, ...]:
             found = {word for word in ("password", "with") if word.startswith(prefix)}
         case ["create" | "alter", "user", _, "with"]:
             found = {word for word in LOGIN_METHODS if word.startswith(prefix)}
+        case ["create", "role", _, *typed] | ["create", "user", _, _, _, *typed]:
+            following = IF_NOT_EXISTS[len(typed) :][:1]
+            if tuple(typed) == IF_NOT_EXISTS[: len(typed)]:
+                found = {word for word in following if word.startswith(prefix)}
     if not found and not words:
         found = {name for name in REDIS_FORMS if name.startswith(prefix)}
     return tuple(sorted(found))

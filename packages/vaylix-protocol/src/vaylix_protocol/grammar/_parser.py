@@ -26,7 +26,6 @@ from vaylix_protocol.grammar._options import (
     parse_set,
     parse_show_audit,
 )
-from vaylix_protocol.grammar._redis_forms import translated
 from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, LOGIN_METHODS, USAGE
 
 if TYPE_CHECKING:
@@ -45,31 +44,12 @@ def parse_command(line: str) -> ParsedCommand:
     an unknown command, or wrong operands or options, CMD-008 for an unclosed quote, or TRN-012 for
     a lone Unicode surrogate that cannot be encoded as bytes.
     """
-    _check_encoding(line)
+    check_encoding(line)
     return parse_tokens(tokenize(line))
 
 
-def parse_typed_line(line: str) -> ParsedCommand:
-    """Parse a line as `parse_command` does, but accept further forms.
-
-    If `parse_command` refuses the line, it is parsed again leniently: a JSON object or array needs
-    no quotes, and a token may stand in single quotes. Since the strict rules come first, no line of
-    an older script changes its meaning.
-
-    Some Redis commands, such as SETEX, are translated into Vaylix commands. KEYS becomes the first
-    page of a SCAN.
-    """
-    _check_encoding(line)
-    try:
-        return parse_tokens(translated(tokenize(line)))
-    except CommandError as refusal:
-        try:
-            return parse_tokens(translated(tokenize(line, is_lenient=True)))
-        except CommandError:
-            raise refusal from None
-
-
-def _check_encoding(line: str) -> None:
+def check_encoding(line: str) -> None:
+    """Raise CommandError TRN-012 if `line` has a lone surrogate."""
     try:
         encode_text(line)
     except LocalProtocolError as error:

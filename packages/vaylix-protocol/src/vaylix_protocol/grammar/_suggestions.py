@@ -66,6 +66,8 @@ def suggestion(line: str) -> str:
     if not words or words[0] in REDIS_FORMS:
         return ""
     root = words[0]
+    if root == "create" and words[2:] == ["if"]:
+        return '"if not exists" goes at the end of the line'
     family = [spec.keywords for spec in COMMANDS if spec.keywords[0] == root]
     if family:
         seconds = {keywords[1] for keywords in family if len(keywords) > 1}

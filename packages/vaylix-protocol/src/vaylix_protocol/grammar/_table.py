@@ -77,6 +77,9 @@ SYNTAX: Final[Mapping[str, Syntax]] = MappingProxyType(
 # The words behind `create user <username> with`, which are sent in place of a password.
 LOGIN_METHODS: Final = ("certificate", "token")
 
+# The words that may end a typed `create user` or `create role`.
+IF_NOT_EXISTS: Final = ("if", "not", "exists")
+
 # Usage of one command by its name.
 USAGE: Final[Mapping[str, str]] = MappingProxyType({spec.name: spec.usage for spec in COMMANDS})
 

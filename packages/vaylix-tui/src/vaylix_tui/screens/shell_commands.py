@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_protocol import CommandError
-from vaylix_protocol.grammar import help_text, tokenize
-from vaylix_tui.facts.text import Grade
+from vaylix_protocol.grammar import help_text, tokenize, typed_tokens
 from vaylix_tui.screens.audit import AuditScreen, Query
 from vaylix_tui.screens.backups import BackupsScreen
 from vaylix_tui.screens.clients import ClientsScreen
@@ -41,18 +40,31 @@ def run_shell_command(
         return False
     name = name.lower()
     if name in _SHELL_ONLY:
-        console.say(f"{name} runs only in the shell: vaylix-client help {name}", Grade.BAD)
+        why = f"{name} runs only in the shell: vaylix-client help {name}"
+        console.operations.refuse_line(line, why)
     elif name == "help" and (not words or words[0].lower() in _USAGES):
         own = "\n  ".join(("These open a screen:", *_USAGES.values()))
         console.read("Commands", own if words else f"{own}\n\n{help_text()}")
     elif name not in _USAGES:
         return False
-    elif screen := _screen_of(console, name, words):
+    else:
+        _open_screen(console, name, line, switch)
+    return True
+
+
+def _open_screen(
+    console: ScreenContext, name: str, line: str, switch: Callable[[ConsoleScreen], object]
+) -> None:
+    try:
+        screen = _screen_of(console, name, typed_tokens(line.strip())[1:])
+    except CommandError as error:
+        console.operations.refuse_line(line, str(error))
+        return
+    if screen:
         console.say("")
         switch(screen)
     else:
-        console.say(f"usage: {_USAGES[name]}", Grade.BAD)
-    return True
+        console.operations.refuse_line(line, f"usage: {_USAGES[name]}")
 
 
 def _screen_of(console: ScreenContext, name: str, words: list[str]) -> ConsoleScreen | None:
