@@ -17,7 +17,7 @@ from vaylix_client._transfer.entries import FORMATS, KINDS
 from vaylix_client.flags import LocalPath
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
 from vaylix_protocol import KEY_BYTES_MAX, without_credentials
-from vaylix_protocol.grammar import OutputMode, completions, tokenize
+from vaylix_protocol.grammar import OutputMode, completions, typed_tokens
 from vaylix_protocol.times import parse_time
 
 if TYPE_CHECKING:
@@ -102,8 +102,9 @@ watch {WATCH_OPERANDS}
 {_LOCK_USAGE}
   Run a command while holding a lock, with its token in VAYLIX_LOCK_TOKEN. Not at the prompt.
   In the command, vaylix-client --fenced writes only while the lock is held.
+  Without renewals, the command and its descendants are ended before the lock expires.
   The exit code is the command's, 75 if the lock was not acquired, and 76 if it was lost.
-    --ttl <seconds>    how long the lock lasts without a renewal; default {DEFAULT_TTL_SECONDS}
+    --ttl <seconds>    how long it may run without a renewal; default {DEFAULT_TTL_SECONDS}
     --wait <seconds>   how long to wait for it; 0 tries once; default: no limit
     --value <text>     what others see in the lock, such as an address
     --grace <seconds>  from SIGTERM to SIGKILL when the command must end; default {_GRACE_SECONDS}
@@ -239,7 +240,7 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
         parse = _parse_holder
     else:
         return None
-    return parse(tokenize(line, is_lenient=True)[1:])
+    return parse(typed_tokens(line)[1:])
 
 
 def _parse_holder(words: Sequence[str]) -> HolderRequest:
