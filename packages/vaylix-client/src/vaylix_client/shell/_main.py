@@ -57,7 +57,7 @@ _EPILOG = """\b
 Examples:
   vaylix-client                          a prompt
   vaylix-client get visits               one command
-  vaylix-client --file seed.txt --fail   a script, up to the first refused line
+  vaylix-client --file seed.txt          a script, up to the first refused line
   vaylix-client backup > dump.json       and back: vaylix-client restore < dump.json
   vaylix-client export keys.jsonl        and back: vaylix-client import keys.jsonl
   vaylix-client import redis://host      also etcd, Consul, .env; see: vaylix-client help import
@@ -73,7 +73,7 @@ Examples:
 Flags go before the command. All words after -- are data: vaylix-client -- get "$key"
 
 \b
-Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 server not reached,
+Exit codes of a single command, -c, --file and --fail: 1 refused, 2 usage, 3 server not reached,
 4 denied, 5 not found, 9 outcome unknown. Of lock also: the command's, 75 not acquired, 76 lost.
 With --fenced also 76. Else 0, also when commands were refused, and 1 without a connection.
 
@@ -145,13 +145,13 @@ class _Work(msgspec.Struct, frozen=True, kw_only=True):
     "-c", "commands", metavar="COMMAND", multiple=True, help="Run this command; can be repeated."
 )
 @click.option(
-    "--file", type=_PATH, metavar="PATH", help="Run the commands of a file, one per line."
+    "--file", type=_PATH, metavar="PATH", help="Run the lines of a file, up to the first refusal."
 )
 @click.option(
     "--value-file", type=_PATH, metavar="PATH", help="The value of `set KEY`; - is standard input."
 )
 @click.option("-q", "--quiet", "is_quiet", is_flag=True, help="Print results and nothing else.")
-@click.option("--fail", "is_strict", is_flag=True, help="Stop at the first refused line.")
+@click.option("--fail", "is_strict", is_flag=True, help="Stop a pipe at the first refused line.")
 @click.option(
     "--fenced",
     "is_fenced",
@@ -198,7 +198,7 @@ def main(
         file=file,
         value_file=value_file,
         is_quiet=is_quiet or is_given or file is not None,
-        is_strict=is_strict or is_given or is_fenced,
+        is_strict=is_strict or is_given or is_fenced or file is not None,
         lock=lock,
         transfer=transfer,
         fence=fence_of(os.environ) if is_fenced else None,
