@@ -27,8 +27,8 @@ _COMMENT: Final = (
     "put a comment on its own line, or the operand in double quotes"
 )
 _BACKSLASH: Final = (
-    r"a backslash would be dropped: in double quotes, only \", \\, \n and \t are escapes; "
-    r"write \\ to keep it"
+    r"a backslash would be dropped: in double quotes, only \", \\, \n, \t and control "
+    r"characters such as \u001b are escapes; write \\ to keep it"
 )
 _SINGLE_QUOTES: Final = "the single quotes would be a part of the operand; use double quotes"
 _JSON: Final = (
