@@ -91,9 +91,9 @@ def _pip_settings() -> dict[str, str]:
             output = subprocess.check_output(
                 [python, "-c", _PRINT_PIP_SETTINGS], stderr=subprocess.DEVNULL
             )
-        except (OSError, subprocess.CalledProcessError):
+            return {name: value for name, value in json.loads(output).items() if value}
+        except (OSError, ValueError, subprocess.CalledProcessError):
             continue
-        return {name: value for name, value in json.loads(output).items() if value}
     return {}
 
 

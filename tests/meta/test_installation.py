@@ -75,7 +75,7 @@ class Checkout:
             shutil.copy(SCRIPTS / name, root / "scripts")
         shutil.copy(nfs.__file__, root / "scripts")
         # With this `python3`, pip has no settings.
-        programs = {"uv": UV, "python3": "#!/bin/sh\n"}
+        programs = {"uv": UV, "python3": "#!/bin/sh\necho {}\n"}
         files = {"compiler.py": COMPILER, "uv.lock": "", "scripts/Python.h": ""}
         for name, text in (programs | files | {"scripts/sitecustomize.py": SITE}).items():
             (root / name).write_text(text)

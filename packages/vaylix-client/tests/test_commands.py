@@ -187,6 +187,8 @@ def test_no_option_of_a_method_is_forgotten() -> None:
     }
     # It is not sent; test_revisions.py shows its effect.
     options.remove(("add", "once_timeout"))
+    # Nor is this one; see test_shell_files.py.
+    options -= {("create_user", "exist_ok"), ("create_role", "exist_ok")}
     assert options == {(method.__name__, option) for method, _, option, _, _ in _OPTIONS}
 
 
