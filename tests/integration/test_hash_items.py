@@ -101,6 +101,7 @@ async def test_a_key_that_has_become_a_hash_is_a_conflict_and_no_lock(tmp_path, 
         assert_is_hash(*raised.value.items)
         with pytest.raises(WrongKindError):
             await call(client.update, "new", lambda _: "text")
-        with pytest.raises(WrongKindError):
+        with pytest.raises(WrongKindError) as refused:
             await call(client.lock("new").acquire)
+        assert "kinds=True" not in str(refused.value)
         assert await call(client.read, "new") == raised.value.items[0]

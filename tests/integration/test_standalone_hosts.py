@@ -180,3 +180,10 @@ async def test_the_console_shows_the_servers_and_refuses_commands(tmp_path):
         async with open_console(resolve([url], {}, Contexts)) as driver:
             await driver.see("no replica takes over")
             assert await driver.console.runner.run(first, vtp.Get(b"a")) == vtp.NotFound()
+
+
+async def test_a_rate_limit_does_not_hide_that_a_server_is_standalone(tmp_path):
+    async with servers(tmp_path) as start:
+        nodes = [await start(requests_per_second=1, request_burst=1) for _ in range(2)]
+        with pytest.raises(ConfigurationError, match=REFUSAL):
+            await write("asyncio", url_of(*map(address, nodes)))

@@ -126,6 +126,7 @@ def test_the_outcome_is_unknown_only_from_exec_on():
     plan, cause = TransactionPlan(COMMANDS), Cause.timeout(1.0)
     for answer in UNTIL_EXEC:
         assert isinstance(plan.interruption(cause), NotSentError)
+        assert "--max-request-payload-bytes" in plan.interruption(cause).hint
         plan.advance(answer)
     assert isinstance(plan.interruption(cause), OutcomeUnknownError)
     plan.advance(LOST)

@@ -9,7 +9,7 @@ from typing import Final, NoReturn, Protocol, Self, TypeVar, cast
 import msgspec
 
 import vaylix_protocol as vtp
-from vaylix_client.errors import ClientError, WrongKindError
+from vaylix_client.errors import ClientError, wrong_kind
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
 H = TypeVar("H", vtp.Items, vtp.ItemGroup)
@@ -120,8 +120,7 @@ class _HashItem(Item):
     def __getattr__(self, name: str) -> NoReturn:
         if name != "value":
             raise AttributeError(name)
-        code = vtp.ErrorCode.WRONG_KIND
-        error = WrongKindError.of(code, code.message(key=self.key))
+        error = wrong_kind(self.key)
         error.hint = "skip an item whose `kind` is not 0, or connect with kinds=True to read it"
         raise error
 

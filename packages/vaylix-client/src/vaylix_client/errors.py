@@ -406,6 +406,12 @@ def transport_error(why: str, *, retryable: bool = True) -> ConnectError:
     return ConnectError.of(code, in_transport(code.message(err=why)), retryable=retryable)
 
 
+def wrong_kind(key: str) -> WrongKindError:
+    """Return the error for a key that holds a hash, where a string is expected."""
+    code = ErrorCode.WRONG_KIND
+    return WrongKindError.of(code, code.message(key=key))
+
+
 def option_conflict(command: str, why: Conflict) -> InvalidCallError:
     """CMD-006: options of one call that exclude each other."""
     return InvalidCallError.of(ErrorCode.CONFLICTING_OPTIONS, why.message(command))

@@ -255,7 +255,8 @@ async def test_rights_are_checked_again_when_the_request_is_applied(tmp_path) ->
 
 async def test_audit_and_metrics_show_conflicts_and_repeats_but_no_data(tmp_path) -> None:
     key, value = b"secret-key", b"secret-value"
-    first = Atomic((RevisionGuard(key, 0),), (Set(key, value),), ONCE)
+    parts = (Set(key, value), vtp.ExpireMs(key, 60_000), Set(key, value))
+    first = Atomic((RevisionGuard(key, 0),), parts, ONCE)
     conflict = Atomic((ValueGuard(key, value + b"!"),), (Set(key, value),))
     requests = [first, first, conflict, conflict, Read((key,)), Add(key, 1), Add(b"n", 1)]
     async with serve_in_memory(tmp_path, replace(OPEN, audit_commands=True)) as server:
@@ -268,9 +269,9 @@ async def test_audit_and_metrics_show_conflicts_and_repeats_but_no_data(tmp_path
     assert "secret" not in text
     events = [json.loads(line) for line in text.splitlines()][: len(requests)]
     assert [(event["opcode"], event["error_code"], event["details"]) for event in events] == [
-        ("ATOMIC", None, {"result": "succeeded"}),
-        ("ATOMIC", None, {"result": "succeeded", "repeat": "true"}),
-        *[("ATOMIC", None, {"result": "conflict"})] * 2,
+        ("ATOMIC", None, {"result": "succeeded", "commands": "SET,EXPIRE"}),
+        ("ATOMIC", None, {"result": "succeeded", "repeat": "true", "commands": "SET,EXPIRE"}),
+        *[("ATOMIC", None, {"result": "conflict", "commands": "SET"})] * 2,
         ("READ", None, {}),
         ("ADD", "ENG-015", {}),
         ("ADD", None, {}),

@@ -15,7 +15,7 @@ Each request waits for the answer to the one before it, so that no part is appli
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_client._quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.errors import (
@@ -49,6 +49,12 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command
 
     Steps: TypeAlias = Generator[Command, Outcome, None]
+
+
+_SLOW_HINT: Final = (
+    "a transaction takes a round trip for each call if one of them names no key, or if it exceeds "
+    "the server's --max-request-payload-bytes"
+)
 
 
 class TransactionPlan:
@@ -91,8 +97,12 @@ class TransactionPlan:
         self._is_abandoned = True
 
     def interruption(self, cause: Cause) -> ClientError:
-        """Return what it means to the caller to be interrupted now."""
-        return cause.outcome_unknown(reads_only=False) if self._may_have_run else cause.not_sent()
+        """Return what it means to the caller that its time is over now."""
+        if self._may_have_run:
+            return cause.outcome_unknown(reads_only=False)
+        error = cause.not_sent()
+        error.hint = _SLOW_HINT
+        return error
 
     def _exchange(self) -> Steps:
         if not isinstance(begun := (yield Multi()), Ok):

@@ -22,9 +22,9 @@ from vaylix_client.errors import (
     ConflictError,
     NotSentError,
     OutcomeUnknownError,
-    WrongKindError,
+    wrong_kind,
 )
-from vaylix_protocol import Atomic, Del, ErrorCode, Expiration, RevisionGuard, Set, TimeUnit
+from vaylix_protocol import Atomic, Del, Expiration, RevisionGuard, Set, TimeUnit
 from vaylix_protocol import Item as WireItem
 
 if TYPE_CHECKING:
@@ -87,8 +87,7 @@ def update(
     while True:
         item = yield from _read(runtime, name, deadline, latest)
         if item.kind:
-            code = ErrorCode.WRONG_KIND
-            raise WrongKindError.of(code, code.message(key=item.key))
+            raise wrong_kind(item.key)
         write = _write_of(name, change(item.value), expiration)
         # A once key answers a request that has failed with that failure, even if the key is as
         # expected again. Naming the guard twice makes the next request a different one.
