@@ -5,6 +5,7 @@ import itertools
 import random
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 import vaylix_client
 from simulation.balancer import Balancer
@@ -51,7 +52,7 @@ class Workload:
         self._wake_all = asyncio.Event()
         # Each host has its own names, since the clients of one real process share their findings.
         for host, name in itertools.product(HOSTS, NAMES):
-            network.names[f"{name}.{host}"] = lambda name=name: _host_of(site.nodes.get(name))
+            network.names[f"{name}.{host}"] = partial(self._resolve, name)
 
     @property
     def is_paused(self):
@@ -121,6 +122,11 @@ class Workload:
         for each in self._applications:
             rule = f"the application {type(each).__name__} works on a healthy site"
             await _succeeds(each.step, self.draw.choice(self.hosts), rule)
+
+    def _resolve(self, name):
+        """All names lead to a standalone server, since clients refuse one among other hosts."""
+        nodes = self.site.nodes
+        return _host_of(next(iter(nodes.values())) if self.site.is_standalone else nodes.get(name))
 
     def _new_host(self, name):
         servers = [f"{each}.{name}" for each in self.draw.sample(NAMES, len(NAMES))]
