@@ -20,6 +20,7 @@ from vaylix_bench.cli import main
 from vaylix_bench.latencies import Latencies
 from vaylix_bench.load import run
 from vaylix_bench.plan import Plan, Target, Workload
+from vaylix_bench.report import WITHOUT_RESTORE
 from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
 from vaylix_client import Client, blocking
 from vaylix_client._commands.admin_commands import AdminCommands
@@ -317,9 +318,9 @@ def connect_to(server):
     return blocking.connect(f"vaylix://127.0.0.1:{server.address[1]}")
 
 
-def backup_restore(server, seconds=1):
+def backup_restore(server):
     words = ["backup-restore", f"--addr={target_of(server).address}"]
-    words += ["--username=vaylix", "--password=vaylix", f"--duration-seconds={seconds}"]
+    words += ["--username=vaylix", "--password=vaylix", "--duration-seconds=1"]
     return CliRunner().invoke(main, words, catch_exceptions=False)
 
 
@@ -333,36 +334,25 @@ def test_backup_restore_refuses_a_server_with_a_foreign_key_and_writes_nothing(o
         assert client.list_all() == {"orders/1\n": b"paid"}
 
 
-def test_backup_restore_refuses_a_server_with_a_client_that_could_write(own_server, monkeypatch):
-    monkeypatch.setattr("vaylix_bench.sharing._PAUSE_SECONDS", 0)
-    with connect_to(own_server):
-        result = backup_restore(own_server)
-    assert result.exit_code == 1
-    assert "the server has another client at 127.0.0.1:" in result.stderr
-
-
-def test_backup_restore_waits_for_a_visitor_and_stops_at_a_write_after_its_dump(
-    own_server, monkeypatch
+@pytest.mark.parametrize("output", ["json", "text"])
+def test_backup_restore_undoes_no_write_at_a_given_server_and_says_what_it_times(
+    own_server, monkeypatch, output
 ):
-    def visit():
-        threading.Timer(0.2, connect_to(own_server).close).start()
-
-    def write():
-        with connect_to(own_server) as application:
-            application.set("orders/1", "paid")
-
-    # Each runs between a dump and its restore.
-    events = iter([visit, write])
-    monkeypatch.setattr("vaylix_bench.flows.refuse_foreign_keys", lambda _: next(events)())
-    monkeypatch.setattr("vaylix_bench.sharing._PAUSES_MAX", 1000)
-    result = backup_restore(own_server, seconds=100)
-    assert result.exit_code == 1
-    assert "the server has the foreign key 'orders/1'" in result.stderr
-    with connect_to(own_server) as client:
-        assert client.get("orders/1") == b"paid"
+    monkeypatch.setenv("VAYLIX_BENCH_OUTPUT", output)
+    with connect_to(own_server) as application:
+        writes = []
+        # This runs after each dump.
+        monkeypatch.setattr(
+            "vaylix_bench.flows.refuse_foreign_keys",
+            lambda _: writes.append(application.incr("orders")),
+        )
+        result = backup_restore(own_server)
+        assert (result.exit_code, application.get("orders")) == (0, b"%d" % len(writes))
+    assert WITHOUT_RESTORE in result.stdout
+    assert "RESTORE CHECK" in CliRunner().invoke(main, ["backup-restore", "--help"]).stdout
 
 
-def test_backup_restore_brings_no_deleted_key_back(own_server, monkeypatch):
+def test_backup_restore_stops_at_a_foreign_key_in_a_dump(own_server, monkeypatch):
     async def backup(client):
         await client.set("orders/1", "paid")
         dump = await client.execute(AdminCommands.backup())
@@ -371,8 +361,6 @@ def test_backup_restore_brings_no_deleted_key_back(own_server, monkeypatch):
 
     monkeypatch.setattr(Client, "backup", backup)
     assert "the server has the foreign key 'orders/1'" in backup_restore(own_server).stderr
-    with connect_to(own_server) as client:
-        assert not client.exists("orders/1")
 
 
 def test_other_workloads_spare_an_application_and_do_not_hinder_backup_restore(own_server):
@@ -385,8 +373,16 @@ def test_other_workloads_spare_an_application_and_do_not_hinder_backup_restore(o
     assert backup_restore(own_server).exit_code == 0
 
 
-def test_the_managed_server_of_backup_restore_is_not_refused(tmp_path):
+def test_the_managed_server_of_backup_restore_gets_the_restores(tmp_path, monkeypatch):
+    restored = []
+
+    async def restore(client, dump):
+        restored.append(await client.execute(AdminCommands.restore(dump)))
+
+    monkeypatch.setattr(Client, "restore", restore)
     binary = Path(sys.executable).with_name("vaylix")
     words = ["managed-backup-restore", f"--server-bin={binary}", f"--workdir={tmp_path}"]
     result = CliRunner().invoke(main, [*words, "--duration-seconds=1"])
     assert result.exit_code == 0, result.output
+    report = json.loads(result.stdout)
+    assert (report["completed_operations"], list(report)) == (len(restored), FIELDS)

@@ -23,7 +23,7 @@ from vaylix_bench.latencies import Summary
 from vaylix_bench.load import run
 from vaylix_bench.managed import ManagedServers, serve
 from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
-from vaylix_bench.report import Report
+from vaylix_bench.report import WITHOUT_RESTORE, Report
 from vaylix_bench.sharing import SharedServerError
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
@@ -109,6 +109,7 @@ _WORKLOAD: Final = _option(
     type=click.Choice([each.value for each in Workload]),
     default="mixed",
     show_default=True,
+    help="backup-restore sends RESTORE only to a managed server.",
 )
 
 
@@ -158,8 +159,9 @@ def _add_profile(name: str, preset: _Preset) -> None:
     """Add the command of a profile, and its variant with managed servers."""
     # Baselines are compared between versions.
     sizes = () if name.startswith("baseline-") else _SIZES
+    note = f"\n\n{WITHOUT_RESTORE}." if preset.workload is Workload.BACKUP_RESTORE else ""
 
-    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.")
+    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.{note}")
     @_with(*_TARGET, *sizes, *_ALWAYS)
     def on_target(**given: Any) -> None:
         _measure(_plan(name, preset.workload, preset, given), _target(given), given)
@@ -220,6 +222,7 @@ def _plan(profile: str, workload: Workload, preset: _Preset | None, given: dict[
             pipeline_depth=DEPTHS.get(workload, 1) if depth is None else max(1, depth),
             duration_seconds=given["duration_seconds"],
             rate=given["rate"],
+            is_managed=profile.startswith("managed-"),
             **sizes,
         )
     except ValueError as error:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_client
 from vaylix_bench.plan import Plan, Workload
-from vaylix_bench.sharing import refuse_foreign_keys, refuse_shared_server
+from vaylix_bench.sharing import refuse_foreign_keys
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -66,11 +66,12 @@ def _restores(client: Client, plan: Plan, worker: int) -> Callable[[int], Awaita
         key = f"backup:{worker % plan.keyspace}:stable"
         await client.set(key, f"{'v' * plan.value_size}:{number}")
         dump = await client.backup()
-        # A scan lacks the keys that the user may not read, and those deleted since the dump.
+        # A scan lacks the keys that the user may not read, and those written since the start.
         refuse_foreign_keys(entry["key"] for entry in json.loads(dump)["entries"])
         await client.restore_check(dump)
-        await refuse_shared_server(client)
-        await client.restore(dump)
+        # RESTORE takes no condition, so it would undo any write of others since the dump.
+        if plan.is_managed:
+            await client.restore(dump)
 
     return flow
 

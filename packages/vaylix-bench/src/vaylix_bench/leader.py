@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from vaylix_bench.plan import CLIENT_NAME
 from vaylix_client import ClientError, ConnectOptions, connect
 from vaylix_client.leader import find_leader
 
@@ -56,7 +55,7 @@ class Leader:
 
     @property
     def options(self) -> ConnectOptions:
-        """Login, TLS and name for the client library."""
+        """Login and TLS for the client library."""
         given = self._given
         options: ConnectOptions = {"authenticate": False}
         if given.username is not None and given.password is not None:
@@ -65,7 +64,7 @@ class Leader:
                 options["password"] = given.password
         if given.tls is not None:
             options["ssl"] = given.tls
-        return {**options, "client_name": CLIENT_NAME}
+        return options
 
     async def check_role(self) -> None:
         """Move to the leader if the one server that was named is a follower."""

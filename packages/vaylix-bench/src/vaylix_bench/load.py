@@ -13,7 +13,7 @@ from vaylix_bench.flows import run_flows
 from vaylix_bench.leader import Leader
 from vaylix_bench.plan import Plan, Target, Workload
 from vaylix_bench.report import Report
-from vaylix_bench.sharing import refuse_shared_server
+from vaylix_bench.sharing import refuse_foreign_keys
 from vaylix_bench.tally import Tally
 from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
 from vaylix_client import ClientError, ConnectError, connect
@@ -45,7 +45,7 @@ async def run(
 
     Setting `stop` ends the run at once, with a report of what was answered until then. Raises
     OSError or `ClientError` when the server cannot be reached or refuses the login, and
-    `SharedServerError` when a restore could undo the writes of others.
+    `SharedServerError` when `backup-restore` finds keys of others.
     """
     tally, leader, stop = Tally(), Leader(target), stop or asyncio.Event()
     await _first_of(_load(plan, leader, tally, progress), stop.wait())
@@ -88,7 +88,8 @@ async def _load(
             await leader.check_role()
     if plan.workload is Workload.BACKUP_RESTORE:
         async with await connect(leader.url, **leader.options) as client:
-            await refuse_shared_server(client)
+            async for key in client.scan(count=1000):
+                refuse_foreign_keys([key])
     await _seed(plan, leader.target)
     ticking = asyncio.create_task(_report_progress(progress, plan.duration_seconds))
     try:

@@ -9,15 +9,14 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     import ssl
 
-CLIENT_NAME: Final = "vaylix-bench"
-
 
 class Workload(enum.StrEnum):
     """The kind of operation that a run repeats and times.
 
     MIXED is 70 % GET and 30 % SET, and QUORUM_WRITE_COST is SET alone. TRANSACTION_FLOW is a
-    transaction of four SETs. BACKUP_RESTORE writes a key, fetches a dump of all keys, checks it and
-    restores it. AUTH_RBAC_CHURN creates a user and a role, grants and revokes, and drops both.
+    transaction of four SETs. BACKUP_RESTORE writes a key, fetches a dump of all keys and checks it;
+    on a managed server it also restores the dump. AUTH_RBAC_CHURN creates a user and a role, grants
+    and revokes, and drops both.
     """
 
     GET = "get"
@@ -77,6 +76,7 @@ class Plan:
     - `rate`: how many operations start each second, without waiting for earlier replies, unless
       about 16 384 operations are unanswered. A latency then counts from when its operation should
       have started. Without `rate`, each connection sends as soon as it has its replies.
+    - `is_managed`: whether the servers were started for this run. Only those get RESTORE.
     """
 
     profile: str
@@ -88,6 +88,7 @@ class Plan:
     value_size: int = 256
     seed_keys: int = 2048
     rate: int | None = None
+    is_managed: bool = False
 
     def __post_init__(self) -> None:
         """Refuse a run without connections, keys or time."""

@@ -6,12 +6,17 @@ import json
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from vaylix_bench.plan import Workload
+
 if TYPE_CHECKING:
     from vaylix_bench.latencies import Summary
     from vaylix_bench.plan import Plan
 
 
 ERROR_SAMPLES_MAX: Final = 8
+WITHOUT_RESTORE: Final = (
+    "Times SET, BACKUP and RESTORE CHECK; only managed-backup-restore also sends RESTORE"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +48,10 @@ class Report:
     def rate(self) -> float:
         """Completed operations a second."""
         return self.completed / self.seconds if self.seconds else 0.0
+
+    @property
+    def _omits_restore(self) -> bool:
+        return self.plan.workload is Workload.BACKUP_RESTORE and not self.plan.is_managed
 
     def as_json(self, rival: Report | None = None) -> str:
         """Return the report as JSON. The names and order of its fields are stable across releases.
@@ -83,6 +92,8 @@ class Report:
             fields["leader"] = self.leader
         if self.interrupted_after_seconds is not None:
             fields["interrupted_after_seconds"] = self.interrupted_after_seconds
+        if self._omits_restore:
+            fields["note"] = WITHOUT_RESTORE
         return fields
 
     def as_lines(self) -> list[str]:
@@ -95,6 +106,8 @@ class Report:
             f"  {self.rate:,.0f} operations a second",
             f"  latency {times}, longest {_time(latencies.max)}",
         ]
+        if self._omits_restore:
+            lines.append(f"  {WITHOUT_RESTORE}")
         if self.leader is not None:
             lines.append(f"  the leader is {self.leader}")
         if self.interrupted_after_seconds is not None:

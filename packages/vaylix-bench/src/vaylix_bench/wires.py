@@ -9,7 +9,6 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from vaylix_bench.plan import CLIENT_NAME
 from vaylix_client.hints import login_hint
 from vaylix_protocol import (
     Auth,
@@ -60,7 +59,9 @@ class Vtp2Wire:
 
     def __init__(self, *, is_default_password: bool = False) -> None:
         self._is_default_password = is_default_password
-        self._settings = ConnectionSettings(client_name=CLIENT_NAME, compression=Compression.NONE)
+        self._settings = ConnectionSettings(
+            client_name="vaylix-bench", compression=Compression.NONE
+        )
         self._connection = Connection(Role.CLIENT, self._settings)
         self._encoder = _ready_connection(self._settings)
         self._unanswered = 0
