@@ -28,7 +28,7 @@ from vaylix_bench.sharing import SharedServerError
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 from vaylix_client.flags import LocalPath
-from vaylix_protocol.internal import filter_stderr, join_lines, progress_stream, say
+from vaylix_protocol.internal import draw_progress, filter_stderr, join_lines, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -269,19 +269,13 @@ def _run_plan(plan: Plan, target: Target) -> Report:
 
         def show(passed: float) -> None:
             filled = "#" * round(25 * passed / plan.duration_seconds)
-            _draw(f"{target.address} [{filled:<25}] {passed:.0f} s")
+            draw_progress(f"\r{join_lines(target.address)} [{filled:<25}] {passed:.0f} s")
 
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         report = runner.run(_run_until_interrupted(plan, target, show))
     if show is not None:
-        _draw(" " * 79)
-        _draw("")
+        draw_progress(f"\r{'':79}\r")
     return report
-
-
-def _draw(line: str) -> None:
-    """Write over the present line of the terminal."""
-    click.echo(f"\r{join_lines(line)}", progress_stream(), nl=False)  # noqa: TID251 - escaped
 
 
 def _emit(*lines: str) -> None:

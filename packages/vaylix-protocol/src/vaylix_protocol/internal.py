@@ -12,6 +12,7 @@ from vaylix_protocol._escapes import escape_controls, listed_name, quote
 from vaylix_protocol._url_secrets import without_credentials
 
 __all__ = [
+    "draw_progress",
     "filter_stderr",
     "join_lines",
     "listed_name",
@@ -56,6 +57,11 @@ def filter_stderr() -> None:
 def progress_stream() -> TextIO:
     """Return standard error without the filter, for a progress bar: it must move the cursor."""
     return sys.stderr.stream if isinstance(sys.stderr, _Filtered) else sys.stderr
+
+
+def draw_progress(text: str) -> None:
+    """Write a text that moves the cursor to standard error. The caller escapes users' text."""
+    print(text, end="", file=progress_stream(), flush=True)
 
 
 def shell_word(word: str) -> str:

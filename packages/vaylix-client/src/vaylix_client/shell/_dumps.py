@@ -15,9 +15,10 @@ from vaylix_client._connection.steps import Runtime, Send
 from vaylix_client.blocking._driver import run_steps
 from vaylix_client.errors import ServerError
 from vaylix_client.shell._progress import progress_bar
-from vaylix_client.shell._screen import as_reply, complain
+from vaylix_client.shell._screen import as_reply
 from vaylix_client.shell._signals import exit_on_termination
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol.internal import say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -89,7 +90,7 @@ def _with_progress(blocks: Iterator[bytes], check: DumpCheck) -> Generator[bytes
         # The final newline is not sent.
         advance((size or sent) - sent)
     if not is_small and sys.stderr is not None and sys.stderr.isatty():
-        complain("Sent. The server reads the dump now; Ctrl-C does not stop it.")
+        say("Sent. The server reads the dump now; Ctrl-C does not stop it.")
 
 
 def _unless_rate_limited(reply: Reply) -> Reply:

@@ -33,7 +33,7 @@ from vaylix_client.shell._own_commands import (
     parse_lock,
     parse_transfer,
 )
-from vaylix_client.shell._screen import Screen, as_reply, complain
+from vaylix_client.shell._screen import Screen, as_reply
 from vaylix_client.shell._streams import (
     StreamError,
     check_standard_streams,
@@ -43,7 +43,7 @@ from vaylix_client.shell._words import ClientCommand, checked_words, quoted
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_protocol import RevisionGuard
 from vaylix_protocol.grammar import OutputMode, escape_controls
-from vaylix_protocol.internal import notes_of
+from vaylix_protocol.internal import notes_of, say
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -243,7 +243,7 @@ def _run(flags: Flags, work: _Work) -> int:
                 screen.record(as_reply(underlying_error(error)))
         return _report(error, work)
     except KeyboardInterrupt:
-        complain("vaylix-client: interrupted")
+        say("vaylix-client: interrupted")
         return _INTERRUPTED
 
 
@@ -288,10 +288,10 @@ def _report(error: ClientError, work: _Work) -> int:
     drop_output(sys.stdout)
     if isinstance(error, StreamError):
         if not error.is_quiet:
-            complain(str(error))
+            say(str(error))
         return error.exit_code
     if work.is_strict:
-        complain(str(underlying_error(error)), *notes_of(error))
+        say(str(underlying_error(error)), *notes_of(error))
         return exit_code_of(underlying_error(error))
-    complain(str(error), *notes_of(error))
+    say(str(error), *notes_of(error))
     return _FAILURE

@@ -177,7 +177,7 @@ class Screen:
             # The reason for an exit code is one line.
             text, hint = f"{text}; {hint}", ""
         if self.is_strict or self._has_only_data or (self._is_quiet and not is_answer):
-            complain(text)
+            say(text)
         elif self._output is not OutputMode.JSONL:
             self.write(text)
         if is_answer or self.is_strict:
@@ -198,12 +198,12 @@ class Screen:
         # Scripts for 0.9, which pipe lines into the shell, may expect an empty standard error.
         is_wanted = self.is_strict or self._is_quiet or self._out.isatty()
         if text and is_wanted and not self.has_merged_streams():
-            complain(text)
+            say(text)
 
     def hint(self, text: str) -> None:
         """Write advice, if there is any, to standard error: scripts parse the standard output."""
         if text:
-            complain(f"hint: {text}")
+            say(f"hint: {text}")
 
     def write(self, *lines: str) -> None:
         """Write lines; control characters within them are escaped."""
@@ -230,7 +230,3 @@ def as_reply(error: ClientError) -> ErrorReply:
     """Return an error of the client in the form of those of the server."""
     message = f"{error.message}; {error.hint}" if error.hint else error.message
     return ErrorReply(error.code, error.name, "\n".join([message, *notes_of(error)]))
-
-
-# The shell's name for a message on standard error.
-complain: Final = say

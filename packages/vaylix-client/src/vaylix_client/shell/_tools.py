@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, TypeVar
 from vaylix_client.internal.locks import HeldLock, find_lock, list_locks
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._reports import aligned
-from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import deferred_interrupt
 from vaylix_client.tools import PrefixDeletion, Usage
 from vaylix_protocol import CountReply
-from vaylix_protocol.internal import listed_name
+from vaylix_protocol.internal import listed_name, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +40,7 @@ def delete_prefix(
                 _run(client, deletion.delete(advance))
         except BaseException:
             done = f"{deletion.deleted:,} of {deletion.counted:,}"
-            complain(f"Stopped after deleting at least {done} keys.")
+            say(f"Stopped after deleting at least {done} keys.")
             raise
     elif "*" in prefix:
         screen.hint("in a prefix, * is a plain character")

@@ -33,10 +33,10 @@ from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._own_commands import ExportRequest
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._repeat import repeat_with
-from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import exit_on_termination
 from vaylix_client.shell._streams import check_standard_streams, unwritable_output, whole_output
 from vaylix_protocol import ErrorCode
+from vaylix_protocol.internal import say
 from vaylix_protocol.paths import path_refusal
 from vaylix_protocol.reach import describe_reach
 
@@ -103,8 +103,8 @@ def _export(client: Client, request: ExportRequest) -> None:
         # As after `export --prefix $UNSET keys.jsonl`.
         why = "no file was written, since its name was taken as the value of --prefix"
         raise configuration_error(f"{why}; put a prefix before the name")
-    complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
-    complain(describe_reach(began_ms if is_current else None))
+    say(f"Exported {_keys(total)}. An export is no snapshot while others write.")
+    say(describe_reach(began_ms if is_current else None))
 
 
 @contextmanager
@@ -151,7 +151,7 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
         importer = Importer(
             Server(client),
             source,
-            complain,
+            say,
             kinds=kinds,
             is_dry=request.is_dry,
             overwrites=request.on_conflict == "replace",
@@ -164,14 +164,14 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
                 importer.run(advance)
         except BaseException as error:
             verb = "Stopped after writing" + ("" if tally.is_exact else " at least")
-            complain(*_summary(verb, tally, source, request))
+            say(*_summary(verb, tally, source, request))
             if tally.has_refused_hash and isinstance(error, ClientError):
                 options = [ONLY_STRINGS, *(each.option for each in _unaccepted(source, request))]
                 error.add_note(f"  To import only the strings, {_accepting(options)}")
             raise
     summary = _summary("Imported", tally, source, request)
     if omissions := _unaccepted(source, request):
-        complain(*summary)
+        say(*summary)
         raise _incomplete(omissions, source, tally)
     screen.write(*summary)
 

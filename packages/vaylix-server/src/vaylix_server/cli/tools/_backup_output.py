@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_protocol import internal
 from vaylix_protocol.reach import describe_reach
 from vaylix_protocol.times import time_text
-from vaylix_server.cli.tools._common import draw_progress, emit, now_ms
+from vaylix_server.cli.tools._common import emit, now_ms
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.recovery.restore import Restored
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def erase_progress() -> None:
     """Erase a progress bar on the terminal, also that of an import in the same pipe."""
     if sys.stderr.isatty():
-        draw_progress("\r\x1b[K")
+        internal.draw_progress("\r\x1b[K")
 
 
 def say(line: str) -> None:
