@@ -18,6 +18,7 @@ from vaylix_protocol import (
     ClusterJoin,
     ClusterRemove,
     CountReply,
+    Discard,
     DropUser,
     Entries,
     ErrorCode,
@@ -465,6 +466,30 @@ def test_the_local_socket_of_a_data_directory_needs_no_password(tmp_path, monkey
     with toy_server_thread(ToyServer(socket_path=str(tmp_path / "server.sock"))) as server:
         assert run("--data-dir", tmp_path, "incr", "n").stdout == "1\n"
         assert not any(isinstance(command, Auth) for command in server.received)
+
+
+def test_a_refused_login_on_the_local_socket_ends_a_pipe(tmp_path):
+    with toy_server_thread(ToyServer(socket_path=str(tmp_path / "server.sock"))) as server:
+        result = run("-q", "--url", server.url, "--password", "wrong", stdin=b"set k 1\n")
+        assert (result.exit_code, result.stdout, "[SRV-008]" in result.stderr) == (4, "", True)
+        assert not any(isinstance(command, Set) for command in server.received)
+
+
+@pytest.mark.parametrize("at_prompt", [True, False])
+def test_a_refused_login_on_the_local_socket_ends_the_session_at_a_reconnect(tmp_path, at_prompt):
+    def lines():
+        yield "multi"
+        # A pipe connects again after a refused DISCARD.
+        server.replies[Discard] = error_reply(ErrorCode.RATE_LIMITED)
+        server.replies[Auth] = error_reply(ErrorCode.AUTH_FAILED)
+        yield from ("gett", "discard", "set k 1")
+
+    with toy_server_thread(ToyServer(socket_path=str(tmp_path / "server.sock"))) as server:
+        settings = shell_settings(Flags(url=server.url, password="vaylix"), {}, read_contexts)
+        given = GivenInput(lines())
+        given.is_interactive = at_prompt
+        assert run_shell(settings, given, Screen(io.StringIO())) == 4
+        assert not any(isinstance(command, Set) for command in server.received)
 
 
 # Terminals

@@ -75,6 +75,14 @@ def underlying_error(error: ClientError) -> ClientError:
     return cause if isinstance(error, ConnectError) and isinstance(cause, ClientError) else error
 
 
+class LocalLoginError(Exception):
+    """A login on a Unix socket was refused. The connection would have the socket's own rights."""
+
+    def __init__(self, refusal: ErrorReply) -> None:
+        super().__init__(refusal)
+        self.refusal = refusal
+
+
 class ShellConnection:
     """At most one connection to one of the servers of the settings.
 
@@ -158,11 +166,18 @@ class ShellConnection:
         raise search.failure
 
     def log_in(self) -> Reply | None:
-        """Send the login, if there shall be one now, and return its reply."""
-        return None if self._login is None else self._log_in()
+        """Send the login, if there shall be one now, and return its reply.
 
-    def _log_in(self) -> Reply:
-        assert self._login is not None
+        Raise `LocalLoginError`, as does each method that may connect again.
+        """
+        reply = self._log_in()
+        if isinstance(reply, ErrorReply) and self._node.socket_path is not None:
+            raise LocalLoginError(reply)
+        return reply
+
+    def _log_in(self) -> Reply | None:
+        if self._login is None:
+            return None
         reply = self._send_login()
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
@@ -403,7 +418,7 @@ class ShellConnection:
         """Connect and log in, and return `client()` in place of this connection."""
         with closing(self):
             self.open()
-            reply = self.log_in()
+            reply = self._log_in()
             if isinstance(reply, ErrorReply):
                 error = server_error(reply)
                 error.hint = self.hint_for(reply)
