@@ -288,6 +288,19 @@ def test_a_file_stops_at_its_first_refusal(server, tmp_path, wrong, exit_code):
     assert server.store.values[b"first"] == b"1"
 
 
+def test_a_file_that_logs_in_by_itself_gets_no_guess_of_the_password(tmp_path):
+    script = tmp_path / "script"
+    with toy_server_thread(ToyServer(password="Meadow-42!")) as server:
+        script.write_text("# seed\nauth vaylix Meadow-42!\nset a 1\n")
+        result = on(server, "--file", script)
+        assert (result.exit_code, result.output) == (0, "OK\nOK\n")
+        assert Auth("vaylix", "vaylix") not in server.received
+        assert on(server, "--password", "wrong", "--file", script).exit_code == 4
+        script.write_text("set a 2\n")
+        result = on(server, "--file", script)
+        assert (result.exit_code, "the default one was tried" in result.stderr) == (4, True)
+
+
 def test_a_script_that_cannot_be_read_is_named(tmp_path):
     result = run("--file", tmp_path / "none.txt")
     assert result.exit_code == 2

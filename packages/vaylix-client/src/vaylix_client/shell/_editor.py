@@ -99,6 +99,7 @@ class Editor:
 
     is_interactive = True
     is_given = False
+    connects_late = False
 
     def __init__(
         self,

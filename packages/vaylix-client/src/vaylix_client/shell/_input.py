@@ -40,7 +40,9 @@ class LineInput(Protocol):
     is_interactive: bool
     """Whether a person sees each answer before the next line."""
     is_given: bool
-    """Whether the lines are arguments of the command, so that it need not connect for them."""
+    """Whether the lines are arguments of the command."""
+    connects_late: bool
+    """Whether the shell connects only for the first line that needs a server."""
 
     def start(self) -> str | None:
         """Prepare, when the connection is there. Return what the user should know."""
@@ -68,6 +70,7 @@ class GivenInput(LineInput):
 
     is_interactive = False
     is_given = True
+    connects_late = True
 
     def __init__(self, lines: Iterable[str]) -> None:
         self._lines = iter(lines)
@@ -93,7 +96,8 @@ class PipedInput(LineInput):
     is_interactive = False
     is_given = False
 
-    def __init__(self, stream: BinaryIO) -> None:
+    def __init__(self, stream: BinaryIO, *, connects_late: bool = False) -> None:
+        self.connects_late = connects_late
         self._lines = _lines_of(stream)
         self._line_count = 0
 

@@ -262,7 +262,7 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
         except OSError as error:
             raise unusable_file(f"the file {work.file}: {describe_os_error(error)}") from error
         with file:
-            yield PipedInput(file)
+            yield PipedInput(file, connects_late=True)
     elif is_terminal():
         # Imported here, since only the prompt needs a line editor.
         from vaylix_client.shell._editor import Editor  # noqa: PLC0415
