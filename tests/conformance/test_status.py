@@ -159,7 +159,7 @@ def rows(table):
 def test_health_has_its_fields_in_order_and_new_ones_behind(admin):
     health = admin.entries("health")
     assert list(health)[:5] == ["status", "ready", "reason", "role", "maintenance_mode"]
-    assert list(health)[5:] == ["extensions", "max_request_payload_bytes"]
+    assert list(health)[5:] == ["extensions", "run_id", "max_request_payload_bytes"]
     assert [*health.values()][:5] == ["ready", "true", "none", "standalone", "false"]
     assert health["extensions"].startswith(
         "maintenance_on_for,show_locks,unlock_user,show_clients,close_client,"

@@ -167,7 +167,8 @@ async def test_the_shell_refuses_commands_and_gives_reports(tmp_path):
 
 async def test_the_console_shows_the_servers_and_refuses_commands(tmp_path):
     async with servers(tmp_path) as start:
-        first, second = address(node := await start()), address(await start())
+        node = await start(node_id="same")
+        first, second = address(node), address(await start(node_id="same"))
         async with open_console(resolve([url_of(first, second)], {}, Contexts)) as driver:
             await driver.see("no keys are shared")
             runner = driver.console.runner
