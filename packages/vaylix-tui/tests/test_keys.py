@@ -258,11 +258,21 @@ async def test_keys_that_arrive_together_and_pasted_text_arrive_whole_and_in_ord
         await driver.see("waiting")
         type_at_once(driver, *"2/que", "enter")
         await driver.see("1 found at")
-        driver.console.post_message(events.Paste(":mget a\nb"))
-        driver.console.post_message(events.Paste(" c\nd\n"))
+        driver.console.post_message(events.Paste(":mget a b"))
+        type_at_once(driver, *" c")
+        driver.console.post_message(events.Paste(" d\n"))
         await driver.see(":mget a b c d")
         type_at_once(driver, "escape", *"nnew-name")
         await driver.see("new-name")
+
+
+@pytest.mark.parametrize(("typed", "pasted"), [("", ":del a\nget b"), (":", "del a\rget b\r")])
+async def test_a_paste_of_several_lines_is_refused(tmp_path, typed, pasted):
+    async with keys_of(tmp_path, {"a": "1", "b": "2"}) as (driver, _):
+        await driver.press(":", "x", "escape", *typed)
+        driver.console.post_message(events.Paste(pasted))
+        await driver.see("Not pasted: the text has several lines")
+        assert driver.console.screen.prompt.value == ""
 
 
 async def test_the_commands_of_the_shell_open_their_screens(tmp_path):

@@ -7,11 +7,12 @@ from abc import abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Protocol, cast
 
 from textual.containers import Horizontal
+from textual.events import Paste
 from textual.screen import Screen
 
 from vaylix_tui.context import ConsoleContext
 from vaylix_tui.screens.acts import COMMON, MOVES, Action
-from vaylix_tui.screens.prompt import Prompt, one_line
+from vaylix_tui.screens.prompt import Prompt
 from vaylix_tui.widgets.cluster_view import clock
 from vaylix_tui.widgets.lines import DIM, KEY, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
@@ -228,7 +229,7 @@ class ConsoleScreen(Screen[None]):
         event.stop()
         event.prevent_default()
 
-    def on_paste(self, event: events.Paste) -> None:
+    def on_paste(self, event: Paste) -> None:
         """Put pasted text that begins with `:` or `/` into the prompt of that key.
 
         Pasted text runs no other action.
@@ -237,7 +238,7 @@ class ConsoleScreen(Screen[None]):
         act = next((each for each in self.all_acts if each.shown_key == sign), None)
         if sign in {":", "/"} and act is not None and self.has_parts:
             self.do(act)
-            self.prompt.insert_text_at_cursor(one_line(event.text[1:]))
+            self.prompt.post_message(Paste(event.text[1:]))
 
     def do(self, act: Action) -> None:
         """Run an action, and report an exception that it raises."""

@@ -28,11 +28,6 @@ _SCREEN_WORDS: Final = {
 }
 
 
-def one_line(pasted: str) -> str:
-    """Return a pasted text with spaces between its lines."""
-    return " ".join(pasted.splitlines())
-
-
 def _completions(typed: str) -> list[str]:
     words = typed.lower().lstrip().split(" ")
     own = _SCREEN_WORDS.get(" ".join(words[:-1]), ())
@@ -112,11 +107,17 @@ class Prompt(Input):
             self._callback(text)
         except InputError as error:
             self._show()
-            self.screen.query_one("#message", Lines).show([graded(Grade.BAD, str(error), " ")])
+            self._refuse(str(error))
+
+    def _refuse(self, why: str) -> None:
+        self.screen.query_one("#message", Lines).show([graded(Grade.BAD, why, " ")])
 
     def _on_paste(self, event: events.Paste) -> None:
         # The handler of `Input` runs next, and would keep only the first line.
-        event.text = one_line(event.text)
+        event.text = event.text.strip("\r\n")
+        if len(event.text.splitlines()) > 1:
+            event.text = ""
+            self._refuse("Not pasted: the text has several lines. Paste one at a time.")
 
     async def _on_key(self, event: events.Key) -> None:
         if event.key == "escape":
