@@ -95,6 +95,7 @@ async def test_the_editor_keeps_every_byte_that_was_not_edited_or_refuses_the_va
         await driver.see(f"a · {len(kept)} bytes")
         await driver.press("e")
         await driver.see("Saved only if")
+        assert "\u202e" not in driver.screen
         await driver.press("x", "ctrl+s")
         await driver.see("edit a: done")
         assert await client.get("a") == b"x" + kept

@@ -36,7 +36,7 @@ from vaylix_tui.screens.server import ServerScreen
 from vaylix_tui.screens.shell_commands import run_shell_command
 from vaylix_tui.screens.users import UsersScreen
 from vaylix_tui.widgets.cluster_view import node_lines
-from vaylix_tui.widgets.lines import HEAD, KEY, Lines, graded, line
+from vaylix_tui.widgets.lines import HEAD, KEY, Lines, WithoutControls, graded, line
 from vaylix_tui.widgets.rows import Row
 from vaylix_tui.widgets.type_ahead import TypeAheadApp
 
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
     from rich.text import Text
+    from textual.filter import LineFilter
 
     from vaylix_protocol import Command
     from vaylix_tui.context import Live
@@ -57,6 +58,7 @@ _TICK_SECONDS: Final = 0.25
 _TABS_MAX: Final = 9
 # Messages that matter for longer are also in the journal.
 _MESSAGE_SECONDS: Final = 20.0
+_WITHOUT_CONTROLS: Final = WithoutControls()
 
 
 class Console(TypeAheadApp):
@@ -111,6 +113,10 @@ class Console(TypeAheadApp):
         self._is_dirty = True
         self._shown_second = 0
         self._prompted_login: Login | None = None
+
+    def get_line_filters(self) -> Sequence[LineFilter]:
+        """Return the filters through which each widget draws."""
+        return [*super().get_line_filters(), _WITHOUT_CONTROLS]
 
     def _add_panel(self, panel: Panel) -> None:
         """Assign the next digit key to a panel, or report why it is disabled."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from rich.cells import chop_cells
 from rich.segment import Segment
 from rich.text import Text
+from textual.filter import LineFilter
 from textual.strip import Strip
 from textual.widget import Widget
 
@@ -20,6 +21,7 @@ from vaylix_tui.facts.text import Grade, in_ascii
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from textual.color import Color
     from textual.geometry import Size
 
 
@@ -45,6 +47,19 @@ def line(*parts: str | tuple[str, str]) -> Text:
         content, style = (part, "") if isinstance(part, str) else part
         text.append(escape_controls(content), style)
     return text
+
+
+class WithoutControls(LineFilter):
+    """Keeps control characters off the terminal where they are not escaped, as in an editor."""
+
+    def apply(self, segments: list[Segment], background: Color) -> list[Segment]:  # noqa: ARG002
+        """Drop them. They have no width, so all other characters stay in their columns."""
+        return [
+            each
+            if each.text.isprintable()
+            else each._replace(text="".join(c for c in each.text if escape_controls(c) == c))
+            for each in segments
+        ]
 
 
 def graded(grade: Grade, text: str, indent: str = "") -> Text:
