@@ -96,6 +96,16 @@ def test_values_and_json_reach_a_pipe_unchanged(client, sh):
     assert json.loads(sh("vaylix-client --output json list")[1]) == [{"key": ODD, "value": ODD}]
 
 
+def test_an_export_to_a_terminal_is_escaped_and_the_same_json(client, sh):
+    client.set(ODD, ODD)
+    reader, terminal = os.openpty()
+    with open(reader, "rb") as shown, open(terminal, "rb"):
+        assert sh(f"vaylix-client export - > {os.ttyname(terminal)}")[0] == 0
+        line = shown.readline().decode().removesuffix("\r\n")
+    assert line.isprintable()
+    assert json.loads(line) == {"key": ODD, "value": ODD}
+
+
 @pytest.mark.parametrize(
     "script",
     [

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from vaylix_client._transfer.entries import shown_key
 from vaylix_client.errors import configuration_error
 from vaylix_protocol.exports import encode_line
+from vaylix_protocol.grammar import escape_controls
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,6 +27,7 @@ def export(
     """
     total, began = 0, time.monotonic()
     local_ms, server_ms = time.time_ns() // 1_000_000, None
+    is_terminal = out.isatty()
     for keys in server.scan(prefix):
         for item in server.read(keys):
             if server_ms is None:
@@ -36,6 +38,8 @@ def export(
                 line = encode_line(item.key, item.value, item.kind, item.expires_at_ms)
             except ValueError as error:
                 raise configuration_error(f"key {shown_key(item.key)}: {error}") from None
+            if is_terminal:
+                line = escape_controls(line.decode()).encode()
             out.write(line + b"\n")
             total += 1
         advance(len(keys))
