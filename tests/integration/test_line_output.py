@@ -99,7 +99,7 @@ def test_values_and_json_reach_a_pipe_unchanged(client, sh):
 def test_an_export_to_a_terminal_is_escaped_and_the_same_json(client, sh):
     client.set(ODD, ODD)
     reader, terminal = os.openpty()
-    with open(reader, "rb") as shown, open(terminal, "rb"):
+    with os.fdopen(reader, "rb") as shown, os.fdopen(terminal, "rb"):
         assert sh(f"vaylix-client export - > {os.ttyname(terminal)}")[0] == 0
         line = shown.readline().decode().removesuffix("\r\n")
     assert line.isprintable()
@@ -118,6 +118,12 @@ def test_an_export_to_a_terminal_is_escaped_and_the_same_json(client, sh):
         'vaylix audit tail --data-dir "$1"',
         'vaylix --data-dir "$1" config show',
         'vaylix --config "$1"',
+        'vaylix-tui "$1"',
+        'vaylix-tui --address "$1"',
+        'vaylix healthcheck "$1"',
+        'vaylix audit verify "$1"',
+        'vaylix-bench run --addr "$1"',
+        'vaylix-bench run "$1"',
         'vaylix-bench example-certs --out-dir "$1.d"',
     ],
 )

@@ -28,7 +28,7 @@ from vaylix_bench.sharing import SharedServerError
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 from vaylix_client.flags import LocalPath
-from vaylix_protocol.internal import draw_progress, filter_stderr, join_lines, say
+from vaylix_protocol.internal import EscapingCommand, draw_progress, filter_stderr, join_lines, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -113,7 +113,7 @@ _WORKLOAD: Final = _option(
 )
 
 
-class _Group(click.Group):
+class _Group(EscapingCommand, click.Group):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run as the command of the process."""
         filter_stderr()

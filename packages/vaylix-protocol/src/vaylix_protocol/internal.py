@@ -5,13 +5,17 @@ from __future__ import annotations
 import io
 import shlex
 import sys
-from contextlib import suppress
-from typing import TextIO
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, TextIO
 
 from vaylix_protocol._escapes import escape_controls, listed_name, quote
 from vaylix_protocol._url_secrets import without_credentials
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 __all__ = [
+    "EscapingCommand",
     "draw_progress",
     "filter_stderr",
     "join_lines",
@@ -43,6 +47,35 @@ def notes_of(error: BaseException) -> list[str]:
     The message itself is one line, so that users' text in it cannot pass for such a command.
     """
     return getattr(error, "__notes__", [])
+
+
+class EscapingCommand:
+    """A mixin for the main click command of a program: each error is one line, and then its notes.
+
+    `filter_stderr` cannot tell a line break in a quoted argument from those of click.
+    """
+
+    def make_context(self, *args: object, **kwargs: object) -> Any:  # noqa: ANN401 - of click
+        """Parse the arguments."""
+        with _escaped_click_error():
+            return super().make_context(*args, **kwargs)  # type: ignore[misc]
+
+    def invoke(self, ctx: Any) -> object:  # noqa: ANN401 - of click
+        """Run the command, or parse and run a subcommand."""
+        with _escaped_click_error():
+            return super().invoke(ctx)  # type: ignore[misc]
+
+
+@contextmanager
+def _escaped_click_error() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        # By name, since this package does not depend on click. The other class has a help text.
+        kinds = {kind.__name__ for kind in type(error).__mro__}
+        if "ClickException" in kinds and "NoArgsIsHelpError" not in kinds:
+            vars(error)["message"] = join_lines(vars(error)["message"], *notes_of(error))
+        raise
 
 
 def filter_stderr() -> None:

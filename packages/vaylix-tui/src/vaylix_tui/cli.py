@@ -15,6 +15,7 @@ from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
 from vaylix_client.flags import LocalPath, tls_flags
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
+from vaylix_protocol.internal import EscapingCommand
 from vaylix_tui.platform import on_signal
 from vaylix_tui.settings import is_ascii_terminal, resolve
 
@@ -49,8 +50,13 @@ def _address_overrides(
     return overrides
 
 
+class _Command(EscapingCommand, click.Command):
+    pass
+
+
 @click.command(
     name="vaylix-tui",
+    cls=_Command,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=_EPILOG,
 )

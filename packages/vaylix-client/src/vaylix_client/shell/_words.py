@@ -14,6 +14,7 @@ import click
 
 from vaylix_protocol import CommandError
 from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
+from vaylix_protocol.internal import EscapingCommand
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -45,7 +46,7 @@ class _Key(str):
     __slots__ = ()
 
 
-class ClientCommand(click.Command):
+class ClientCommand(EscapingCommand, click.Command):
     """A command whose flags end at the first other word."""
 
     allow_interspersed_args = False

@@ -33,7 +33,7 @@ from vaylix_protocol import (
     Role,
     ServerHello,
 )
-from vaylix_protocol.internal import say
+from vaylix_protocol.internal import EscapingCommand, say
 from vaylix_server.errors import ServerError, StartupError
 
 if TYPE_CHECKING:
@@ -182,7 +182,11 @@ def _path_option(_ctx: click.Context, param: click.Parameter, text: str | None) 
     return None if text is None else Path(_as_meant(text, param.opts[0]))
 
 
-@click.command(context_settings={"help_option_names": ["--help", "-h"]})
+class _Command(EscapingCommand, click.Command):
+    pass
+
+
+@click.command(cls=_Command, context_settings={"help_option_names": ["--help", "-h"]})
 @click.option(
     "--kind",
     type=click.Choice(("liveness", "readiness")),

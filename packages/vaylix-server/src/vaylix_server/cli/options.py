@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
-from vaylix_protocol.internal import join_lines, notes_of, say
+from vaylix_protocol.internal import EscapingCommand, say
 from vaylix_server.cli.protocol_flags import plugin_problems, protocol_options
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import (
@@ -72,7 +72,7 @@ def _disabled_plugins(args: list[str]) -> str:
     return ",".join(disabled) or os.environ.get("VAYLIX_DISABLE_PLUGINS", "")
 
 
-class ServerCommand(click.Group):
+class ServerCommand(EscapingCommand, click.Group):
     """Flags of the server, or the name of a tool.
 
     Refuses a flag that is given twice, since the second would silently win.
@@ -107,8 +107,9 @@ class ServerCommand(click.Group):
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
             if problems := plugin_problems(disabled):
-                text = "\n".join([error.format_message(), *problems])
-                raise click.UsageError(text, ctx) from None
+                refusal = click.UsageError(error.format_message(), ctx)
+                refusal.__notes__ = list(problems)
+                raise refusal from None
             raise
 
     def _add_protocol_options(self, args: list[str]) -> None:
@@ -126,12 +127,6 @@ class ServerCommand(click.Group):
         """Run the server or a tool; exit with a message on a `ServerError`."""
         try:
             return super().invoke(ctx)
-        except click.UsageError as error:
-            # The message of another subclass may be a whole help text.
-            if type(error) not in {click.UsageError, click.BadParameter}:
-                raise
-            text = join_lines(error.format_message(), *notes_of(error))
-            raise click.UsageError(text, error.ctx) from None
         except SettingsError as error:
             say(f"Error: {error}")
             sys.exit(EXIT_USAGE)
