@@ -272,7 +272,8 @@ class TestProcesses:
             shell.stdout.readline()
             client.delete("job")
             assert shell.stdout.read() == "term\n"
-            assert (shell.wait(), shell.stderr.read()[:9]) == (76, "[CLI-011]")
+            assert (shell.wait(), shell.stderr.read(9)) == (76, "[CLI-011]")
+            assert "may have another owner" in shell.stderr.read()
 
     @pytest.mark.usefixtures("server")
     @pytest.mark.parametrize("victim", ["shell", "supervisor"])
@@ -291,6 +292,7 @@ class TestProcesses:
             assert shell.stdout.readline() == "term\n"
             shell.send_signal(signal.SIGCONT)
             assert shell.wait() == 76
+            assert "the command has ended before the lock expired" in shell.stderr.read()
 
     def test_the_grace_period_changes_neither_renewals_nor_the_tolerated_outage(self, client):
         with locked(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from contextlib import ExitStack
 from math import inf
@@ -12,6 +13,7 @@ import click
 
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks.lock_base import TTL_SECONDS_MAX
+from vaylix_client.errors import LockLostError
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 # at different rates, and a second for SIGKILL to take effect.
 _GRACE_FACTOR: Final = 1.1
 _KILL_SECONDS: Final = 1.0
+# The one loss that the margin covers. After a deletion, another holder may have run meanwhile.
+_OUTAGE: Final = re.compile(r"since (no renewal [^;']*);[^']*\Z")
 
 
 def run_locked(
@@ -55,11 +59,19 @@ def run_locked(
         )
         margin_seconds = _GRACE_FACTOR * request.grace + _KILL_SECONDS
         lock._margin_ms = round(1000 * margin_seconds)  # noqa: SLF001 - the same family of classes
-        with lock:
-            lease = lock._acquired()  # noqa: SLF001
-            return run_job(
-                request.command,
-                {**os.environ, NAME_VARIABLE: request.name, TOKEN_VARIABLE: str(lock.token)},
-                lambda: -inf if lease.is_lost(clock.now()) else lease.valid_until,
-                request.grace,
-            )
+        try:
+            with lock:
+                lease = lock._acquired()  # noqa: SLF001
+                return run_job(
+                    request.command,
+                    {**os.environ, NAME_VARIABLE: request.name, TOKEN_VARIABLE: str(lock.token)},
+                    lambda: -inf if lease.is_lost(clock.now()) else lease.valid_until,
+                    request.grace,
+                )
+        except LockLostError as error:
+            if why := _OUTAGE.search(error.message):
+                error.message = (
+                    f"'{request.name}' was given up, since {why[1]}; the command has ended before "
+                    "the lock expired, unless its machine or supervisor was suspended"
+                )
+            raise
