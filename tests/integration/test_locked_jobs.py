@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,8 @@ def test_the_job_is_gone_before_its_lock(tmp_path, event, ttl, grace):
                     shell.send_signal(signal.SIGSTOP if event == "stop" else signal.SIGKILL)
                 while client.exists("job"):
                     time.sleep(0.02)
-                assert not Path(f"/proc/{descendant}").exists()
+                # A suspended shell cannot reap it, so it may be left as a zombie.
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    assert "State:\tZ" in Path(f"/proc/{descendant}/status").read_text()
             finally:
                 shell.kill()
