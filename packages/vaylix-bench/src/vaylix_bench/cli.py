@@ -23,12 +23,12 @@ from vaylix_bench.latencies import Summary
 from vaylix_bench.load import run
 from vaylix_bench.managed import ManagedServers, serve
 from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
-from vaylix_bench.report import Report
+from vaylix_bench.report import WITHOUT_RESTORE, Report
 from vaylix_bench.sharing import SharedServerError
 from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 from vaylix_client.flags import LocalPath
-from vaylix_protocol.internal import filter_stderr, join_lines, progress_stream, say
+from vaylix_protocol.internal import EscapingCommand, draw_progress, filter_stderr, join_lines, say
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -109,10 +109,11 @@ _WORKLOAD: Final = _option(
     type=click.Choice([each.value for each in Workload]),
     default="mixed",
     show_default=True,
+    help="backup-restore sends RESTORE only to a managed server.",
 )
 
 
-class _Group(click.Group):
+class _Group(EscapingCommand, click.Group):
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run as the command of the process."""
         filter_stderr()
@@ -158,8 +159,9 @@ def _add_profile(name: str, preset: _Preset) -> None:
     """Add the command of a profile, and its variant with managed servers."""
     # Baselines are compared between versions.
     sizes = () if name.startswith("baseline-") else _SIZES
+    note = f"\n\n{WITHOUT_RESTORE}." if preset.workload is Workload.BACKUP_RESTORE else ""
 
-    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.")
+    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.{note}")
     @_with(*_TARGET, *sizes, *_ALWAYS)
     def on_target(**given: Any) -> None:
         _measure(_plan(name, preset.workload, preset, given), _target(given), given)
@@ -220,6 +222,7 @@ def _plan(profile: str, workload: Workload, preset: _Preset | None, given: dict[
             pipeline_depth=DEPTHS.get(workload, 1) if depth is None else max(1, depth),
             duration_seconds=given["duration_seconds"],
             rate=given["rate"],
+            is_managed=profile.startswith("managed-"),
             **sizes,
         )
     except ValueError as error:
@@ -266,19 +269,13 @@ def _run_plan(plan: Plan, target: Target) -> Report:
 
         def show(passed: float) -> None:
             filled = "#" * round(25 * passed / plan.duration_seconds)
-            _draw(f"{target.address} [{filled:<25}] {passed:.0f} s")
+            draw_progress(f"\r{join_lines(target.address)} [{filled:<25}] {passed:.0f} s")
 
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         report = runner.run(_run_until_interrupted(plan, target, show))
     if show is not None:
-        _draw(" " * 79)
-        _draw("")
+        draw_progress(f"\r{'':79}\r")
     return report
-
-
-def _draw(line: str) -> None:
-    """Write over the present line of the terminal."""
-    click.echo(f"\r{join_lines(line)}", progress_stream(), nl=False)  # noqa: TID251 - escaped
 
 
 def _emit(*lines: str) -> None:

@@ -33,7 +33,7 @@ from vaylix_client.shell._own_commands import (
     parse_lock,
     parse_transfer,
 )
-from vaylix_client.shell._screen import Screen, as_reply, complain
+from vaylix_client.shell._screen import Screen, as_reply
 from vaylix_client.shell._streams import (
     StreamError,
     check_standard_streams,
@@ -43,7 +43,7 @@ from vaylix_client.shell._words import ClientCommand, checked_words, quoted
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_protocol import RevisionGuard
 from vaylix_protocol.grammar import OutputMode, escape_controls
-from vaylix_protocol.internal import notes_of
+from vaylix_protocol.internal import notes_of, say
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -76,7 +76,8 @@ Flags go before the command. All words after -- are data: vaylix-client -- get "
 \b
 Exit codes of a single command, -c, --file and --fail: 1 refused, 2 usage, 3 server not reached,
 4 denied, 5 not found, 9 outcome unknown. Of lock also: the command's, 75 not acquired, 76 lost.
-With --fenced also 76. Else 0, also when commands were refused, and 1 without a connection.
+With --fenced also 76. Else 0, also when commands were refused; 1 without a connection, and
+4 after a refused login on a Unix socket.
 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, VAYLIX_TOKEN_FILE.
@@ -243,7 +244,7 @@ def _run(flags: Flags, work: _Work) -> int:
                 screen.record(as_reply(underlying_error(error)))
         return _report(error, work)
     except KeyboardInterrupt:
-        complain("vaylix-client: interrupted")
+        say("vaylix-client: interrupted")
         return _INTERRUPTED
 
 
@@ -261,7 +262,7 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
         except OSError as error:
             raise unusable_file(f"the file {work.file}: {describe_os_error(error)}") from error
         with file:
-            yield PipedInput(file)
+            yield PipedInput(file, connects_late=True)
     elif is_terminal():
         # Imported here, since only the prompt needs a line editor.
         from vaylix_client.shell._editor import Editor  # noqa: PLC0415
@@ -288,10 +289,10 @@ def _report(error: ClientError, work: _Work) -> int:
     drop_output(sys.stdout)
     if isinstance(error, StreamError):
         if not error.is_quiet:
-            complain(str(error))
+            say(str(error))
         return error.exit_code
     if work.is_strict:
-        complain(str(underlying_error(error)), *notes_of(error))
+        say(str(underlying_error(error)), *notes_of(error))
         return exit_code_of(underlying_error(error))
-    complain(str(error), *notes_of(error))
+    say(str(error), *notes_of(error))
     return _FAILURE
