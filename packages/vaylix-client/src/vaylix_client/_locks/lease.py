@@ -89,6 +89,8 @@ class Lease:
         # The revision under which the latest change of the value was sent.
         self._changed_from = 0
         self._loss: str | None = None
+        # Whether it was lost for want of a renewal. Only then does the margin protect the holder.
+        self.has_timed_out = False
         self._failure: ClientError | None = None
         self._failures = 0
 
@@ -200,6 +202,7 @@ class Lease:
     def is_lost(self, now: float) -> bool:
         """Whether the holder must assume that another one has the lock."""
         if self._loss is None and now >= self.valid_until:
+            self.has_timed_out = True
             self.lose(f"no renewal was confirmed within {_VALID_SHARE * self.ttl_seconds:g} s")
         return self._loss is not None
 

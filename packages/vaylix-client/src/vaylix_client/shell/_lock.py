@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from contextlib import ExitStack
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +27,7 @@ else:
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_client._locks.lease import Lease
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._own_commands import LockRequest
     from vaylix_client.shell._screen import Screen
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 # at different rates, and a second for SIGKILL to take effect.
 _GRACE_FACTOR: Final = 1.1
 _KILL_SECONDS: Final = 1.0
-# The one loss that the margin covers. After a deletion, another holder may have run meanwhile.
-_OUTAGE: Final = re.compile(r"since (no renewal [^;']*);[^']*\Z")
 
 
 def run_locked(
@@ -59,19 +58,25 @@ def run_locked(
         )
         margin_seconds = _GRACE_FACTOR * request.grace + _KILL_SECONDS
         lock._margin_ms = round(1000 * margin_seconds)  # noqa: SLF001 - the same family of classes
+        lease = None
         try:
             with lock:
                 lease = lock._acquired()  # noqa: SLF001
                 return run_job(
                     request.command,
                     {**os.environ, NAME_VARIABLE: request.name, TOKEN_VARIABLE: str(lock.token)},
-                    lambda: -inf if lease.is_lost(clock.now()) else lease.valid_until,
+                    partial(_valid_until, lease),
                     request.grace,
                 )
         except LockLostError as error:
-            if why := _OUTAGE.search(error.message):
+            if lease is not None and lease.has_timed_out:
                 error.message = (
-                    f"'{request.name}' was given up, since {why[1]}; the command has ended before "
-                    "the lock expired, unless its machine or supervisor was suspended"
+                    f"'{request.name}' was given up, since no renewal was confirmed in time; the "
+                    "command has ended before the lock expired, unless its machine or supervisor "
+                    "was suspended"
                 )
             raise
+
+
+def _valid_until(lease: Lease) -> float:
+    return -inf if lease.is_lost(clock.now()) else lease.valid_until
