@@ -34,7 +34,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from vaylix_protocol import Command
 
@@ -42,7 +42,12 @@ if TYPE_CHECKING:
 T_co = TypeVar("T_co", covariant=True)
 Outcome: TypeAlias = Reply | ClientError
 
-_TRANSACTION_CONTROL: Final = (Multi, Exec, Discard)
+_HAS_OWN_METHOD: Final[Mapping[type, str]] = {
+    # Sent as single calls these would let other calls slip into the transaction.
+    **dict.fromkeys((Multi, Exec, Discard), "transaction()"),
+    # A client has to know who it is: it logs in again, and a pool must not lend the identity.
+    Auth: "auth() of a client",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +63,8 @@ class Call(Generic[T_co]):
     reads_only: bool = False
 
     def __post_init__(self) -> None:
-        # Sent as single calls these would let other calls slip into the transaction.
-        if isinstance(self.command, _TRANSACTION_CONTROL):
-            raise _refused(self.command, "transaction()")
-        # A client has to know who it is: it logs in again, and a pool must not lend the identity.
-        if isinstance(self.command, Auth):
-            raise _refused(self.command, "auth() of a client")
+        if type(self.command) in _HAS_OWN_METHOD:
+            raise _refused(self.command, _HAS_OWN_METHOD[type(self.command)])
 
     def result(self, outcome: Outcome) -> T_co:
         """Decode `outcome`, the server's reply, into the result of the call.
