@@ -1,6 +1,7 @@
 """A transaction is one request if that can hold it, and is never applied in part."""
 
 import asyncio
+import json
 import random
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
@@ -273,6 +274,22 @@ async def test_a_transaction_may_be_larger_than_a_request_also_without_info(tmp_
                 await commit(tx)
     assert vtp.Exec in relay.kinds
     assert vtp.Info not in relay.kinds
+
+
+@pytest.mark.parametrize("records_all", [False, True])
+async def test_the_audit_record_of_a_denied_transaction_names_its_commands(tmp_path, records_all):
+    settings = {"disable_auth": False, "password": PASSWORD, "audit_commands": records_all}
+    async with served(tmp_path, **settings) as port:
+        async with await aio.connect(f"vaylix://vaylix:{PASSWORD}@127.0.0.1:{port}") as admin:
+            await create_ann(admin)
+        async with await aio.connect(f"vaylix://ann:{PASSWORD}@127.0.0.1:{port}") as client:
+            for denied in (aio.Client.delete("x"), aio.Client.incr("x")):
+                await outcome_of(client, [aio.Client.set("a", 1), denied], needs_multi=False)
+    events = map(json.loads, (tmp_path / "audit.log").read_text().splitlines())
+    assert [each["details"] for each in events if each["error_code"] == "SRV-017"] == [
+        {"commands": "SET,DEL"},
+        {"commands": "SET,ADD"},
+    ]
 
 
 @pytest.mark.medium

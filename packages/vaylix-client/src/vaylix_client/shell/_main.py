@@ -77,7 +77,7 @@ Flags go before the command. All words after -- are data: vaylix-client -- get "
 Exit codes of a single command, -c, --file and --fail: 1 refused, 2 usage, 3 server not reached,
 4 denied, 5 not found, 9 outcome unknown. Of lock also: the command's, 75 not acquired, 76 lost.
 With --fenced also 76. Else 0, also when commands were refused; 1 without a connection, and
-4 after a refused login on a Unix socket.
+4 if a Unix socket refuses the login with which the shell connects.
 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, VAYLIX_TOKEN_FILE.
