@@ -67,6 +67,8 @@ class _Event:
     answered_at: float
     # The first and the last possible time on the clock of the server.
     times_ms: tuple
+    # All offsets that this clock has had at the events of the process.
+    offsets: set
     stage: _Stage = _Stage.QUEUED
 
     def matches_in(self, records):
@@ -81,9 +83,11 @@ class _Event:
         """Return whether equal events from its host had used up the records of the period."""
         if self.kind != "auth" and self.fields.get("error_code") is None:
             return False
-        (first_ms, last_ms), host = self.times_ms, self.peer.rpartition(":")[0]
+        host = self.peer.rpartition(":")[0]
+        # The period is monotonic, so its records may have the times of a clock that was wrong.
+        periods = [(self.sent_at + by - 61, self.answered_at + by + 0.001) for by in self.offsets]
         count = sum(
-            first_ms - 61_000 <= each["timestamp_ms"] <= last_ms
+            any(first <= each["timestamp_ms"] / 1000 <= last for first, last in periods)
             and self.fields.items() <= each.items()
             for (kind, peer), listed in records.items()
             if kind == self.kind and peer.startswith(f"{host}:")
@@ -94,6 +98,7 @@ class _Event:
 
 # By the process of the server.
 _events = defaultdict(list)
+_offsets = defaultdict(set)
 _with_failing_disk, _with_complete_stop = set(), set()
 
 
@@ -127,7 +132,8 @@ class Request:
         # The clock of the server may have been corrected or set meanwhile.
         offsets, now = (self._first_offset, 0, self._clock_offset()), unix_time()
         times_ms = 1000 * (self._sent_at + min(offsets)) - 1, 1000 * (now + max(offsets)) + 1
-        event = _Event(kind, peer, fields, self._sent_at, now, times_ms)
+        _offsets[process].update(offsets)
+        event = _Event(kind, peer, fields, self._sent_at, now, times_ms, _offsets[process])
         if process not in _events and process.exit_code is None:
             process.resources[RULE] = partial(_on_exit, process)
         _events[process].append(event)
