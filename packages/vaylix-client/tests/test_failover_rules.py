@@ -9,7 +9,7 @@ from vaylix_client._connection.origin import Origin
 from vaylix_client._connection.route import Route
 from vaylix_client._connection.session import Cause
 from vaylix_client.errors import NotSentError, OutcomeUnknownError
-from vaylix_protocol import CreateRole, Entries, ErrorCode, Get, Incr, Integer
+from vaylix_protocol import CreateRole, Entries, ErrorCode, Get, Incr, Integer, refusals
 from vaylix_protocol.recovery import write_entry
 
 FORGOTTEN = ErrorCode.ACK_UNAVAILABLE.reply("this node does not remember")
@@ -62,4 +62,23 @@ def test_several_nodes_are_asked():
         assert not lost.is_decided
         assert lost.question(Origin(b"")).index == 7
         lost.take(FORGOTTEN)
+    assert lost.is_decided
+
+
+def test_each_other_node_is_asked_until_it_cannot_tell_or_one_does():
+    def ask_others(answers):
+        lost.take(cannot_tell)
+        asked = []
+        for attempt in failover.other_nodes(lost, "a:1", lambda: 0):
+            asked.append(attempt.node.address)
+            lost.take_from_other(asked[-1], answers.pop(0))
+        return asked
+
+    lost, _ = lose(WRITE)
+    route = Route(Settings(host="a", port=1, other_hosts=(("b", 1), ("c", 1), ("d", 1))))
+    failover = Failover([WRITE], [], route, now=0, deadline=30)
+    cannot_tell, down = refusals.unrecoverable("restarted"), Cause.end_of_stream().not_connected()
+    assert ask_others([cannot_tell, down, down]) == ["b:1", "c:1", "d:1"]
+    assert not lost.is_decided
+    assert ask_others([applied(0)]) == ["c:1"]
     assert lost.is_decided

@@ -90,7 +90,7 @@ async def _ask(failover: Failover, link: Link, lost: LostRequests | None) -> boo
     if lost is not None and (question := lost.question(link.origin)) is not None:
         lost.take(await link.exchange(question, reads_only=False))
         for attempt in failover.other_nodes(lost, link.address, time.monotonic):
-            lost.take_from_other(await _ask_at(attempt, link.login, question))
+            lost.take_from_other(attempt.node.address, await _ask_at(attempt, link.login, question))
     return lost is None or lost.is_decided
 
 

@@ -125,7 +125,8 @@ class Failover:
         nodes = self._route.nodes
         for node in nodes:
             seconds = min(self._route.connect_seconds / len(nodes), self.deadline - now())
-            if lost.needs_other_node and node.address != asked_address and seconds > 0:
+            is_asked = node.address == asked_address or node.address in lost.asked_in_vain
+            if lost.needs_other_node and not is_asked and seconds > 0:
                 # The application has not asked for this login, so it must not lock the user out.
                 limited = replace(node, connect_timeout_seconds=seconds, repeats_login=True)
                 yield Attempt(node, limited, self._route.findings.hello_seconds(0), 0)

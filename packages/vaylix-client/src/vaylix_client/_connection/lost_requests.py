@@ -82,6 +82,8 @@ class LostRequests:
         self._applied: dict[bytes, bytes] | None = None
         self.needs_other_node = False
         """Whether the node that was asked cannot tell the outcomes, as after its restart."""
+        self.asked_in_vain: set[str] = set()
+        """The addresses of further nodes that cannot tell them either."""
         self._has_writes = not self.is_decided
         if self._has_writes:
             origin.given_up.add(origin.name)
@@ -108,9 +110,7 @@ class LostRequests:
 
     def take(self, answer: Outcome) -> None:
         """Handle the outcome of the question."""
-        self.needs_other_node = isinstance(answer, ErrorReply) and refusals.is_unrecoverable(
-            answer.message
-        )
+        self.needs_other_node = _cannot_tell(answer)
         if isinstance(answer, Entries):
             self._applied, self.is_decided = dict(answer.pairs), True
             self._origin.given_up.discard(self._origin.name)
@@ -121,10 +121,12 @@ class LostRequests:
         else:
             self.is_decided = not isinstance(answer, NotSentError | OutcomeUnknownError)
 
-    def take_from_other(self, answer: Outcome) -> None:
+    def take_from_other(self, address: str, answer: Outcome) -> None:
         """Handle the outcome of the question at a further node. Only an answer decides anything."""
         if isinstance(answer, Entries):
             self.take(answer)
+        elif _cannot_tell(answer):
+            self.asked_in_vain.add(address)
 
     def explain(self, failure: ClientError) -> None:
         """Record why the outcomes are still unknown."""
@@ -161,6 +163,10 @@ class LostRequests:
         except RemoteProtocolError:
             return outcome
         return reply if self.shows_hashes else without_hash_values(reply)
+
+
+def _cannot_tell(answer: Outcome) -> bool:
+    return isinstance(answer, ErrorReply) and refusals.is_unrecoverable(answer.message)
 
 
 def _not_executed(error: ClientError) -> NotSentError:

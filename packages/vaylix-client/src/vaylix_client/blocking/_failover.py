@@ -83,7 +83,7 @@ def _ask(failover: Failover, link: SocketLink, lost: LostRequests | None) -> boo
     if lost is not None and (question := lost.question(link.origin)) is not None:
         lost.take(link.exchange_all([RawCommand(question)], None, failover.deadline)[0])
         for attempt in failover.other_nodes(lost, link.address, time.monotonic):
-            lost.take_from_other(_ask_at(attempt, link.login, question))
+            lost.take_from_other(attempt.node.address, _ask_at(attempt, link.login, question))
     return lost is None or lost.is_decided
 
 
