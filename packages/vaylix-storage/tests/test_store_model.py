@@ -103,7 +103,7 @@ class StoreMachine(RuleBasedStateMachine):
             return
         number = int(text) + (1 if up else -1)
         assert act(key) == number
-        self.put(key, b"%d" % number)
+        self.put(key, b"%d" % number, 0 if before is None else before[2])
 
     @rule(key=KEYS, ttl_ms=st.sampled_from([0, 1, 5000]))
     def expire(self, key: bytes, ttl_ms: int) -> None:
