@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Final, NoReturn, Protocol, Self, TypeVar, cast
+from typing import Final, NoReturn, Protocol, Self, cast
 
 import msgspec
 
@@ -12,16 +12,12 @@ import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError, wrong_kind
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
-H = TypeVar("H", vtp.Items, vtp.ItemGroup)
-
 # A stored format: what follows the owner id of a lock with `identify` and no value.
 HOLDER_FORMAT: Final = "␛pid=%d host=%b".encode()
 HOLDER_PATTERN: Final = re.compile(
     CLIENT_LOCK_OWNER.pattern + r"␛pid=(\d{1,10}) host=(?s:(.*))".encode()
 )
-_WITH_ITEMS: Final[frozenset[type]] = frozenset(
-    (vtp.Items, vtp.ItemPage, vtp.AtomicResult, vtp.ChangedItems)
-)
+_WITH_ITEMS: Final[frozenset[type]] = frozenset((vtp.Items, vtp.ItemPage, vtp.AtomicResult))
 
 
 class Guarded(Protocol):
@@ -133,17 +129,9 @@ def without_hash_values(reply: vtp.Reply | ClientError) -> vtp.Reply | ClientErr
 
     The server cannot do this: if a client does not ask for kinds, its prefixes lack the hashes.
     """
-    if type(reply) in _WITH_ITEMS:
-        return _without_hash_values(cast("vtp.Items", reply))
-    if type(reply) is vtp.Changes:
-        groups = tuple(map(_without_hash_values, reply.groups))
-        return msgspec.structs.replace(reply, groups=groups)
-    return reply
-
-
-def _without_hash_values(holder: H) -> H:
-    if vtp.TypedItem not in map(type, holder.items):
-        return holder
+    holder = cast("vtp.Items", reply)
+    if type(reply) not in _WITH_ITEMS or vtp.TypedItem not in map(type, holder.items):
+        return reply
     replace = msgspec.structs.replace
     items = [replace(item, value=None) if item.kind else item for item in holder.items]
     return replace(holder, items=tuple(items))
