@@ -99,7 +99,6 @@ MATRIX: list[Row] = [
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Add(K, 1)),
     *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Read((K, L))),
     *rows(P.READ, S.PATTERN, M.PASSES, Q.REFUSES, vtp.ReadPrefix(b"app:x")),
-    *rows(P.READ, S.PATTERN, M.PASSES, Q.REFUSES, vtp.ReadChanges(b"app:x")),
     *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Wait(0, (vtp.Selector(K, vtp.Tag(0, 0)),))),
     *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Atomic((vtp.RevisionGuard(K, 0),), ())),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.REFUSES, vtp.Atomic((), (vtp.Del((K, L)),))),
@@ -208,7 +207,7 @@ def sufficient(row: Row) -> list[Grant]:
     if row.scope is Scope.KEYS:
         grants = [Grant(row.permission, key.decode()) for key in keys_in(row.command)]
         return [*grants, *revealed(row)]
-    narrow = isinstance(row.command, vtp.ReadPrefix | vtp.ReadChanges | vtp.ScanSizes) or (
+    narrow = isinstance(row.command, vtp.ReadPrefix | vtp.ScanSizes) or (
         isinstance(row.command, vtp.Scan) and row.command.pattern is not None
     )
     return [Grant(row.permission, "app:*" if narrow else "*")]

@@ -42,7 +42,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"key": Q.KEY}, (vtp.Incr, vtp.Decr, vtp.Expire, vtp.Persist, vtp.Add)),
     ({"key": Q.KEY, "value": Q.VALUE}, (vtp.Set, vtp.SetNx, vtp.SetTyped)),
     ({"keys": Q.KEYS}, (vtp.MGet, vtp.Del, vtp.Read)),
-    ({"prefix": Q.KEY}, (vtp.ReadPrefix, vtp.ReadChanges)),
+    ({"prefix": Q.KEY}, (vtp.ReadPrefix,)),
     ({"pairs": Q.PAIRS}, (vtp.MSet,)),
     ({"source": Q.KEY, "destination": Q.KEY}, (vtp.Rename, vtp.RenameNx)),
     ({"pattern": Q.KEY}, (vtp.Scan, vtp.ScanSizes)),

@@ -163,7 +163,7 @@ def test_health_has_its_fields_in_order_and_new_ones_behind(admin):
     assert [*health.values()][:5] == ["ready", "true", "none", "standalone", "false"]
     assert health["extensions"].startswith(
         "maintenance_on_for,show_locks,unlock_user,show_clients,close_client,"
-        "show_audit,show_backups,read,read_prefix,wait,atomic,add,read_changes,recover,"
+        "show_audit,show_backups,read,read_prefix,wait,atomic,add,recover,"
         "cluster_maintenance_on,cluster_maintenance_off,dump_download,dump_upload,recover_after,"
         "set_typed,show_slow,scan_sizes"
     )

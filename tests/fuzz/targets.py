@@ -168,12 +168,7 @@ def _pinned_values(
 
 def _check_summaries(leader: Keyspace, reference: Keyspace, now_ms: int) -> None:
     keys = [b"missing", *sorted(leader.table.entries())]
-    known = {1, *list(reference.table.compare_groups(keys, now_ms, set())[3])[::2]}
-    found, expected = (
-        (table.summarize(keys, now_ms), table.compare_groups(keys, now_ms, known))
-        for table in (leader.table, reference.table)
-    )
-    assert found == expected
+    assert leader.table.summarize(keys, now_ms) == reference.table.summarize(keys, now_ms)
 
 
 def _run_executor(data: bytes, stored_hash: bytes | None = None) -> None:

@@ -36,7 +36,6 @@ class State(StrEnum):
     HTTP_LOCK_CONTENDED = "lock of the HTTP port refused to a second session"
     LOCK_PASSES_SILENT_WAITERS = "lock taken although four waiters do not use their turn"
     LOCK_TAKEN_AFTER_EXPIRY = "lock taken by a waiter after its expiry"
-    ITEM_IN_WAIT = "WAIT brings the item"
     WATCH_AT_DEPOSED_LEADER = "watch waits at a deposed leader"
     WATCH_AT_LAGGING_FOLLOWER = "watch waits at a lagging follower"
     TRANSACTIONS_IN_FLIGHT_TOGETHER = "transactions of a client applied in one round trip"

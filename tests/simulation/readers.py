@@ -7,7 +7,6 @@ from functools import partial
 import vaylix_protocol as vtp
 from simulation import ports
 from simulation.node import OPERATOR, RefusedError
-from simulation.reached import State, reach
 from simulation.rules import NotYetError, require
 from vaylix_client.errors import ClientError
 
@@ -37,20 +36,10 @@ async def connect(site, node):
         capability = vtp.Capabilities.LEADER_READS if needs_leader else vtp.Capabilities.KINDS
         client = await node.log_in(OPERATOR, capability)
         readers[type(command).__name__] = partial(_read, node, client, command, value_of)
-    readers["Wait"] = partial(_read_by_wait, node, await log_in_for_items(node))
     for commands in ([f"GET {KEY}"], [f"MGET {KEY}"], ["MULTI", f"GET {KEY}", "EXEC"]):
         redis = await connect_redis(node)
         readers[f"{commands[0]} of the Redis port"] = partial(_read_redis, redis, commands)
     return {f"{name} at {node}": reader for name, reader in readers.items()}
-
-
-async def log_in_for_items(node, login=OPERATOR):
-    """Return a connection on which a WAIT may bring the items."""
-    return await node.log_in(login, vtp.Capabilities.WAIT_ITEMS)
-
-
-def wait_for_item(key, tag):
-    return vtp.Wait(vtp.WAIT_MS_MAX, (vtp.Selector(key, tag),), with_items=True)
 
 
 async def connect_redis(node, login=OPERATOR):
@@ -77,17 +66,6 @@ async def read_all(readers, value, rule):
 async def _read(node, client, command, value_of):
     with closing(client):
         return value_of(await node.exchange(client, command))
-
-
-async def _read_by_wait(node, client):
-    with closing(client):
-        # No state of the key has this tag.
-        reply = await node.exchange(client, wait_for_item(_KEY, vtp.Tag(1, 1)))
-        if isinstance(reply, vtp.ChangedItems):
-            reach(State.ITEM_IN_WAIT)
-        else:
-            reply = await node.exchange(client, vtp.Read((_KEY,)))
-    return reply.items[0].value
 
 
 async def _read_redis(redis, commands):

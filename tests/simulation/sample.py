@@ -125,8 +125,8 @@ class Sample:
     async def _connect_watchers(self, node, item):
         watchers = []
         for user in ("kept", "demoted", "dropped"):
-            client = await readers.log_in_for_items(node, (f"{self.name}-{user}", _PASSWORD))
-            client.send(readers.wait_for_item(item.key, item.tag))
+            client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
+            client.send(vtp.Wait(vtp.WAIT_MS_MAX, (vtp.Selector(item.key, item.tag),)))
             watchers.append(client)
         return watchers
 

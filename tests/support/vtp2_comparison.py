@@ -29,7 +29,6 @@ _NOT_NATIVE = {
     vtp.Count,
     vtp.Ping,
     vtp.ReadPrefix,
-    vtp.ReadChanges,
 }
 _NOW_MS = 1_700_000_000_000
 

@@ -25,7 +25,6 @@ GUARD = vtp.RevisionGuard(b"k", 7)
 
 REQUESTS = [
     (vtp.Read((b"k", b"x")), "e7 0002 0001 6b 0001 78"),
-    (vtp.ReadChanges(b"p", (1, 2**64 - 1)), "ec 0001 70 0002 0000000000000001 ffffffffffffffff"),
     (vtp.ReadPrefix(b"p"), "e8 0001 70 00 00"),
     (vtp.ReadPrefix(b"p", b"pa", 10), "e8 0001 70 01 0002 7061 01 000a"),
     (
@@ -58,13 +57,6 @@ REPLIES = [
     (
         vtp.ItemPage(1000, (ITEM,), has_more=True, tag=vtp.Tag(7, 2)),
         f"{NOW_HEX} 0001 {ITEM_HEX} 01 01 0000000000000007 00000002",
-    ),
-    (
-        vtp.Changes(1000, (1,), (vtp.ItemGroup(2, (ITEM,)),), has_more=False, tag=vtp.Tag(7, 2)),
-        (
-            f"{NOW_HEX} 0001 0000000000000001 0001 0000000000000002 0001 {ITEM_HEX} 00 "
-            "01 0000000000000007 00000002"
-        ),
     ),
     (vtp.Changed((0, 2)), "0002 0000 0002"),
     (
@@ -113,31 +105,6 @@ def exchange(pair: ConnectedPair, command, reply):
     pair.client.send_request(ID, command)
     (event,) = pair.client.receive_data(pair.server.send_reply(ID, reply))
     return event.reply if isinstance(event, vtp.Response) else event.error.error_code
-
-
-WAIT = vtp.Wait(1, (vtp.Selector(b"k", vtp.Tag(0, 0)),), with_items=True)
-WAIT_HEX = "e9 00000001 0001 0001 6b 0000000000000000 00000000 00"
-OFFERS_ITEMS = vtp.ConnectionSettings(capabilities=vtp.Capabilities.WAIT_ITEMS)
-
-
-@pytest.mark.parametrize("client", [None, OFFERS_ITEMS])
-@pytest.mark.parametrize("server", [None, OFFERS_ITEMS])
-def test_a_wait_may_ask_for_items_only_if_both_ends_have_the_capability(client, server) -> None:
-    pair = ConnectedPair(client_settings=client, server_settings=server)
-    frame = pair.client.send_request(ID, WAIT)
-    assert frame.endswith(bytes.fromhex(f"{WAIT_HEX} 01"))
-    (request,) = pair.server.receive_data(frame)
-    refused = vtp.InvalidPayload(vtp.Opcode.WAIT, vtp.ErrorCode.CORRUPTED_PAYLOAD)
-    assert request.command == (WAIT if client and server else refused)
-
-
-def test_only_the_reply_to_a_wait_that_asks_for_items_may_have_them() -> None:
-    reply, without_items = vtp.ChangedItems((0,), 1000, (ITEM,)), vtp.Wait(1, WAIT.selectors)
-    hexadecimal = f"00 0001 0000 {NOW_HEX} 0001 {ITEM_HEX}"
-    assert encode_response(ID, reply) == ID + bytes.fromhex(hexadecimal)
-    assert exchange(ConnectedPair(), WAIT, reply) == reply
-    assert exchange(ConnectedPair(), WAIT, vtp.Changed((0,))) == vtp.Changed((0,))
-    assert exchange(ConnectedPair(), without_items, reply) is vtp.ErrorCode.CORRUPTED_PAYLOAD
 
 
 ATOMIC = vtp.Atomic((GUARD,), (vtp.MGet((b"a",)),))

@@ -38,7 +38,6 @@ from vaylix_protocol import (
     Ok,
     Opcode,
     Read,
-    ReadChanges,
     ReadPrefix,
     ReplicationFetch,
     Reply,
@@ -253,7 +252,6 @@ COMMANDS: dict[ReplyKind, Command] = {
     ReplyKind.SUM: Add(b"n", 1),
     ReplyKind.ITEMS: Read((b"a", b"b")),
     ReplyKind.ITEM_PAGE: ReadPrefix(b"a"),
-    ReplyKind.CHANGES: ReadChanges(b"a"),
     ReplyKind.CHANGED: Wait(1, (Selector(b"a", Tag(0, 0)),) * 100),
     ReplyKind.ATOMIC_RESULT: Atomic((RevisionGuard(b"k", 0),), (MGet((b"a",)), Add(b"n", 1))),
 }

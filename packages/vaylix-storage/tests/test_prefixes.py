@@ -1,8 +1,7 @@
-"""Pages, changes and tags of prefixes are the same with a whole index, a part of one, and none."""
+"""Pages and tags of prefixes are the same with a whole index, a part of one, and none."""
 
 from __future__ import annotations
 
-from operator import attrgetter
 from random import Random
 
 import pytest
@@ -12,7 +11,6 @@ from vaylix_storage import commands as c
 from vaylix_storage.keyspace._results import PREFIX_KEYS_MAX
 
 LETTERS = (b"a", b"*", b"\0", b"\xff")
-KEY = attrgetter("key")
 
 
 def apply(keyspace, *commands, now_ms=1):
@@ -144,84 +142,10 @@ def test_a_page_ends_at_its_size_but_has_one_item() -> None:
     assert [(len(page.items), page.has_more) for page in pages] == [(1, True), (1, True), (2, True)]
 
 
-def follow(keyspace, groups: dict, prefix: bytes, now_ms: int = 1, bytes_max=None):
-    """Bring `groups` up to date as a watch does, and return the replies that it took."""
-    replies = []
-    while not replies or replies[-1].has_more:
-        read = c.ReadPrefix(prefix, reply_bytes_max=bytes_max, known=tuple(groups))
-        replies.append(apply(keyspace, read, now_ms=now_ms))
-        for digest in replies[-1].gone:
-            del groups[digest]
-        groups.update(replies[-1].groups)
-    return replies
-
-
-@pytest.mark.parametrize("seed", range(2))
-def test_known_groups_and_their_changes_are_the_state_of_the_prefix(seed: int) -> None:
-    chance, keyspace, groups = Random(seed), filled([b"a"]), {}
-    build(keyspace)
-    for now_ms in range(1, 200):
-        change(keyspace, chance, now_ms)
-        if chance.random() < 0.6:
-            replies = follow(keyspace, groups, b"a", now_ms, bytes_max=5000)
-            page = apply(keyspace, c.ReadPrefix(b"a"), now_ms=now_ms)
-            items = sorted((item for group in groups.values() for item in group), key=KEY)
-            assert (tuple(items), replies[-1].tag) == (page.items, page.tag)
-            assert max(map(reply_bytes, replies)) <= 5000
-
-
-def test_a_change_below_the_largest_prefix_is_a_few_items() -> None:
-    keyspace, groups = filled([b"p/%d" % number for number in range(PREFIX_KEYS_MAX)]), {}
-    build(keyspace)
-    follow(keyspace, groups, b"p/")
-    assert follow(keyspace, groups, b"p/")[0].groups == ()
-    for command, now_ms in [
-        (c.Set(b"p/1", b"new"), 1),
-        (c.Del((b"p/2",)), 1),
-        (c.Expire(b"p/3", 5), 1),
-        (c.Get(b"p/3"), 6),
-    ]:
-        apply(keyspace, command)
-        (reply,) = follow(keyspace, groups, b"p/", now_ms)
-        ((_, items),) = reply.groups
-        assert len(items) < 30
-    apply(keyspace, *(c.Set(b"p/more%d" % number, b"") for number in range(3)), now_ms=6)
-    assert follow(keyspace, groups, b"p/", 6)[0].tag is None
-
-
-def test_an_exchange_of_expiries_within_a_group_is_a_change() -> None:
-    keys = [b"p/%d" % number for number in range(3000)]
-    keyspace, groups = filled([b"q"]), {}
-    apply(keyspace, c.MSet(tuple((key, b"") for key in keys)))
-    follow(keyspace, groups, b"p/")
-    one, other, *_ = map(KEY, max(groups.values(), key=len))
-    apply(keyspace, c.Expire(one, 50))
-    follow(keyspace, groups, b"p/")
-    apply(keyspace, c.Persist(one), c.Expire(other, 50))
-    assert len(follow(keyspace, groups, b"p/")[0].groups) == 1
-
-
-def test_both_forms_of_the_table_have_the_same_digests() -> None:
-    keys = [b"p/%d" % number for number in range(3000)]
-    replies = []
+def test_both_forms_of_the_table_have_the_same_tag() -> None:
+    keys, tags = [b"p/%d" % number for number in range(3000)], []
     for keyspace in filled(keys), filled(keys, native=False):
         apply(keyspace, c.Expire(keys[0], 1), c.Expire(keys[1], 9), c.ExpireAt(keys[2], c.U64_MAX))
-        replies.append(follow(keyspace, {7: ()}, b"p/", now_ms=5))
-    assert replies[0] == replies[1]
-
-
-def test_watchers_share_one_pass_until_a_key_is_written_or_expires(monkeypatch) -> None:
-    keyspace, passes = filled([b"a", b"b", b"c"], native=False), []
-    compare = keyspace.table.compare_groups
-    monkeypatch.setattr(
-        keyspace.table, "compare_groups", lambda *given: passes.append(1) or compare(*given)
-    )
-
-    def count_at(now_ms: int) -> int:
-        (count,) = {follow(keyspace, {}, b"", now_ms)[0].tag.count for _ in range(5)}
-        return count
-
-    apply(keyspace, c.Expire(b"a", 5))
-    assert [count_at(1), count_at(5), count_at(6), count_at(7)] == [3, 3, 2, 2]
-    apply(keyspace, c.Del((b"b",)), now_ms=7)
-    assert (count_at(7), len(passes)) == (1, 3)
+        tags.append(keyspace.tag(b"p/", 5, is_prefix=True))
+    assert tags[0] == tags[1]
+    assert tags[0][0].count == len(keys) - 1

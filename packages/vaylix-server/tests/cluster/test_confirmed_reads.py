@@ -19,12 +19,10 @@ from vaylix_server.write.read_gate import ReadGate
 from vaylix_storage import commands as log
 
 READ = vtp.Read((b"k",))
-LINEARIZABLE = [READ, vtp.ReadPrefix(b"k"), vtp.ReadChanges(b"k"), vtp.Atomic((), (vtp.Get(b"k"),))]
+LINEARIZABLE = [READ, vtp.ReadPrefix(b"k"), vtp.Atomic((), (vtp.Get(b"k"),))]
 
 
 def value_of(reply) -> bytes:
-    if isinstance(reply, vtp.Changes):
-        return reply.groups[0].items[0].value
     return reply.results[0].data if isinstance(reply, vtp.AtomicResult) else reply.items[0].value
 
 

@@ -91,8 +91,6 @@ async def test_pages_leave_hashes_out_and_reach_each_string(tmp_path):
             while pages[-1].has_more:
                 pages.append(await client.ask(vtp.ReadPrefix(b"", pages[-1].items[-1].key, count)))
             assert [item.value for page in pages for item in page.items] == expected
-        groups = (await client.ask(vtp.ReadChanges(b""))).groups
-        assert {item.key for group in groups for item in group.items} == {b"a", b"z"}
 
 
 async def test_a_restart_keeps_the_kinds_of_snapshot_and_log(tmp_path):

@@ -59,29 +59,6 @@ async def test_pages_fit_the_frame_unless_a_single_item_does_not(tmp_path, befor
         assert (await client.ask_all([*before, vtp.ReadPrefix(b"q")]))[-1].code == "SRV-013"
 
 
-@pytest.mark.parametrize("before", [[], [vtp.Set(b"k", b"v")]], ids=["at once", "behind a write"])
-async def test_changes_fit_the_frame_and_continue_with_the_next_request(tmp_path, before) -> None:
-    async with serve_in_memory(tmp_path, OPEN) as server:
-        keys = [b"p/%03d" % number for number in range(200)]
-        await (await server.handshake()).ask(vtp.MSet(tuple((key, b"v" * 100) for key in keys)))
-        client = await server.handshake(vtp.ConnectionSettings(max_frame_bytes=4096))
-        groups, has_more = [], True
-        while has_more:
-            read = vtp.ReadChanges(b"p/", tuple(group.digest for group in groups))
-            changes = (await client.ask_all([*before, read]))[-1]
-            assert len(changes.groups) > 15 or not changes.has_more
-            groups, has_more = [*groups, *changes.groups], changes.has_more
-        assert sorted(key for group in groups for key in keys_of(group)) == keys
-        assert server.server.services.index.is_ready
-
-
-async def test_more_digests_than_a_prefix_has_groups_are_refused(tmp_path) -> None:
-    async with serve_in_memory(tmp_path, OPEN) as server:
-        client, most = await server.handshake(), tuple(range(1024))
-        assert (await client.ask(vtp.ReadChanges(b"p/", most))).gone == most
-        assert (await client.ask(vtp.ReadChanges(b"p/", (*most, 1024)))).code == "SRV-013"
-
-
 async def test_others_are_served_while_the_index_is_built(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(index_builder, "SLICE_SECONDS", 0)
     async with serve_in_memory(tmp_path, OPEN) as server:
@@ -189,7 +166,7 @@ async def test_a_grant_must_cover_every_key_of_the_prefix(
         if is_allowed:
             assert (page.items, changed) == ((), vtp.Changed(()))
         else:
-            assert page == changed == await client.ask(vtp.ReadChanges(prefix))
+            assert page == changed
             assert page.code == "SRV-017"
             assert "use a longer prefix" in page.message
 
