@@ -10,6 +10,7 @@ import msgspec
 
 from vaylix_protocol import Reply, Request
 from vaylix_server.state.machine import Outcome
+from vaylix_server.streams.stream import Stream
 from vaylix_server.waits.registry import Wait
 from vaylix_storage.commands import Command
 
@@ -44,9 +45,9 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Poll(msgspec.Struct, frozen=True):
-    """Call `begin` as for `Start`, but go on reading: the next request ends the WAIT it returns."""
+    """Call `begin` as for `Start`, but go on reading: the next request ends what it returns."""
 
-    begin: Callable[[Callable[[Reply | Exception], None]], Wait]
+    begin: Callable[[Callable[[Reply | Exception], None]], Wait | Stream]
 
 
 class Retry(msgspec.Struct, frozen=True):

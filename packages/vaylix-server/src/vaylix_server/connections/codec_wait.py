@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import Rights
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.input_gate import InputGate
+    from vaylix_server.streams.stream import Stream
     from vaylix_server.waits.registry import Wait
 
 
@@ -35,7 +36,7 @@ class CodecWait:
         self._caller = caller
         # Set by the session; None once no further input will be read.
         self.input: InputGate | None = None
-        self._wait: Wait | None = None
+        self._wait: Wait | Stream | None = None
 
     def start(
         self, request: Request, admitted_rights: Rights | None, done: Callable[[Reply], None]

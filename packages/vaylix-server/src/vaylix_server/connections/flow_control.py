@@ -77,7 +77,7 @@ class Hold:
     BARRIER: Final = 1 << 4
     # READ PREFIX waits for the index of the keys, or for its turn.
     PREFIX: Final = 1 << 5
-    # A WAIT is open. Reading goes on until the next request, which ends it.
+    # A WAIT or FOLLOW is open. Reading goes on until the next request, which ends it.
     WAIT: Final = 1 << 6
     # The codec has asked for a `Pause`.
     CODEC: Final = 1 << 7

@@ -48,6 +48,10 @@ class SocketWriter:
             data = data[sent:]
         self._transport.write(data)
 
+    def idle_descriptor(self) -> int:
+        """Return the socket, if the caller may write to it until it takes less than all; or -1."""
+        return self._descriptor if self._send_nonblocking is not None and self._is_idle() else -1
+
     def _send_parts(self, parts: list[bytes | memoryview]) -> None:
         sent, rest = 0, []
         if self._descriptor >= 0 and send_parts_nonblocking is not None and self._is_idle():

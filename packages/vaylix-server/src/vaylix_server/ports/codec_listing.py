@@ -61,7 +61,9 @@ class CodecListing:
             services.index.when_ready(self.start)
             return
         else:
+            # The removals may have the expiries up to a later confirmation.
             now_ms = services.write_path.confirmed_time_ms(confirmation)
+            now_ms = max(now_ms, services.removals.time_ms)
             try:
                 reply = listing_of(services.keyspace, services.removals, self._command, now_ms)
             except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.

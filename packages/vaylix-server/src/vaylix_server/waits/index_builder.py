@@ -77,7 +77,7 @@ class IndexBuilder:
         surplus = table.due_count(now_ms) - DEAD_KEYS_MAX // 2
         while surplus > 0 or not table.build_index(_KEYS_PER_STEP):
             if surplus > 0:
-                table.reclaim(now_ms, _KEYS_PER_STEP)
+                self._keyspace.expire_step(now_ms, _KEYS_PER_STEP)
                 surplus -= _KEYS_PER_STEP
             if monotonic() >= deadline:
                 self._loop.call_soon(self._build)

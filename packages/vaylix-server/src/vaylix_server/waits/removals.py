@@ -1,11 +1,11 @@
 """The latest deletes and expiries, from which plugins make indexes that rise with each change.
 
 - They are neither logged nor in snapshots. What a node does not know lies below its horizon.
-- The table fills the newer of two generations. When that has a MiB, the older one is forgotten.
+- The history fills the newer of two generations. When that has a MiB, the older one is forgotten.
   So the start of the newer one, the checkpoint, stays at or above the horizon for a whole
   generation, however fast other keys are deleted.
 - A watched key or prefix keeps its last removal beyond that, and so its horizon and checkpoint.
-- All is forgotten when the table has run out of room, is cleared, or is replaced.
+- All is forgotten when a generation has run out of room, or the history restarts.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.wire_protocols import Removals
-from vaylix_storage.internal import revision_before
+from vaylix_storage.internal import journal, revision_before
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from vaylix_protocol import Selector
+    from vaylix_server.state.history import Chunk, History
     from vaylix_storage import Keyspace
 
 
@@ -33,6 +34,8 @@ GENERATION_BYTES = 16 * 1024 * 1024
 WATCHED_BYTES = 8 * 1024 * 1024
 _WATCHED_OVERHEAD_BYTES: Final = 200
 _ROTATION_BYTES: Final = 1024 * 1024
+# About what a removal takes beside its key.
+_REMOVAL_BYTES: Final = 128
 
 
 @dataclass(slots=True)
@@ -67,7 +70,8 @@ class _Generation:
     def __init__(self, start: int) -> None:
         self.start = start
         self.revisions: dict[bytes, int] = {}
-        # Sorted only for prefixes, so that a delete costs no Python code.
+        self.size_bytes = 0
+        # Sorted only for prefixes.
         self._keys: list[bytes] = []
 
     def latest_below(self, prefix: bytes) -> int:
@@ -81,30 +85,32 @@ class _Generation:
 
 
 class RemovalLog:
-    """For the loop's thread only. It costs nothing before its first use.
+    """For the loop's thread only. It costs nothing before its first use."""
 
-    `sweep_time_ms` returns up to which time dead keys may have left the table.
-    """
-
-    def __init__(self, keyspace: Keyspace, sweep_time_ms: Callable[[], int]) -> None:
+    def __init__(self, keyspace: Keyspace, history: History) -> None:
         self._table = keyspace.table
-        self._sweep_time_ms = sweep_time_ms
+        self._history = history
         self._older = self._newer = _Generation(0)
         self._keys, self._prefixes = _Watched(), _Watched()
         # None until the start.
-        self._table_generation: int | None = None
+        self._restart_count: int | None = None
+
+    @property
+    def time_ms(self) -> int:
+        """Up to which time the log has expiries."""
+        return self._history.time_ms
 
     def start(self) -> None:
         """Record removals from now on, if that has not begun yet."""
-        table = self._table
-        if self._table_generation != table.generation or table.removed_room_bytes < 0:
-            self._table_generation = table.generation
+        history = self._history
+        history.seal()
+        history.on_chunk, size_bytes = self._note, self._newer.size_bytes
+        if self._restart_count != history.restart_count or size_bytes > GENERATION_BYTES:
+            self._restart_count = history.restart_count
             self._begin_generation()
             self._older = _Generation(self._newer.start)
             self._keys, self._prefixes = _Watched(), _Watched()
-        elif table.removed_room_bytes < max(
-            GENERATION_BYTES // 2, GENERATION_BYTES - _ROTATION_BYTES
-        ):
+        elif size_bytes > min(GENERATION_BYTES // 2, _ROTATION_BYTES):
             self._keep_watched(self._older)
             self._begin_generation()
 
@@ -117,7 +123,7 @@ class RemovalLog:
 
     def poll(self) -> None:
         """Make room for further removals; called at least ten times a second."""
-        if self._table_generation is not None:
+        if self._restart_count is not None:
             self.start()
 
     def of_key(self, key: bytes, now_ms: int) -> Removals:
@@ -145,6 +151,20 @@ class RemovalLog:
         clock = self._revision_before(now_ms)
         return Removals(latest, known.horizon, known.checkpoint, self._table.revision, clock)
 
+    def _note(self, chunk: Chunk) -> None:
+        if not journal.may_have_removals(chunk.data):
+            return
+        newer = self._newer
+        for (revision, time_ms), records in chunk.updates(chunk.records()):
+            for record in records:
+                if record.action in {journal.DELETE, journal.EXPIRE}:
+                    newer.size_bytes += _REMOVAL_BYTES + len(record.key)
+                    if newer.size_bytes > GENERATION_BYTES:
+                        return
+                    has_expired = record.action == journal.EXPIRE
+                    at = self._revision_before(time_ms) if has_expired else revision
+                    newer.revisions[record.key] = at
+
     def _unwatched(self) -> _Known:
         return _Known(self._older.start, self._newer.start)
 
@@ -161,12 +181,11 @@ class RemovalLog:
                     known.latest = max(known.latest, forgotten.latest_below(prefix))
 
     def _begin_generation(self) -> None:
-        table, start = self._table, self._table.revision
+        start = self._table.revision
         # Nothing can have expired in a keyspace that was never written.
         if start > 1:
-            start = max(start, self._revision_before(self._sweep_time_ms()))
+            start = max(start, self._revision_before(self._history.time_ms))
         self._older, self._newer = self._newer, _Generation(start)
-        table.removed, table.removed_room_bytes = self._newer.revisions, GENERATION_BYTES
 
     def _revision_before(self, time_ms: int) -> int:
         return revision_before(time_ms, self._table.revision_lead_ms)

@@ -11,9 +11,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX, SortedSet
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 __all__ = ["BLOCK_ITEMS_MAX", "ExpiryIndex", "expiry_item"]
 
@@ -69,6 +72,13 @@ class ExpiryIndex(SortedSet):
         block = self._blocks[0] if self._blocks else []
         count = min(bisect_left(block, expiry_item(now_ms + 1, b"")), keys_max)
         return [item[_TIME_BYTES:] for item in block[:count]]
+
+    def between(self, after_ms: int, until_ms: int) -> Iterator[bytes]:
+        """Yield the keys that expire after one time and not after another."""
+        start, end = expiry_item(after_ms + 1, b""), expiry_item(until_ms + 1, b"")
+        while items := [item for item in self.items_from(start) if item < end]:
+            yield from (item[_TIME_BYTES:] for item in items)
+            start = items[-1] + b"\0"
 
     def count(self) -> int:
         """Count the keys, in one step per block."""

@@ -84,7 +84,7 @@ class Keyspace(KeyspaceState):
     and `MapGet` may return 16 MiB even if `reply_bytes_max` is lower.
     """
 
-    __slots__ = ("list_bytes_max", "reclaim_ms_max", "reply_bytes_max")
+    __slots__ = ("before_reclaim", "list_bytes_max", "reclaim_ms_max", "reply_bytes_max")
 
     def __init__(
         self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT, native: bool | None = None
@@ -92,6 +92,8 @@ class Keyspace(KeyspaceState):
         super().__init__(new_table(native=native), list_bytes_max)
         self.list_bytes_max = list_bytes_max
         self.reclaim_ms_max: int | None = None
+        # Gets the time up to which expired keys are about to be freed. That precedes each write.
+        self.before_reclaim: Callable[[int], None] | None = None
         self.reply_bytes_max = c.U64_MAX
 
     # Writing
@@ -178,7 +180,7 @@ class Keyspace(KeyspaceState):
             except MemoryError:
                 # An open transaction would be visible in part, and no later one could begin.
                 self.list_bytes_left = self.list_bytes_max
-                if self._table.is_journaling:
+                if self._table.in_transaction:
                     self._table.roll_back()
                 raise
             if results is None or isinstance(result, CommandFailure):
@@ -216,9 +218,7 @@ class Keyspace(KeyspaceState):
         """
         if self.reclaim_ms_max is not None:
             now_ms = min(now_ms, self.reclaim_ms_max)
-        if self.restore is not None and self.restore.is_given_up(now_ms):
-            self.drop_restore()
-        self._table.reclaim(now_ms, _RECLAIM_PER_APPLY + _RECLAIM_PER_COMMAND * command_count)
+        self.expire_step(now_ms, _RECLAIM_PER_APPLY + _RECLAIM_PER_COMMAND * command_count)
 
     def _apply_bounded(self, command: c.Bounded, now_ms: int) -> Result:
         """Carry out a command whose reply fits, or change nothing.
@@ -320,6 +320,8 @@ class Keyspace(KeyspaceState):
         """
         if self.restore is not None and self.restore.is_given_up(now_ms):
             self.drop_restore()
+        if self.before_reclaim is not None:
+            self.before_reclaim(now_ms)
         return self._table.reclaim(now_ms, budget)
 
     @property

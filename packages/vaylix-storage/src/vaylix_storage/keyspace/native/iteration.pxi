@@ -67,7 +67,7 @@ cdef class Cursor:
         """Add whole shards to a run until it has `count` entries, or to the end."""
         cdef vx_table *table = &self._table.c
         while run.c.count < count and self._is_open() and table.view.next_shard < VX_SHARD_COUNT:
-            assert not table.is_journaling
+            assert not table.in_transaction
             vx_view_take_shard(table, &run.c, now_ms)
             if run.c.count:
                 self.shard_index = table.view.next_shard - 1

@@ -1,11 +1,12 @@
-/* Reads the MessagePack that log commands are made of. Each function checks its bounds, and returns
- * false for anything but the type that it names; the position is then unspecified. */
+/* Reads and writes MessagePack. Each function that reads checks its bounds, and returns false for
+ * anything but the type that it names; the position is then unspecified. */
 #ifndef VAYLIX_MESSAGEPACK_H
 #define VAYLIX_MESSAGEPACK_H
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 typedef struct {
     const uint8_t *data;
@@ -150,6 +151,28 @@ static bool mp_skip(Reader *reader) {
         if (left - 1 > (uint64_t)(reader->end - reader->at)) return false;
     }
     return true;
+}
+
+static inline char *vx_dump_field(char *at, int marker, uint64_t number, int width) {
+    *at++ = (char)marker;
+    while (width--) *at++ = (char)(number >> 8 * width);
+    return at;
+}
+
+static inline char *vx_dump_number(char *at, uint64_t number) {
+    if (number < 0x80) return vx_dump_field(at, (int)number, 0, 0);
+    if (number <= UINT8_MAX) return vx_dump_field(at, 0xCC, number, 1);
+    if (number <= UINT16_MAX) return vx_dump_field(at, 0xCD, number, 2);
+    if (number <= UINT32_MAX) return vx_dump_field(at, 0xCE, number, 4);
+    return vx_dump_field(at, 0xCF, number, 8);
+}
+
+static inline char *vx_dump_bytes(char *at, const char *bytes, uint32_t size) {
+    if (size <= UINT8_MAX) at = vx_dump_field(at, 0xC4, size, 1);
+    else if (size <= UINT16_MAX) at = vx_dump_field(at, 0xC5, size, 2);
+    else at = vx_dump_field(at, 0xC6, size, 4);
+    memcpy(at, bytes, size);
+    return at + size;
 }
 
 #endif

@@ -11,28 +11,6 @@
 /* What `vx_adopt` returns. */
 enum { VX_ADOPTED, VX_MALFORMED, VX_MISPLACED_KEY, VX_FUTURE_REVISION };
 
-static inline char *vx_dump_field(char *at, int marker, uint64_t number, int width) {
-    *at++ = (char)marker;
-    while (width--) *at++ = (char)(number >> 8 * width);
-    return at;
-}
-
-static inline char *vx_dump_number(char *at, uint64_t number) {
-    if (number < 0x80) return vx_dump_field(at, (int)number, 0, 0);
-    if (number <= UINT8_MAX) return vx_dump_field(at, 0xCC, number, 1);
-    if (number <= UINT16_MAX) return vx_dump_field(at, 0xCD, number, 2);
-    if (number <= UINT32_MAX) return vx_dump_field(at, 0xCE, number, 4);
-    return vx_dump_field(at, 0xCF, number, 8);
-}
-
-static inline char *vx_dump_bytes(char *at, const char *bytes, uint32_t size) {
-    if (size <= UINT8_MAX) at = vx_dump_field(at, 0xC4, size, 1);
-    else if (size <= UINT16_MAX) at = vx_dump_field(at, 0xC5, size, 2);
-    else at = vx_dump_field(at, 0xC6, size, 4);
-    memcpy(at, bytes, size);
-    return at + size;
-}
-
 /* Writes the `count` entries that leave a run next; returns the end of what it wrote. */
 static char *vx_dump_entries(char *at, const vx_run *run, uint32_t count) {
     if (count < 16) at = vx_dump_field(at, 0x80 | (int)count, 0, 0);
