@@ -66,6 +66,7 @@ def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row])
         "CLI-010",
         "CLI-011",
         "CLI-012",
+        "CLI-013",
     ]
 
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)

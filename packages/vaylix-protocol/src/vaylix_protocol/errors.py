@@ -318,6 +318,11 @@ class ErrorCode(enum.Enum):
         "Not A Lock",
         "key '{name}' holds another value; give the lock a name of its own, or delete the key",
     )
+    CLI_013 = (
+        "CLI-013",
+        "Value Replaced",
+        "this put of '{key}' has no value, since a later update replaces it; test has_value first",
+    )
 
     # This member and those after it are readable aliases of the numbered ones. Their `name` stays
     # the numbered one, such as `CMD_001`.
@@ -419,6 +424,7 @@ class ErrorCode(enum.Enum):
     LOCK_TIMEOUT = CLI_010
     LOCK_LOST = CLI_011
     NOT_A_LOCK = CLI_012
+    VALUE_REPLACED = CLI_013
 
     @property
     def retryable(self) -> bool:
