@@ -9,7 +9,7 @@ from typing import Final, NoReturn, Protocol, Self, cast
 import msgspec
 
 import vaylix_protocol as vtp
-from vaylix_client.errors import ClientError, wrong_kind
+from vaylix_client.errors import ClientError, ValueReplacedError, wrong_kind
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
 
 # A stored format: what follows the owner id of a lock with `identify` and no value.
@@ -56,13 +56,18 @@ class Item:
         if not item.kind:
             return cls(*fields)
         if item.value is None:
-            return cast("Self", _HashItem(fields[0], *fields[2:], item.kind))
+            return cast("Self", item_without_value(item, now_ms))
         return cast("Self", _TypedItem(*fields, item.kind))
 
     @property
     def exists(self) -> bool:
         """Whether the key exists, as a string or as a hash."""
-        return bool(self.kind) or self.value is not None
+        return bool(self.revision or self.kind) or self.value is not None
+
+    @property
+    def has_value(self) -> bool:
+        """Whether `value` has bytes. It never raises; see `Change` for items that exist without."""
+        return type(self) is not _ValuelessItem and self.value is not None
 
     @property
     def kind(self) -> int:
@@ -107,8 +112,8 @@ class _TypedItem(Item):
 
 
 @dataclass(frozen=True, slots=True)
-class _HashItem(Item):
-    """The item of a hash for a program that expects strings. Its `value` stays unset."""
+class _ValuelessItem(Item):
+    """A hash for a program that expects strings, or a replaced value. Its `value` stays unset."""
 
     value: bytes | None = field(init=False, repr=False, compare=False)
     kind: int = 0
@@ -116,12 +121,21 @@ class _HashItem(Item):
     def __getattr__(self, name: str) -> NoReturn:
         if name != "value":
             raise AttributeError(name)
+        if not self.kind:
+            code = vtp.ErrorCode.VALUE_REPLACED
+            raise ValueReplacedError.of(code, code.message(key=self.key))
         error = wrong_kind(self.key)
         error.hint = "skip an item whose `kind` is not 0, or connect with kinds=True to read it"
         raise error
 
     def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
         return type(self), (self.key, self.revision, self.ttl, self.expires_at_ms, self.kind)
+
+
+def item_without_value(item: vtp.Item, now_ms: int) -> Item:
+    """Convert an item of a key that exists, so that reading its `value` raises an error."""
+    ttl = Item.of(vtp.Item(b"", None, 0, item.expires_at_ms), now_ms).ttl
+    return _ValuelessItem(item.key.decode(), item.revision, ttl, item.expires_at_ms, item.kind)
 
 
 def without_hash_values(reply: vtp.Reply | ClientError) -> vtp.Reply | ClientError:

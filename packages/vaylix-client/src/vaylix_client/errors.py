@@ -158,6 +158,10 @@ class WatchTimeoutError(ClientError, TimeoutError):
     """A watch had no new state within the `timeout` of `next`. It stays open."""
 
 
+class ValueReplacedError(ClientError):
+    """CLI-013 `Item.value` was read of a put whose large value the server no longer had."""
+
+
 class LockLostError(ClientError):
     """CLI-011 the lock was lost before its release; another owner may have held it since."""
 

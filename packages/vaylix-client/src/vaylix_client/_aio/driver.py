@@ -12,13 +12,13 @@ from vaylix_client.errors import ClientError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from vaylix_client._connection.steps import Poll, Send, Step, Steps
+    from vaylix_client._connection.steps import Request, Step, Steps
 
 
 T = TypeVar("T")
 
 
-async def run_steps(steps: Steps[T], perform: Callable[[Send | Poll], Awaitable[object]]) -> T:
+async def run_steps(steps: Steps[T], perform: Callable[[Request], Awaitable[object]]) -> T:
     """Return the result of an operation, whose calls and polls `perform` carries out."""
     operation = Operation(steps)
     while (step := operation.step) is not None:
@@ -26,9 +26,7 @@ async def run_steps(steps: Steps[T], perform: Callable[[Send | Poll], Awaitable[
     return operation.result
 
 
-async def run_blocking_steps(
-    steps: Steps[T], perform: Callable[[Send | Poll], Awaitable[object]]
-) -> T:
+async def run_blocking_steps(steps: Steps[T], perform: Callable[[Request], Awaitable[object]]) -> T:
     """Do as `run_steps` for an operation that uses files between its steps: in a thread."""
     run = asyncio.get_running_loop().run_in_executor
     # A single thread, so that a cancelled operation is closed only after its present work.
@@ -44,7 +42,7 @@ async def run_blocking_steps(
         await asyncio.shield(closed)
 
 
-async def _outcome_of(step: Step, perform: Callable[[Send | Poll], Awaitable[object]]) -> object:
+async def _outcome_of(step: Step, perform: Callable[[Request], Awaitable[object]]) -> object:
     try:
         return await (asyncio.sleep(step.seconds) if isinstance(step, Pause) else perform(step))
     except ClientError as error:

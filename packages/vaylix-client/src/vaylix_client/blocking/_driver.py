@@ -11,13 +11,13 @@ from vaylix_client.errors import ClientError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._connection.steps import Poll, Send, Steps
+    from vaylix_client._connection.steps import Request, Steps
 
 
 T = TypeVar("T")
 
 
-def run_steps(steps: Steps[T], perform: Callable[[Send | Poll], object]) -> T:
+def run_steps(steps: Steps[T], perform: Callable[[Request], object]) -> T:
     """Return the result of an operation, whose calls and polls `perform` carries out."""
     operation = Operation(steps)
     while (step := operation.step) is not None:

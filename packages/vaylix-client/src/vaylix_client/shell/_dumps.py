@@ -23,7 +23,7 @@ from vaylix_protocol.internal import say
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from vaylix_client._connection.steps import Poll, Steps
+    from vaylix_client._connection.steps import Request, Steps
     from vaylix_client.internal.reach import DumpCheck
     from vaylix_client.shell._screen import Screen
     from vaylix_protocol import BackupVerify, Command, Reply, Restore, RestoreCheck
@@ -100,7 +100,7 @@ def _unless_rate_limited(reply: Reply) -> Reply:
 
 
 def _run(steps: Steps[T], exchange: Callable[[Command], Reply]) -> T:
-    def perform(step: Send | Poll) -> object:
+    def perform(step: Request) -> object:
         assert isinstance(step, Send)
         return step.call.result(exchange(step.call.command))
 

@@ -20,7 +20,7 @@ from vaylix_client.internal.preflight import (
 from vaylix_protocol import Auth, Ok
 
 if TYPE_CHECKING:
-    from vaylix_client._connection.steps import Poll, Send, Steps
+    from vaylix_client._connection.steps import Request, Send, Steps
     from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._connection import ShellConnection
     from vaylix_protocol import Command, Reply
@@ -56,7 +56,7 @@ class Preflight:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         link: SocketLink | None = None
 
-        def perform(step: Send | Poll) -> object:
+        def perform(step: Request) -> object:
             nonlocal link
             if self._last_failure is not None and time.monotonic() < self._suspended_until:
                 raise self._last_failure
