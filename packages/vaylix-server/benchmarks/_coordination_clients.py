@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from _etcd import GrpcClient, field
 
 import vaylix_protocol as vtp
+from vaylix_protocol.follow import Part, RecordType, Subscription, read_records
 from vaylix_server.testing import WireClient
 
 if TYPE_CHECKING:
@@ -16,7 +17,6 @@ if TYPE_CHECKING:
 
     from _load import Target
 
-ABSENT = vtp.Tag(0, 0)
 _OWNER = b"0" * 32 + b":"
 _LOCK_TTL = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, 15_000)
 _LEASE_SECONDS = 600
@@ -25,7 +25,6 @@ _LEASE_SECONDS = 600
 class VaylixClient:
     def __init__(self, wire: WireClient) -> None:
         self.wire = wire
-        self._watched = b""
 
     async def ask(self, command: vtp.Command) -> vtp.Reply:
         reply = await self.wire.ask(command)
@@ -35,6 +34,15 @@ class VaylixClient:
     async def put(self, key: bytes, value: bytes) -> None:
         await self.ask(vtp.Set(key, value))
 
+    async def put_each(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+        """Send a write for each pair, all in one packet."""
+        encode = self.wire.connection.send_request
+        requests = (encode(secrets.token_bytes(16), vtp.Set(*pair)) for pair in pairs)
+        self.wire.send_bytes(b"".join(requests))
+        for _ in pairs:
+            reply = await self.wire.receive()
+            assert reply == vtp.Ok(), reply
+
     async def put_all(self, keys: Sequence[bytes], value: bytes) -> None:
         await self.ask(vtp.MSet(tuple((key, value) for key in keys)))
 
@@ -43,20 +51,26 @@ class VaylixClient:
         assert isinstance(page, vtp.ItemPage)
         assert len(page.items) == count
 
-    async def watch(self, name: bytes, *, is_prefix: bool = False, tag: vtp.Tag = ABSENT) -> None:
-        self._watched = name
-        self.wire.send(vtp.Wait(vtp.WAIT_MS_MAX, (vtp.Selector(name, tag, is_prefix),)))
+    async def watch(self, name: bytes, *, is_prefix: bool = False) -> None:
+        """Ask for later changes only, as a watch of etcd does."""
+        self.wire.send(vtp.Follow((Subscription(name, is_prefix, lists=False),)))
+        while RecordType.CURRENT not in dict(read_records(await self._next_part())):
+            pass
 
     async def expect(self, value: bytes) -> None:
         """Return when the watched key has this value; the watch goes on."""
-        await self.wire.receive()
-        items = await self.ask(vtp.Read((self._watched,)))
-        assert isinstance(items, vtp.Items)
-        assert items.items[0].value == value
-        await self.watch(self._watched, tag=items.items[0].tag)
+        while value not in await self._next_part():
+            pass
+
+    async def _next_part(self) -> bytes:
+        part: object = await self.wire.receive()
+        assert isinstance(part, Part), part
+        return part.data
 
     async def end_watch(self) -> None:
-        await self.ask(vtp.Ping())
+        self.wire.send(vtp.Ping())
+        while await self.wire.receive() != vtp.Ok():
+            pass
         await self.wire.receive()
 
     async def lock_and_unlock(self) -> None:
@@ -78,6 +92,12 @@ class EtcdClient:
 
     async def put(self, key: bytes, value: bytes) -> None:
         await self.wire.ask("KV/Put", field(1, key) + field(2, value))
+
+    async def put_each(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+        """Send a write for each pair, all in one packet."""
+        self.wire.send("KV/Put", *(field(1, key) + field(2, value) for key, value in pairs))
+        for _ in pairs:
+            await self.wire.receive()
 
     async def put_all(self, keys: Sequence[bytes], value: bytes) -> None:
         rest = field(2, value)

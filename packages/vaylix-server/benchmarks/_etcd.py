@@ -28,6 +28,7 @@ TIMEOUT_SECONDS = 60
 # Of HTTP/2.
 _DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
+_STREAM_WINDOW = 4
 _FRAME_HEADER = struct.Struct(">BHBBI")
 _GRPC_HEADER = struct.Struct(">BI")
 
@@ -166,22 +167,27 @@ def _text(text: str) -> bytes:
 
 
 class GrpcClient(asyncio.Protocol):
-    """One connection with one call at a time. Messages fit into a frame; replies stay encoded."""
+    """One connection, which hears only its latest calls.
+
+    Messages fit into a frame, and replies stay encoded.
+    """
 
     def __init__(self) -> None:
         self._input = bytearray()
         self._messages: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._stream = -1
+        # For the stream of each of those calls, whether it has had a message.
+        self._calls: dict[int, bool] = {}
         # Whether the server stops, and wants no further call on this connection.
         self.is_going_away = False
-        self._has_message = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        # As large as it can be: replies are never held back.
+        # The windows of the connection and of each stream are so large that nothing is held back.
+        settings = _frame(_SETTINGS, 0, 0, struct.pack(">HI", _STREAM_WINDOW, 2**31 - 1))
         window = _frame(_WINDOW, 0, 0, (2**31 - 2**16).to_bytes(4))
         preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-        self.transport.write(preface + _frame(_SETTINGS, 0, 0, b"") + window)
+        self.transport.write(preface + settings + window)
 
     def connection_lost(self, exc: Exception | None) -> None:
         del exc
@@ -201,28 +207,30 @@ class GrpcClient(asyncio.Protocol):
                 self.transport.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
             elif kind == _GOAWAY:
                 self.is_going_away = True
-            elif stream == self._stream and kind == _DATA:
-                self._has_message = True
+            elif stream in self._calls and kind == _DATA:
+                self._calls[stream] = True
                 self._messages.put_nowait(payload[_GRPC_HEADER.size :])
-            elif stream == self._stream and is_end and not self._has_message:
+            elif stream in self._calls and is_end and not self._calls[stream]:
                 # A call that fails ends without a message.
                 self._messages.put_nowait(None)
 
-    def send(self, method: str, message: bytes, *, is_stream: bool = False) -> None:
-        """Begin a call, such as `KV/Put`."""
-        self._stream, self._has_message = self._stream + 2, False
+    def send(self, method: str, *messages: bytes, is_stream: bool = False) -> None:
+        """Begin a call, such as `KV/Put`, for each message."""
         package = "v3lockpb" if method.startswith("Lock/") else "etcdserverpb"
         headers = b"\x83\x86\x01%b\x04%b\x0f\x10%b\x00%b%b" % tuple(
             map(_text, ("etcd", f"/{package}.{method}", "application/grpc", "te", "trailers"))
         )
-        data = _GRPC_HEADER.pack(0, len(message)) + message
-        self.transport.write(
-            _frame(_HEADERS, _END_HEADERS, self._stream, headers)
-            + _frame(_DATA, 0 if is_stream else _END_STREAM, self._stream, data)
-        )
+        self._calls, frames = {}, []
+        for message in messages:
+            self._stream += 2
+            self._calls[self._stream] = False
+            data = _GRPC_HEADER.pack(0, len(message)) + message
+            frames.append(_frame(_HEADERS, _END_HEADERS, self._stream, headers))
+            frames.append(_frame(_DATA, 0 if is_stream else _END_STREAM, self._stream, data))
+        self.transport.write(b"".join(frames))
 
     async def receive(self) -> bytes:
-        """Return the next message of the call; raises ConnectionError if it has failed."""
+        """Return the next message of the calls; raises ConnectionError if one has failed."""
         if (message := await self._messages.get()) is None:
             what = "closed the connection" if self.transport.is_closing() else "refused a call"
             raise ConnectionError(f"etcd has {what}")
@@ -235,4 +243,4 @@ class GrpcClient(asyncio.Protocol):
     def cancel(self) -> None:
         """End a streaming call."""
         self.transport.write(_frame(_RESET, 0, self._stream, (8).to_bytes(4)))
-        self._has_message = True
+        self._calls = {}

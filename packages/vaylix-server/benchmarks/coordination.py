@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from _coordination_clients import ABSENT, connect, connect_vaylix
+from _coordination_clients import connect, connect_vaylix
 from _etcd import start_etcd
 from _load import KEYS, Target, build_load_generator, put_load, read_options, start_server
 
@@ -28,12 +28,11 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Awaitable, Callable, Sequence
 
-    from _coordination_clients import VaylixClient
-
 PREFIX_KEYS = 20
 # The most that etcd takes in a transaction, by default.
 FILL_BATCH = 128
 FILL_CONNECTIONS = 16
+HOT_KEYS = 10_000
 HOT_WATCHERS = 100
 
 
@@ -159,61 +158,19 @@ async def measure_idle_watchers(
 
 
 async def measure_hot_prefix(target: Target, samples: int) -> None:
-    """Let watchers follow the largest prefix while one of its keys is written."""
+    """Let watchers follow a large prefix while one of its keys is written."""
     writer = await connect_vaylix(target)
-    keys = [b"hot/%d" % number for number in range(vtp.PREFIX_KEYS_MAX)]
+    keys = [b"hot/%d" % number for number in range(HOT_KEYS)]
     await writer.wire.ask_all([vtp.Set(key, b"v") for key in keys])
 
-    async def follow(watcher: VaylixClient) -> None:
-        while True:
-            page = await watcher.ask(vtp.ReadPrefix(b"hot/", None, 1))
-            assert isinstance(page, vtp.ItemPage)
-            await watcher.watch(b"hot/", is_prefix=True, tag=page.tag or ABSENT)
-            await watcher.wire.receive()
-
-    tasks = [asyncio.create_task(follow(await connect_vaylix(target))) for _ in range(HOT_WATCHERS)]
+    for _ in range(HOT_WATCHERS):
+        await (await connect_vaylix(target)).watch(b"hot/", is_prefix=True)
     waits = [await time_of(writer.put(keys[0], b"v")) for _ in range(samples)]
     name = f"SET below a prefix of {len(keys)} keys with {HOT_WATCHERS} watchers, p50 / p99 ms"
     report(name, [percentiles(waits)])
-    for task in tasks:
-        task.cancel()
 
 
-async def measure_prefix_watch(target: Target, pid: int, samples: int) -> None:
-    """Measure the CPU time of the server while `watch_prefix` follows the largest prefix."""
-    url, prefix = f"vaylix://{target.host}:{target.port}", "watched/"
-    async with await vaylix_client.connect(url, authenticate=False) as client:
-        keys = [f"{prefix}{number}" for number in range(vtp.PREFIX_KEYS_MAX)]
-        for start in range(0, len(keys), FILL_BATCH):
-            await client.mset(dict.fromkeys(keys[start : start + FILL_BATCH], bytes(64)))
-        # Otherwise the CPU time would include a snapshot that the earlier load has caused.
-        await client.save()
-        changes: list[Callable[[str], Awaitable[object]]] = [
-            lambda key: client.set(key, "new"),
-            client.delete,
-            lambda key: client.expire(key, 0.001),
-        ]
-        for count in 1, 10:
-            watches = [client.watch_prefix(prefix) for _ in range(count)]
-            await asyncio.gather(*map(anext, watches))
-            figures = []
-            for change in changes:
-                started = cpu_seconds(pid)
-                for _ in range(samples):
-                    await change(keys.pop())
-                    await asyncio.gather(*map(anext, watches))
-                figures.append(f"{(cpu_seconds(pid) - started) / samples / count * 1000:.2f}")
-            name = f"server CPU for each of {count} watchers of {vtp.PREFIX_KEYS_MAX} keys"
-            report(f"{name}, set / delete / expiry, ms", [" / ".join(figures)])
-
-
-def cpu_seconds(pid: int) -> float:
-    """Return the CPU time of all threads of a process, more exactly than `stat` counts it."""
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(each.read_text().split()[0]) for each in threads) / 1e9
-
-
-async def measure(targets: list[Target], binary: Path, pid: int, options: Namespace) -> None:
+async def measure(targets: list[Target], binary: Path, options: Namespace) -> None:
     # Vaylix comes last, so that etcd has finished its background work when measuring begins.
     for target in reversed(targets):
         await fill(target, options.keys)
@@ -224,7 +181,6 @@ async def measure(targets: list[Target], binary: Path, pid: int, options: Namesp
     await measure_prefix(targets, options.samples)
     await measure_idle_watchers(targets, binary, 1, options)
     await measure_idle_watchers(targets[:1], binary, 16, options)
-    await measure_prefix_watch(targets[0], pid, max(1, options.samples // 10))
     await measure_hot_prefix(targets[0], max(1, options.samples // 10))
 
 
@@ -242,7 +198,7 @@ def main() -> None:
             print("without etcd, which is not installed: apt-get install -y etcd-server")
         else:
             targets.append(ends.enter_context(start_etcd(Path(name), 1)).target())
-        asyncio.run(measure(targets, binary, process.pid, options))
+        asyncio.run(measure(targets, binary, options))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Many waiters of a lock and many watchers on three nodes, beside an etcd of three nodes.
 
 The last row has the transactions of many tasks on one server, beside redis-py on a durable Valkey.
-Each waiter and watcher is an asyncio client of its own, at the leader. No server requires a login.
+Each waiter and watcher has a connection of its own to the leader. No server requires a login.
 """
 
 from __future__ import annotations
@@ -28,47 +28,36 @@ from _load import (
     start_server,
     workplace,
 )
+from _watchers import MEASURES as WATCH_MEASURES
+from _watchers import cpu_seconds_during
 
 import vaylix_client
 from vaylix_server.system.descriptors import provide_descriptors
 from vaylix_server.testing import ClusterProcesses
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterator, Sequence
     from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
 ROWS = (
-    *("waiters-100", "waiters-1000", "watchers-100", "watchers-3000", "idle-300", "idle-3000"),
-    "transactions-50",
+    *("waiters-100", "waiters-1000", "watchers-100", "watchers-1000", "clients-100"),
+    *("prefix-100", "stream-100", "idle-300", "idle-3000", "transactions-50"),
 )
 # A client has further connections for its WAITs and for the renewal of its locks.
 CONNECTIONS_MAX = 10_000
-CHANGES = 10
 TRANSACTIONS = 2000
-# Each watcher repeats its WAIT of 5 s once within this time.
-IDLE_SECONDS = 4.5
 HOLD_SECONDS = 0.001
 LEASE_SECONDS = 600
 _serial = itertools.count()
-
-NextState: TypeAlias = "Callable[[], Awaitable[object]]"
 
 
 class VaylixUser:
     def __init__(self, client: vaylix_client.Client) -> None:
         self._client = client
 
-    async def put(self, key: bytes, value: bytes) -> None:
-        await self._client.set(key, value)
-
     def lock(self, name: bytes) -> AbstractAsyncContextManager[object]:
         return self._client.lock(name)
-
-    async def watch(self, key: bytes) -> NextState:
-        watch = self._client.watch(key)
-        await anext(watch)
-        return watch.__anext__
 
 
 class EtcdUser:
@@ -78,19 +67,11 @@ class EtcdUser:
         self._wire = wire
         self._lease = lease
 
-    async def put(self, key: bytes, value: bytes) -> None:
-        await self._wire.ask("KV/Put", field(1, key) + field(2, value))
-
     @asynccontextmanager
     async def lock(self, name: bytes) -> AsyncIterator[None]:
         reply = await self._wire.ask("Lock/Lock", field(1, name) + field(2, self._lease))
         yield
         await self._wire.ask("Lock/Unlock", field(1, reply[reply.rindex(name) :]))
-
-    async def watch(self, key: bytes) -> NextState:
-        self._wire.send("Watch/Watch", field(1, field(1, key)), is_stream=True)
-        await self._wire.receive()
-        return self._wire.receive
 
 
 User: TypeAlias = VaylixUser | EtcdUser
@@ -109,19 +90,14 @@ async def connect(stack: AsyncExitStack, group: Group) -> User:
     return EtcdUser(wire, lease)
 
 
-async def cpu_seconds_during(group: Group, work: Awaitable[object]) -> float:
-    before = sum(group.cpu_seconds())
-    await work
-    return sum(group.cpu_seconds()) - before
-
-
 async def settle(users: Sequence[User]) -> None:
     """Let all users connect and begin to wait. etcd has no cheap way to ask for that."""
     await asyncio.sleep(1 + len(users) / 300)
 
 
-async def measure_waiters(group: Group, first: User, users: Sequence[User]) -> float:
+async def measure_waiters(stack: AsyncExitStack, group: Group, count: int) -> float:
     """Return the CPU time for each waiter, from the first release to the last."""
+    first, *users = [await connect(stack, group) for _ in range(count + 1)]
     name, holders = b"lock%d" % next(_serial), []
 
     async def take(user: User) -> None:
@@ -136,44 +112,12 @@ async def measure_waiters(group: Group, first: User, users: Sequence[User]) -> f
     return await cpu_seconds_during(group, waiters) / len(users)
 
 
-async def measure_watchers(group: Group, first: User, users: Sequence[User]) -> float:
-    """Return the CPU time for each watcher and change. A change comes when all have the last."""
-    key = b"watched%d" % next(_serial)
-    watches = [await user.watch(key) for user in users]
-
-    async def change(count: int) -> None:
-        for _ in range(count):
-            value = b"%d" % next(_serial)
-            await asyncio.gather(*(next_state() for next_state in watches), first.put(key, value))
-
-    # The first change includes the connections for the WAITs.
-    await change(1)
-    return await cpu_seconds_during(group, change(CHANGES)) / CHANGES / len(users)
-
-
-async def measure_idle(group: Group, _: User, users: Sequence[User]) -> float:
-    """Return the CPU time for each watcher and second. Each watches a key of its own."""
-    waiting = []
-    for user in users:
-        next_state = await user.watch(b"idle%d" % next(_serial))
-        waiting.append(asyncio.ensure_future(next_state()))
-        # Real clients do not begin together.
-        await asyncio.sleep(1.5 / len(users))
-    await asyncio.sleep(1.5)
-    used = await cpu_seconds_during(group, asyncio.sleep(IDLE_SECONDS))
-    assert not any(each.done() for each in waiting), "a watch has ended"
-    for each in waiting:
-        each.cancel()
-    return used / IDLE_SECONDS / len(users)
-
-
-MEASURES = {"waiters": measure_waiters, "watchers": measure_watchers, "idle": measure_idle}
+MEASURES = {"waiters": measure_waiters, **WATCH_MEASURES}
 
 
 async def measure_group(group: Group, kind: str, count: int) -> float:
     async with AsyncExitStack() as stack:
-        first, *users = [await connect(stack, group) for _ in range(count + 1)]
-        return await MEASURES[kind](group, first, users)
+        return await MEASURES[kind](stack, group, count)
 
 
 async def measure_transactions(target: Target, tasks: int) -> float:
