@@ -91,7 +91,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 9, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 10}
+FAMILIES = {"CMD": 9, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 11}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

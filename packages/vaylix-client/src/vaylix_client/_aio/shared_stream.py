@@ -6,6 +6,7 @@ Rules:
 2. A new stream replaces the open one when a feed has left it, or asks for news without being in it.
 3. That waits while a feed would start over. Otherwise busy watches could starve a listing.
 4. After a failure the task backs off, once for all feeds. After a refusal it waits for a pull.
+5. If the feeds together exceed a limit, the latest one is refused.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from vaylix_client._commands.feeds import Stream
 from vaylix_client._connection.client_state import CLOSED
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client._connection.steps import is_transient
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import ClientError, InvalidCallError, QuotaExceededError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -65,7 +66,7 @@ class SharedStream:
     def _renew(self) -> None:
         self._is_due = True
         if self._task is not None and not self._task.done():
-            if self.stream is None or any(feed.would_start_over for feed in self.stream.feeds):
+            if self.stream is None or self.stream.would_start_over:
                 return
             self._task.cancel()
             self._end_stream()
@@ -77,6 +78,11 @@ class SharedStream:
                 await self._read_stream()
             except ClientError as error:
                 self.failures = self.failures + 1 if is_transient(error) else 0
+                is_excess = isinstance(error, QuotaExceededError | InvalidCallError)
+                if is_excess and not self.failures and self.stream and self.stream.feeds:
+                    self.stream.feeds[-1].refuse(error)
+                    self._wake(self.stream.feeds[-1], None)
+                    continue
                 self._fail(error)
                 if not self.failures:
                     return
@@ -91,10 +97,9 @@ class SharedStream:
             stream.receive(parts)
             for feed in feeds:
                 self._is_due |= feed.stream is not stream
-                future = self._feeds.get(feed) if feed.has_news else None
-                if future is not None and not future.done():
-                    future.set_result(None)
-            if self._is_due and not any(feed.would_start_over for feed in feeds):
+                if feed.has_news:
+                    self._wake(feed, None)
+            if self._is_due and not stream.would_start_over:
                 break
         self._end_stream()
 
@@ -105,6 +110,9 @@ class SharedStream:
 
     def _fail(self, error: ClientError) -> None:
         self._end_stream()
-        for future in self._feeds.values():
-            if not future.done():
-                future.set_result(error)
+        for feed in self._feeds:
+            self._wake(feed, error)
+
+    def _wake(self, feed: Feed, error: ClientError | None) -> None:
+        if (future := self._feeds.get(feed)) is not None and not future.done():
+            future.set_result(error)

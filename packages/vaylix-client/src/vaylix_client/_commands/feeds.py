@@ -15,7 +15,7 @@ import msgspec
 import vaylix_protocol as vtp
 from vaylix_client._call import call_of, nothing
 from vaylix_client._commands.updates import Change, Mirror, Update, cursor_text
-from vaylix_client._connection.parts import NextParts, Parts
+from vaylix_client._connection.parts import NextParts
 from vaylix_client._connection.steps import Pull
 from vaylix_client._item import Item, item_without_value
 from vaylix_client.errors import server_error, transport_error, unsendable
@@ -74,9 +74,9 @@ class Feed:
         return bool(self.updates) and self._unread_bytes > UNREAD_BYTES_MAX
 
     @property
-    def would_start_over(self) -> bool:
-        """Whether a new stream would undo all the progress that it has made with this one."""
-        return self.stream is not None and (self._listing is not None or not self._has_records)
+    def is_starting(self) -> bool:
+        """Whether it has had no records from its stream yet, or only a part of a listing."""
+        return self._listing is not None or not self._has_records
 
     def pull(self) -> Steps[None]:
         """Wait for news. Raise a refusal, once the updates ahead of it are read."""
@@ -102,7 +102,12 @@ class Feed:
             try:
                 self._read(data)
             except RemoteProtocolError as error:
-                self._refuse(transport_error(error.message, retryable=False))
+                self.refuse(transport_error(error.message, retryable=False))
+
+    def refuse(self, error: ClientError) -> None:
+        """Leave the stream, and join none before `pull` has raised the error."""
+        self.refusal, self.has_news = error, True
+        self.join(None)
 
     def _read(self, data: bytes) -> None:
         revision = 0
@@ -118,7 +123,7 @@ class Feed:
             elif isinstance(content, Cursor):
                 self._catch_up(content)
             elif isinstance(content, ErrorReply):
-                self._refuse(server_error(content))
+                self.refuse(server_error(content))
             else:
                 self._listing, self.is_current = Mirror(), False
         self._end_update(changes, revision)
@@ -152,10 +157,6 @@ class Feed:
         self.cursor, self.has_news = cursor, True
         self.updates.append(update)
 
-    def _refuse(self, error: ClientError) -> None:
-        self.refusal, self.has_news = error, True
-        self.join(None)
-
 
 class Stream:
     """A driver executes `call` and passes the result to `receive`, until it calls `end`."""
@@ -163,6 +164,11 @@ class Stream:
     def __init__(self, feeds: Sequence[Feed]) -> None:
         self.feeds = feeds
         self.call = call_of(Follow(tuple([feed.join(self) for feed in feeds])), _parts)
+
+    @property
+    def would_start_over(self) -> bool:
+        """Whether a new stream would undo all that one of the feeds has got from this one."""
+        return any(feed.stream is self and feed.is_starting for feed in self.feeds)
 
     def receive(self, parts: list[Part]) -> None:
         """Give the feeds their parts. No parts stand for the final reply."""
@@ -183,8 +189,8 @@ class Stream:
 
 
 def _parts(reply: object) -> list[Part]:
-    if isinstance(reply, Parts):
-        return reply.parts
+    if isinstance(reply, list):
+        return reply
     nothing(cast("vtp.Reply", reply))
     return []
 

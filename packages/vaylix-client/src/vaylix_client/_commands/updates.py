@@ -17,7 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-_CURSOR: Final = re.compile("-".join(["([0-9a-f]{16})"] * 3))
+# Each number fits into 64 bits. A cursor that was cut short lacks digits of the time.
+_CURSOR: Final = re.compile("([0-9a-f]{16})-([0-9]{1,19})-([0-9]{13,19})")
 _KEY: Final = attrgetter("key")
 
 
@@ -47,8 +48,8 @@ class Update(NamedTuple):
 
 
 def cursor_text(cursor: Cursor) -> str:
-    """Return the `cursor` of an update. Its width is fixed, so a truncated one is refused."""
-    return f"{cursor.source:016x}-{cursor.revision:016x}-{cursor.time_ms:016x}"
+    """Return the `cursor` of an update."""
+    return f"{cursor.source:016x}-{cursor.revision}-{cursor.time_ms:013}"
 
 
 def parse_cursor(text: object) -> Cursor:
@@ -59,7 +60,7 @@ def parse_cursor(text: object) -> Cursor:
     if (match := _CURSOR.fullmatch(text)) is None:
         why = f"after={text[:60]!r} is not a cursor; {remedy}"
         raise InvalidCallError.of(ErrorCode.INVALID_OPTION, why)
-    return Cursor(*(int(each, 16) for each in match.groups()))
+    return Cursor(int(match[1], 16), int(match[2]), int(match[3]))
 
 
 class Mirror:
@@ -67,6 +68,9 @@ class Mirror:
 
     def __init__(self) -> None:
         self._items: list[Item] = []
+        # These save two scans: the highest revision if known, and whether any had an expiry.
+        self._newest: int | None = 0
+        self._has_expiries = False
         # The keys whose values the server could not send. A later change replaces each.
         self.incomplete: set[str] = set()
 
@@ -78,7 +82,12 @@ class Mirror:
             # A listing arrives in order.
             at = bisect_left(items, key, key=_KEY) if items and key <= items[-1].key else len(items)
             is_known = at < len(items) and items[at].key == key
+            self._has_expiries |= item.expires_at_ms > 0
             if action != "renew":
+                if self._newest is not None and item.revision >= self._newest:
+                    self._newest = item.revision
+                elif is_known and items[at].revision == self._newest:
+                    self._newest = None
                 items[at : at + is_known] = [item] if action == "put" else []
                 is_lacking = action == "put" and not (item.has_value or item.kind)
                 (self.incomplete.add if is_lacking else self.incomplete.discard)(key)
@@ -87,11 +96,15 @@ class Mirror:
 
     def items(self, now_ms: int) -> list[Item]:
         """Return a new list, whose times to live count from that time of the server."""
+        if not self._has_expiries:
+            return self._items.copy()
         return [_as_of(item, now_ms) if item.expires_at_ms else item for item in self._items]
 
     def tag(self) -> Tag:
         """Return the tag that the server has for this state."""
-        return Tag(max([item.revision for item in self._items], default=0), len(self._items))
+        if self._newest is None:
+            self._newest = max([item.revision for item in self._items], default=0)
+        return Tag(self._newest, len(self._items))
 
 
 def _as_of(item: Item, now_ms: int) -> Item:
