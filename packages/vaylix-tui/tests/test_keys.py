@@ -291,6 +291,7 @@ async def test_the_commands_of_the_shell_open_their_screens(tmp_path):
             "holder config/a": "Redis lock or other key, no expiry",
             "report": "usage: report <",
             "export": "runs only in the shell",
+            "follow config/a": "follow runs only in the shell",
             "show locks": ":holder lists held locks",
         }.items():
             type_at_once(driver, ":", *line, "enter")

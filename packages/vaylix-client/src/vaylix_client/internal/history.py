@@ -10,7 +10,7 @@ from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
 
 _PASSWORD_ROOTS: Final = frozenset(("auth", "create", "alter"))
 # Shell and console run these themselves, so the grammar does not know their operands.
-_OWN_ROOTS: Final = frozenset(("help", "holder", "keys", "report", "usage", "watch"))
+_OWN_ROOTS: Final = frozenset(("follow", "help", "holder", "keys", "report", "usage", "watch"))
 _LOGIN_METHODS: Final = ("certificate", "token")
 
 

@@ -30,7 +30,7 @@ from vaylix_client.shell._input import (
     UnreadableLineError,
     is_one_line,
 )
-from vaylix_client.shell._own_commands import WATCH_OPERANDS, own_completions
+from vaylix_client.shell._own_commands import WATCH_NAMES, WATCH_OPERANDS, own_completions
 from vaylix_protocol.grammar import command_phrase, completions, usage_hint
 
 if TYPE_CHECKING:
@@ -196,10 +196,10 @@ class Editor:
 
 def _phrase(line: str) -> str:
     root = line.partition(" ")[0]
-    return root if root.lower() == "watch" else command_phrase(line)
+    return root if root.lower() in WATCH_NAMES else command_phrase(line)
 
 
 def _hint() -> str:
     typed = get_app().current_buffer.text
-    hint = WATCH_OPERANDS if typed.strip().lower() == "watch" else usage_hint(typed)
+    hint = WATCH_OPERANDS if typed.strip().lower() in WATCH_NAMES else usage_hint(typed)
     return f" {hint}" if hint and not typed.endswith(" ") else hint

@@ -65,7 +65,7 @@ Examples:
   vaylix-client --value-file a.png set logo    and back: vaylix-client --output raw get logo
   vaylix-client read config/db           value, revision and time to live
   vaylix-client add visits 5 ex 60       add to a number
-  vaylix-client watch --prefix config/   the state after each change
+  vaylix-client watch --prefix config/   the state after each change; follow shows each change
   vaylix-client lock daily -- ./job.sh   a command under a lock; see: vaylix-client help lock
   vaylix-client --fenced set report ok   in that command: write only while the lock is held
   eval "$(vaylix-client completion bash)"      in ~/.bashrc: Tab completion; also zsh and fish

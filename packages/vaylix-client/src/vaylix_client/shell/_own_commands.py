@@ -6,17 +6,20 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import click
 import msgspec
 from click.shell_completion import CompletionItem, get_completion_class
 
+from vaylix_client._commands.updates import parse_cursor
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import FORMATS, KINDS
+from vaylix_client.errors import InvalidCallError
 from vaylix_client.flags import LocalPath
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
-from vaylix_protocol import KEY_BYTES_MAX, without_credentials
+from vaylix_protocol import KEY_BYTES_MAX, CommandError, ErrorCode, without_credentials
 from vaylix_protocol.grammar import OutputMode, completions, typed_tokens
 from vaylix_protocol.times import parse_time
 
@@ -26,7 +29,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+WATCH_NAMES: Final = ("follow", "watch")
 WATCH_OPERANDS: Final = "[--prefix] <key>"
+NEW_RESET: Final = "reset"
 _DELETE_USAGE: Final = "del --prefix <prefix> [--yes]"
 _REPORTS: Final = ("clients", "slow", "backups", "audit")
 _REPORT_USAGE: Final = f"report <{'|'.join(_REPORTS)}>"
@@ -42,10 +47,12 @@ _COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
 _SHELLS: Final = ("bash", "zsh", "fish")
 # In or behind quotes, the word is a key.
 _PREFIX_OPTION: Final = re.compile(r"[^\"']*\s--prefix(\s|=|$)")
+_WITHIN_UPDATE: Final = re.compile(r"([0-9]{1,9})\+(.*)")
 _GRACE_SECONDS: Final = 5
 OVERVIEW: Final = f"""\
 Of vaylix-client itself:
   watch {WATCH_OPERANDS}
+  follow {WATCH_OPERANDS}
   {_DELETE_USAGE}
   {_REPORT_USAGE}
   {_TREE_USAGE}
@@ -64,10 +71,21 @@ DELETE_EXPLANATION: Final = f"""\
 EXPLANATIONS: Final = {
     "watch": f"""\
 watch {WATCH_OPERANDS}
-  Show a key now and after each change, until Ctrl-C. Not in scripts.
+  Show a key now and after each change, until Ctrl-C. Unlike follow, it may skip states.
+  Not in scripts.
     --prefix         all keys that begin with <key>
     --output <mode>  as for vaylix-client; jsonl gives one line for each state
   Example: watch --prefix config/""",
+    "follow": f"""\
+follow {WATCH_OPERANDS}
+  Show each put, delete, expire and renew of a key on a line, until Ctrl-C. Not in scripts.
+  2/3 marks the second of three changes of a transaction. A RESET replaces all earlier lines, and
+  a listing of the keys follows it. There is one at first, and wherever changes may be missing.
+    --prefix          all keys that begin with <key>
+    --output jsonl    lines of JSON, each with a cursor
+    --after <cursor>  go on behind the line with this cursor
+    --no-listing      list no keys after a reset
+  Example: follow --prefix config/ --no-listing""",
     "report": f"""\
 {_REPORT_USAGE}
   Ask all nodes of the cluster, and merge their replies. JSON output has further fields.
@@ -139,11 +157,14 @@ watch {WATCH_OPERANDS}
 
 
 class WatchRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The arguments of `watch`."""
+    """The arguments of `watch` and `follow`. `after` is a result of `_position`."""
 
+    follows: bool
     key: str
     is_prefix: bool
     output: str | None
+    after: tuple[int, str | None] = (0, None)
+    lists: bool = True
 
 
 class DeleteRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -228,8 +249,8 @@ def parse_line(line: str, *, may_watch: bool) -> SessionRequest | None:
     """Return None for a command of the server. Raise `click.UsageError` and `CommandError`."""
     name = line.split(maxsplit=1)[0].lower()
     parse: Callable[[Sequence[str]], SessionRequest]
-    if name == "watch" and may_watch:
-        parse = parse_watch
+    if name in WATCH_NAMES and may_watch:
+        parse = partial(_parse_watch, name)
     elif name == "report":
         parse = _parse_report
     elif name in DELETE_NAMES and _PREFIX_OPTION.match(line):
@@ -277,8 +298,7 @@ def _one_prefix(_context: click.Context, _option: click.Parameter, given: Sequen
     return _key_text(given[0]).decode()
 
 
-def parse_watch(words: Sequence[str]) -> WatchRequest:
-    """Parse what follows `watch`. Raise `click.UsageError`."""
+def _parse_watch(name: str, words: Sequence[str]) -> WatchRequest:
     if len(words) > 1 and words[0].lower() == "prefix" and not words[1].startswith("--"):
         # As in `read prefix`.
         words = ["--prefix", *words[1:]]
@@ -287,7 +307,23 @@ def parse_watch(words: Sequence[str]) -> WatchRequest:
         click.Option(["--prefix", "is_prefix"], is_flag=True),
         click.Option(["--output"], type=click.Choice([mode.value for mode in OutputMode])),
     ]
-    return _parse(WatchRequest, parameters, words, f"watch {WATCH_OPERANDS}")
+    if follows := name == "follow":
+        parameters.append(click.Option(["--after"], type=_position, default=NEW_RESET))
+        parameters.append(click.Option(["--no-listing", "lists"], flag_value=False, default=True))
+    return _parse(WatchRequest, parameters, words, f"{name} {WATCH_OPERANDS}", follows=follows)
+
+
+def _position(text: str) -> tuple[int, str | None]:
+    """Return how many changes of an update are done, and the cursor of the update before it."""
+    if text in {"", NEW_RESET}:
+        return 0, None
+    done, cursor = match.groups() if (match := _WITHIN_UPDATE.fullmatch(text)) else (0, text)
+    try:
+        parse_cursor(cursor)
+    except InvalidCallError:
+        why = f"--after got no cursor; give the whole cursor of a line of JSON, or {NEW_RESET}"
+        raise CommandError(ErrorCode.INVALID_OPTION, why) from None
+    return int(done), cursor
 
 
 def _parse_report(words: Sequence[str]) -> ReportRequest | AuditRequest:
@@ -362,11 +398,13 @@ def own_completions(typed: str, *, is_topic: bool) -> list[str]:
     if before == ["report"]:
         return [topic for topic in _REPORTS if topic.startswith(last)]
     if before:
-        has_prefix = before in (["watch"], ["holder"])
-        return ["--prefix"] if has_prefix and "--prefix".startswith(last) else []
+        options = ["--prefix"] if before in (["watch"], ["holder"]) else []
+        if before[0] == "follow":
+            options = ["--after", "--no-listing", "--prefix"]
+        return [option for option in options if option.startswith(last)]
     return [
         name
-        for name in (EXPLANATIONS if is_topic else ["holder", "report", "usage", "watch"])
+        for name in (EXPLANATIONS if is_topic else ["holder", "report", "usage", *WATCH_NAMES])
         if name.startswith(last)
     ]
 

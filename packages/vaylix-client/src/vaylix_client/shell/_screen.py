@@ -56,6 +56,7 @@ class Screen:
         self._has_only_data = output in {OutputMode.RAW, OutputMode.QUOTED}
         self._is_quiet = is_quiet or self._has_only_data or output is OutputMode.JSONL
         self.is_strict = is_strict
+        self.has_json = output in {OutputMode.JSON, OutputMode.JSONL}
         self._shows_reports = output is None and out.isatty()
         is_utf8 = output in {OutputMode.JSON, OutputMode.QUOTED}
         if is_utf8 and isinstance(out, io.TextIOWrapper) and not out.isatty():

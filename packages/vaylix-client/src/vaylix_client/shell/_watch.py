@@ -1,47 +1,127 @@
-"""`watch`: the state of a key or a prefix, now and after each change."""
+"""`watch` and `follow`: the states of a key or a prefix, or its changes."""
 
 from __future__ import annotations
 
 import errno
+import json
 import os
 import stat
 import sys
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client._base.platform import wait_for_closed_pipe
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import ClientError, WatchTimeoutError
+from vaylix_client.shell._own_commands import NEW_RESET
 from vaylix_client.shell._streams import unwritable_output
 from vaylix_protocol import Items, OutputMode, make_item
+from vaylix_protocol.grammar import format_reply
+from vaylix_protocol.internal import listed_name, say
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Callable, Iterator
 
+    from vaylix_client._commands.updates import Change
     from vaylix_client._item import Item
-    from vaylix_client.blocking import Client
+    from vaylix_client.blocking import Client, Watch
     from vaylix_client.shell._own_commands import WatchRequest
     from vaylix_client.shell._screen import Screen
 
+T = TypeVar("T")
 
-def show_states(client: Client, request: WatchRequest, screen: Screen) -> None:
-    """Show one state after the other. It ends by raising: Ctrl-C, a refusal, a closed output."""
+_CHECK_SECONDS: Final = 0.25
+
+
+def run_watch(client: Client, request: WatchRequest, screen: Screen) -> None:
+    """Show states or changes. It ends by raising: Ctrl-C, a refusal, a closed output."""
     if request.output is not None:
         screen = screen.with_output(OutputMode(request.output))
-    states: Generator[Item | list[Item], None, None] = (
-        client.watch_prefix(request.key) if request.is_prefix else client.watch(request.key)
-    )
-    with _when_output_closes(client.close), closing(states):
+    with _when_output_closes(client.close):
         try:
-            for number, state in enumerate(states):
-                if number and request.is_prefix:
-                    screen.separate()
-                screen.show(_as_reply(state if isinstance(state, list) else [state]))
+            if request.follows:
+                _show_changes(client, request, screen)
+            elif request.is_prefix:
+                for number, items in enumerate(_noting_outages(client.watch_prefix(request.key))):
+                    if number:
+                        screen.separate()
+                    screen.show(_as_reply(items))
+            else:
+                for item in _noting_outages(client.watch(request.key)):
+                    screen.show(_as_reply([item]))
         except ClientError:
             if client.is_closed:
                 raise unwritable_output(OSError(errno.EPIPE, "")) from None
             raise
+
+
+def _noting_outages(watch: Watch[T]) -> Iterator[T]:
+    has_begun = is_lost = False
+    with watch:
+        while True:
+            try:
+                found = [watch.next(_CHECK_SECONDS)]
+            except WatchTimeoutError:
+                found = []
+            is_connected = bool(found) or watch.is_connected
+            has_begun |= is_connected
+            if has_begun and is_lost == is_connected:
+                is_lost = not is_lost
+                say(
+                    "warning: the connection was lost; trying again"
+                    if is_lost
+                    else "connected again"
+                )
+            yield from found
+
+
+def _show_changes(client: Client, request: WatchRequest, screen: Screen) -> None:
+    follow_prefix = partial(client.follow_prefix, lists=request.lists)
+    follow = follow_prefix if request.is_prefix else client.follow
+    done, before = request.after
+    for update in _noting_outages(follow(request.key, after=before)):
+        # Nodes agree on the order only for each key, and a cursor counts lines.
+        changes = sorted(update.changes, key=lambda change: change.item.key)
+        count = len(changes) if request.lists or not update.is_reset else 0
+        for number in range(0 if update.is_reset else done + 1, count + 1):
+            change = changes[number - 1] if number else None
+            if screen.has_json:
+                # Not `before` within a listing: another node might go on from there without one.
+                within = NEW_RESET if update.is_reset else f"{number}+{before}"
+                cursor = update.cursor if number == count else within
+                line = {"type": "change", **_fields(change, update.revision)}
+                line.update(number=number, count=count, cursor=cursor)
+                screen.write(json.dumps(line, separators=(",", ":")))
+            else:
+                screen.write(f"{number}/{count} {_text(change, update.revision)}")
+        done, before = 0, update.cursor
+
+
+def _fields(change: Change | None, revision: int) -> dict[str, object]:
+    if change is None:
+        return {"action": "reset", "revision": revision}
+    action, item = change
+    fields = {"action": action, "key": item.key, "revision": item.revision or revision}
+    if item.has_value:
+        return {
+            **fields,
+            **json.loads(format_reply(_as_reply([item]), OutputMode.JSONL))["items"][0],
+        }
+    replaced = {"is_replaced": True} if action == "put" else {}
+    return {**fields, **replaced, "expires_at_ms": item.expires_at_ms}
+
+
+def _text(change: Change | None, revision: int) -> str:
+    if change is None:
+        return f"RESET, revision={revision}"
+    action, item = change
+    if item.has_value:
+        return f"{action} {format_reply(_as_reply([item]))}"
+    replaced = " (value already replaced)" if action == "put" else ""
+    ttl = "" if item.ttl is None else f", ttl_ms={round(item.ttl * 1000)}"
+    return f"{action} {listed_name(item.key)}{replaced}, revision={item.revision or revision}{ttl}"
 
 
 def _as_reply(items: list[Item]) -> Items:

@@ -43,11 +43,12 @@ _REMARKS: Final = {
     "cls": "Ctrl-L clears the screen",
     "completion": 'outside of the prompt, run "vaylix-client completion bash"',
     "export": 'outside of the prompt, run "vaylix-client export <file>"',
+    "follow": 'outside of a script, run "vaylix-client follow <key>"',
     "import": 'outside of the prompt, run "vaylix-client import <source>"',
     "lock": 'outside of the prompt, run "vaylix-client lock <name> -- <command>"',
     **dict.fromkeys(
         ("subscribe", "wait", "watch"),
-        '"vaylix-client watch <key>" follows a key; for compare-and-set, see "help set"',
+        '"vaylix-client watch <key>" watches a key; for compare-and-set, see "help set"',
     ),
     "select": "there is one database; separate keys by a prefix",
 }

@@ -27,7 +27,7 @@ _USAGES: Final = {
     "holder": "holder [lock] | holder --prefix [prefix]",
     "report": "report <clients|slow|backups> | report audit [text]",
 }
-_SHELL_ONLY: Final = ("lock", "export", "import", "completion")
+_SHELL_ONLY: Final = ("follow", "lock", "export", "import", "completion")
 
 
 def run_shell_command(
