@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from vaylix_server.streams.stream import Member, Stream
 
 
-# A change that is this recent does as well as a beat, if its stream has no other cursor.
+# A stream with one cursor needs no beat if it has got a change since the last one, and this recently.
 _RECENT_SECONDS: Final = BEAT_SECONDS / 3
 
 
@@ -41,7 +41,7 @@ class Sender:
         # The streams that still lack the beat. They get it after the deliveries.
         self._unbeaten: list[Stream] = []
         self._beat = self._empty_beat = b""
-        self._seconds = 0.0
+        self._beat_at = self._recent_from = self._seconds = 0.0
 
     @property
     def is_idle(self) -> bool:
@@ -54,7 +54,9 @@ class Sender:
 
     def beat(self, record: bytes, streams: list[Stream]) -> None:
         """Queue a beat. A stream with a member that is behind gets it without the cursor."""
-        self._unbeaten = streams
+        now = monotonic()
+        self._unbeaten, self._recent_from = streams, max(self._beat_at, now - _RECENT_SECONDS)
+        self._beat_at = now
         self._beat = part_frames(record, EVERY_POSITION, LARGE_BYTES)
         self._empty_beat = part_frames(b"", EVERY_POSITION, LARGE_BYTES)
 
@@ -73,7 +75,7 @@ class Sender:
         self._seconds += monotonic() - began
         while self._unbeaten and not deliveries and monotonic() < deadline:
             stream = self._unbeaten.pop()
-            is_recent = len(stream.members) == 1 and began - stream.sent_at < _RECENT_SECONDS
+            is_recent = len(stream.members) == 1 and stream.sent_at > self._recent_from
             if stream.answer is not None and not (is_recent or _is_delayed(stream, 0)):
                 is_live = stream.live_count == len(stream.members)
                 _write(stream, self._beat if is_live else self._empty_beat)
