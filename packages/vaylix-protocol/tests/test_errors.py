@@ -66,6 +66,7 @@ def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row])
         "CLI-010",
         "CLI-011",
         "CLI-012",
+        "CLI-013",
     ]
 
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)
@@ -90,7 +91,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 9, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 10}
+FAMILIES = {"CMD": 9, "ENG": 21, "TRN": 18, "SRV": 40, "CLI": 11}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))
