@@ -25,6 +25,7 @@ from vaylix_protocol import Atomic, ErrorCode, error_reply
 SHELL = str(Path(sys.executable).with_name("vaylix-client"))
 # Leaves a child, and a daemon that ignores SIGTERM. All keep the standard output open.
 FAMILY = "sleep 600 & (setsid sh -c 'trap \"\" TERM; echo ready; exec sleep 600' &)"
+CURSOR = "0123456789abcdef-1842615493568512-1799429196531"
 
 
 @pytest.fixture
@@ -106,6 +107,16 @@ def test_read_and_add_are_commands_like_any_other():
         ("lock job --wiat 1 -- true", "--wait"),
         ("watch", "usage: watch [--prefix] <key>"),
         ("watch a b", "usage: watch"),
+        ("watch a --no-listing", "no such option"),
+        ("follow", "usage: follow [--prefix] <key>"),
+        ("follow --prefix a --after --no-listing", "--after needs a value"),
+        *(
+            (
+                f"follow a --after {cursor}",
+                "[CMD-005] Invalid Command Option: --after got no cursor; ",
+            )
+            for cursor in ("null", "2+", CURSOR[:-1], f"2+{CURSOR[:-1]}", f"{'9' * 30}+{CURSOR}")
+        ),
     ],
 )
 def test_wrong_arguments_are_named_and_nothing_is_sent(server, words, text):
@@ -115,12 +126,17 @@ def test_wrong_arguments_are_named_and_nothing_is_sent(server, words, text):
 
 
 @pytest.mark.usefixtures("server")
-def test_help_and_completion_know_watch_and_lock():
+def test_help_and_completion_know_watch_follow_and_lock():
     def offered(text):
         return [each.text for each in KeywordCompleter().get_completions(Document(text), None)]
 
     assert "VAYLIX_LOCK_TOKEN" in run("help", "lock").stdout == run("lock", "--help").stdout
     assert "--prefix" in run("help", "watch").stdout
+    assert "--after" in run("help", "follow").stdout == run("follow", "--help").stdout
+    assert [offered(text) for text in ("foll", "follow --prefix c/ --n")] == [
+        ["follow"],
+        ["--no-listing"],
+    ]
     assert "\n  lock <name>" in run("help").stdout
     assert [offered(text) for text in ("wat", "watch -", "help loc")] == [
         ["watch"],
@@ -130,8 +146,9 @@ def test_help_and_completion_know_watch_and_lock():
 
 
 @pytest.mark.usefixtures("server")
-def test_a_script_is_not_held_up_by_watch():
-    assert run("-q", stdin="watch k\nping\n").stdout.endswith("PONG\n")
+@pytest.mark.parametrize("name", ["watch", "follow"])
+def test_a_script_is_not_held_up_by_watch_or_follow(name):
+    assert run("-q", stdin=f"{name} k\nping\n").stdout.endswith("PONG\n")
 
 
 def test_the_command_does_not_run_without_the_lock(server, client, tmp_path):

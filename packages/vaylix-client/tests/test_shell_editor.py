@@ -260,7 +260,7 @@ def test_a_mistyped_user_command_stays_out_of_the_history(
     mistyped += ["atuh ada", "login ada", "login", "acl setuser ada", "ping\\nauth ada"]
     mistyped += ["#auth ada", "# create user ada"]
     kept = "gte a\nset a\nwatch a\ncreate role r\ncreate user ada with token\nget user\n"
-    kept += "watch user\nusage user\n# new prices\\nset a 1\n#del a\nread --prefix a\n"
+    kept += "follow user\nwatch user\nusage user\n# new prices\\nset a 1\n#del a\nread --prefix a\n"
     file = tmp_path / "history.txt"
     file.write_text("#V2\n" + "".join(f"{line} hunter2\n" for line in mistyped) + kept)
     with toy_server_thread() as server:

@@ -19,7 +19,7 @@ from vaylix_client._transfer.entries import FORMATS, KINDS
 from vaylix_client.errors import InvalidCallError
 from vaylix_client.flags import LocalPath
 from vaylix_client.shell._words import DELETE_NAMES, refuse_flag, refuse_missing_values
-from vaylix_protocol import KEY_BYTES_MAX, CommandError, ErrorCode, without_credentials
+from vaylix_protocol import KEY_BYTES_MAX, ErrorCode, without_credentials
 from vaylix_protocol.grammar import OutputMode, completions, typed_tokens
 from vaylix_protocol.times import parse_time
 
@@ -322,7 +322,7 @@ def _position(text: str) -> tuple[int, str | None]:
         parse_cursor(cursor)
     except InvalidCallError:
         why = f"--after got no cursor; give the whole cursor of a line of JSON, or {NEW_RESET}"
-        raise CommandError(ErrorCode.INVALID_OPTION, why) from None
+        raise click.UsageError(ErrorCode.INVALID_OPTION.describe(why)) from None
     return int(done), cursor
 
 
