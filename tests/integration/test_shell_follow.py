@@ -156,6 +156,7 @@ def test_the_cursor_of_each_line_goes_on_with_the_next_line(url, client):
         client.set("c/z", "last")
         read += lines(process, 6)
     assert [line["number"] for line in read] == [0, 1, 2, 3, 1, 2, 1]
+    assert [line["key"] for line in read[1:6]] == ["c/a", "c/b", "c/c", "c/c", "c/d"]
     for done, line in enumerate(read[:-1], 1):
         with following(url, "--after", line["cursor"]) as process:
             assert lines(process, len(read) - done) == read[done:]

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _CHECK_SECONDS: Final = 0.25
+_LOST: Final = "warning: the connection was lost; trying again"
 
 
 def run_watch(client: Client, request: WatchRequest, screen: Screen) -> None:
@@ -58,6 +59,7 @@ def run_watch(client: Client, request: WatchRequest, screen: Screen) -> None:
 
 
 def _noting_outages(watch: Watch[T]) -> Iterator[T]:
+    """Yield what a watch delivers. It reconnects silently, so look at it between short waits."""
     has_begun = is_lost = False
     with watch:
         while True:
@@ -69,11 +71,7 @@ def _noting_outages(watch: Watch[T]) -> Iterator[T]:
             has_begun |= is_connected
             if has_begun and is_lost == is_connected:
                 is_lost = not is_lost
-                say(
-                    "warning: the connection was lost; trying again"
-                    if is_lost
-                    else "connected again"
-                )
+                say(_LOST if is_lost else "connected again")
             yield from found
 
 
@@ -105,10 +103,8 @@ def _fields(change: Change | None, revision: int) -> dict[str, object]:
     action, item = change
     fields = {"action": action, "key": item.key, "revision": item.revision or revision}
     if item.has_value:
-        return {
-            **fields,
-            **json.loads(format_reply(_as_reply([item]), OutputMode.JSONL))["items"][0],
-        }
+        (as_read,) = json.loads(format_reply(_as_reply([item]), OutputMode.JSONL))["items"]
+        return {**fields, **as_read}
     replaced = {"is_replaced": True} if action == "put" else {}
     return {**fields, **replaced, "expires_at_ms": item.expires_at_ms}
 
