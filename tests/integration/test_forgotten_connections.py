@@ -155,8 +155,7 @@ async def test_a_watch_and_the_wait_for_a_lock_go_on(tmp_path, kind, monkeypatch
             state, acquire = following(watch), asyncio.ensure_future(call(lock.acquire))
 
             async def are_waiting():
-                count = leader.server.services.metrics.connections_waiting
-                return count == (1 if kind == "asyncio" else 2)
+                return leader.server.services.metrics.connections_waiting == 2
 
             await until(are_waiting)
             with firewall.forgetting():

@@ -17,6 +17,7 @@ import pytest
 
 import vaylix_client
 from vaylix_client import blocking, errors
+from vaylix_protocol import hashes
 from vaylix_server.testing import ClusterProcesses, ServerProcess
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/guide/recipes.md"
@@ -47,7 +48,7 @@ def play(url, scenario):
 
 
 def test_each_block_has_its_test():
-    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 7]
+    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 8]
 
 
 @pytest.mark.medium
@@ -240,6 +241,35 @@ def test_each_configuration_is_of_one_moment(url, recipes):
             assert state["config/db/host"] == state["config/db/port"]
         watcher.cancel()
 
+    play(url, scenario)
+
+
+@pytest.mark.medium
+def test_the_mirror_keeps_a_key_whose_value_was_replaced_and_ends_equal(url, recipes):
+    class Values(dict):
+        def pop(self, key, default):
+            removed.append(key)
+            return super().pop(key, default)
+
+    async def scenario(client):
+        async def has(expected):
+            while values != expected:
+                await asyncio.sleep(0.01)
+
+        await client.mset({"m/large": "", "m/gone": "1", "m/hash": "2"})
+        task = asyncio.create_task(recipes.mirror(client, "m/", values))
+        await has({"m/large": b"", "m/gone": b"1", "m/hash": b"2"})
+        async with client.transaction() as tx:
+            tx.set("m/large", bytes(100_000))
+            tx.set("m/large", "last")
+            tx.expire("m/large", 100)
+        await client.delete("m/gone")
+        await client.set_typed("m/hash", hashes.encode_hash({b"field": b"1"}), hashes.KIND)
+        await has({"m/large": b"last"})
+        assert removed == ["m/gone", "m/hash"]
+        task.cancel()
+
+    values, removed = Values(stale=b""), []
     play(url, scenario)
 
 

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from vaylix_client._base.ids import RequestIds
 from vaylix_client._base.settings import Settings
+from vaylix_client._connection.parts import NextParts
 from vaylix_client._connection.session import Cause, Session, Ticket, TicketState
 from vaylix_client._connection.wire import new_connection
 from vaylix_client.errors import InvalidCallError, NotSentError, OutcomeUnknownError
@@ -19,7 +20,9 @@ from vaylix_protocol import (
     Connection,
     ConnectionSettings,
     ErrorCode,
+    Follow,
     Get,
+    Ok,
     Reply,
     Request,
     Role,
@@ -29,6 +32,7 @@ from vaylix_protocol import (
     Value,
     error_reply,
 )
+from vaylix_protocol.follow import Part, part_frames
 
 if TYPE_CHECKING:
     from vaylix_client._call import Outcome
@@ -317,3 +321,35 @@ def test_nothing_is_sent_before_the_hello() -> None:
     session.submit("a", Get(b"a"), reads_only=True)
     with pytest.raises(AssertionError, match="before the hello"):
         session.pop_output(1)
+
+
+def sent(peer: Peer, name: str, command: Command) -> list[Request]:
+    peer.session.submit(name, command, reads_only=True)
+    return peer.arrived(peer.session.pop_output(1 << 20))
+
+
+def test_the_parts_of_a_follow_and_its_error_are_the_outcomes_of_a_series_of_calls() -> None:
+    peer, refusal = Peer(), error_reply(ErrorCode.NOT_LEADER)
+    (follow,) = sent(peer, "follow", Follow(()))
+    peer.session.receive_data(part_frames(b"a", 0, 99) + part_frames(b"b", 0, 99))
+    assert peer.settled() == {"follow": [Part(0, True, b"a"), Part(0, True, b"b")]}
+    peer.session.receive_data(part_frames(b"c", 0, 99))
+    peer.answer(follow, refusal)
+    for name in "parts", "error", "over":
+        assert sent(peer, name, NextParts(())) == []
+    assert peer.settled() == {"parts": [Part(0, True, b"c")], "error": refusal, "over": Ok()}
+
+
+def test_a_follow_gets_no_part_of_the_one_that_it_replaces() -> None:
+    peer = Peer()
+    (old,) = sent(peer, "old", Follow(()))
+    peer.session.receive_data(part_frames(b"a", 0, 99))
+    sent(peer, "cancelled", NextParts(()))
+    sent(peer, "new", Follow(()))
+    peer.session.receive_data(part_frames(b"b", 0, 99))
+    peer.session.receive_data(part_frames(b"c", 0, 99))
+    peer.session.receive_data(
+        peer.server.send_reply(old.request_id, Ok()) + part_frames(b"d", 0, 99)
+    )
+    assert peer.settled()["new"] == [Part(0, True, b"d")]
+    assert peer.session.unanswered == 0

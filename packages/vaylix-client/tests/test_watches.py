@@ -1,4 +1,4 @@
-"""Watches against the toy server, in both clients and both pools."""
+"""Watches against the toy server, at which they poll, in both clients and both pools."""
 
 from __future__ import annotations
 
@@ -17,7 +17,12 @@ from vaylix_client import ConnectError, InvalidCallError, NotSentError, connect
 from vaylix_client._commands import watches as watch_steps
 from vaylix_client._connection import leader_watch
 from vaylix_client.blocking import _watch as blocking_watch
-from vaylix_client.errors import PermissionDeniedError, QuotaExceededError, WatchTimeoutError
+from vaylix_client.errors import (
+    PermissionDeniedError,
+    QuotaExceededError,
+    UnsupportedCommandError,
+    WatchTimeoutError,
+)
 from vaylix_client.testing import Fault, ToyServer, _ToySession
 from vaylix_protocol import (
     SELECTORS_MAX,
@@ -583,3 +588,30 @@ async def test_a_refused_selector_ends_only_its_own_watch(monkeypatch):
         await waiting(server, 2)
         await client.mset({"a": "1", "b": "2"})
         assert [(await a).value, (await b).value] == [b"1", b"2"]
+
+
+@kinds
+async def test_follow_names_cause_and_remedy_at_a_server_without_a_history(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await following(watch := client.watch("k"))
+        state = following(watch)
+        with pytest.raises(UnsupportedCommandError, match=r"no history.*use `watch`"):
+            await following(client.follow("k"))
+        await call(client.set, "k", "1")
+        assert (await state).value == b"1"
+
+
+@kinds
+async def test_bad_arguments_of_a_watch_are_refused_at_once(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        for after in 5, b"cursor", ("a", 1):
+            with pytest.raises(TypeError, match="str for after"):
+                client.follow_prefix("k", after=after)
+        with pytest.raises(InvalidCallError, match="not a cursor"):
+            client.follow("k", after="0")
+        for name in b"\xff", "k" * 70_000:
+            with pytest.raises(InvalidCallError) as of_read:
+                await call(client.read_prefix, name)
+            for method in client.watch, client.watch_prefix, client.follow, client.follow_prefix:
+                with pytest.raises(InvalidCallError, match=of_read.value.code):
+                    method(name)
