@@ -263,7 +263,7 @@ async def test_a_cursor_moves_between_nodes_without_gap_or_repeat(tmp_path):
             await leader.client.ask_all([vtp.Set(name, b"1"), expire(name, 1 + 30 * (number % 2))])
             expected += [(PUT, name, b"1"), (RENEW, name, None), (EXPIRE, name, None)]
             stream = await resume(await node.connect(), stream)
-            await stream.until(lambda stream=stream: len(stream.mirror.changes) >= len(expected))
+            await stream.until(lambda mirror=stream.mirror: not mirror.items)
         await leader.stop()
         new, other = await cluster.roles()
         stream = await resume(await other.connect(), stream)

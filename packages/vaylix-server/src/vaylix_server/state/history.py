@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 Position: TypeAlias = tuple[int, int]
 Update: TypeAlias = tuple[Position, list[journal.Record]]
 
+# The default size.
+HISTORY_BYTES: Final = 16 * 1024 * 1024
 # For one batch, or one step of time. Only what is used takes memory. Not Final: tests lower it.
 JOURNAL_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES: Final = 64 * 1024

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from vaylix_server.streams.stream import Member, Stream
 
 
-# A stream with one cursor needs no beat if it has got a change since the last one, and this recently.
+# A stream with one cursor needs no beat if it has got a change this recently, since the last beat.
 _RECENT_SECONDS: Final = BEAT_SECONDS / 3
 
 
