@@ -232,7 +232,8 @@ def test_every_command_of_the_protocol_has_a_row():
     every = set(get_args(vtp.Command))
     classes = {kind for kind in vars(commands).values() if isinstance(kind, type)}
     assert {kind for kind in classes if commands.CommandBase in kind.__mro__[1:]} == every
-    assert {vtp.Auth, *(type(row.command) for row in MATRIX)} == every
+    # FOLLOW refuses each subscription by itself; see test_follow.py of the server.
+    assert {vtp.Auth, vtp.Follow, *(type(row.command) for row in MATRIX)} == every
 
 
 def test_without_a_login_only_ping_is_answered(node):

@@ -102,8 +102,8 @@ OPTIONS = frozenset(
         "with_logins",
     ]
 )
-# Their operands are nested; see test_atomic.py and test_wait.py of the server.
-NESTED = {vtp.Atomic, vtp.Wait}
+# Their operands are nested; see test_atomic.py, test_wait.py and test_follow.py of the server.
+NESTED = {vtp.Atomic, vtp.Wait, vtp.Follow}
 REFUSAL = ErrorReply("SRV-013", "Quota Exceeded", "request exceeds configured quotas")
 USUAL = Settings(max_key_bytes=1024, max_value_bytes=262_144, max_keys_per_batch=256)
 SMALL = Settings(max_key_bytes=20, max_value_bytes=50, max_keys_per_batch=3)

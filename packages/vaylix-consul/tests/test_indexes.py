@@ -133,12 +133,12 @@ async def test_few_deletes_are_remembered_and_those_of_other_keys_cause_no_busy_
 ):
     monkeypatch.setattr("vaylix_server.waits.removals.GENERATION_BYTES", 10_000)
     async with serve_http(tmp_path) as server:
-        client, table = server.client, server.services.keyspace.table
+        client, log = server.client, server.services.removals
 
         async def delete_others(prefix):
             await server.fill(prefix, count)
             await client.ask(f"DELETE kv/{prefix}?recurse")
-            assert len(table.removed) <= 10_000 / 128
+            assert len(log._newer.revisions) <= 10_000 / 128
             await indexes(client)
 
         await client.put("kv/p/a/k")

@@ -219,7 +219,8 @@ async def test_nothing_is_sent_that_follows_the_loss_of_a_right(tmp_path, change
         await stream.until(lambda: first.refusal and (second.refusal or second.changes))
         assert [each.refusal and each.refusal.code for each in (first, second)] == codes
         assert first.changes == []
-        assert (await (await server.handshake()).ask(vtp.Follow(wishes))).code is not None
+        anonymous = await server.handshake()
+        assert (await anonymous.ask(vtp.Follow(wishes))).code == vtp.ErrorCode.AUTH_REQUIRED.code
 
 
 async def test_bad_input_gets_its_limit_and_a_remedy(tmp_path, monkeypatch):
@@ -243,6 +244,20 @@ async def test_health_lists_it_only_where_it_is_served(tmp_path, setting):
             assert (b"follow" in listed) == (name == "with")
             if name == "without":
                 assert "use WAIT" in (await client.ask(vtp.Follow((prefix(),)))).message
+
+
+async def test_it_is_served_in_maintenance_and_refused_in_a_transaction(tmp_path):
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client = await server.handshake()
+        replies = await client.ask_all([vtp.Multi(), vtp.Follow((prefix(),)), vtp.Discard()])
+        assert replies[1].code == "SRV-016"
+        assert await client.ask(vtp.MaintenanceOn()) == Ok()
+        assert (await follow(server, prefix())).mirror.refusal is None
+
+
+async def test_the_default_history_shrinks_with_the_memory_limit(tmp_path):
+    async with serve_in_memory(tmp_path, replace(OPEN, max_memory_bytes=1 << 28)) as server:
+        assert server.server.services.write_path._machine.history.size_bytes == 1 << 23
 
 
 async def test_a_shutdown_ends_it(tmp_path):
