@@ -33,7 +33,7 @@ PROGRAMS = {
     "vaylix-tui": lambda: console,
 }
 # Valid values for what only the reader knows.
-PLACEHOLDERS = {"HOST:PORT": "127.0.0.1:9173"}
+PLACEHOLDERS = {"HOST:PORT": "127.0.0.1:9173", "$cursor": "reset"}
 HERE_DOCUMENT = re.compile(r"(?ms)<<END\n(.*?)^END$")
 
 

@@ -279,7 +279,9 @@ def test_watch_shows_a_prefix_of_more_than_10_000_keys(url, client):
 
 
 def test_the_script_of_the_manual_logs_each_change_once_across_a_restart(url, client, tmp_path):
-    script = re.search(r"### Following changes.*?```sh\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+    script = re.search(
+        r"### Changes in the shell.*?```sh\n(.*?)```", MANUAL.read_text(), re.DOTALL
+    )[1]
     environment = {**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}", "VAYLIX_URL": url}
     log = tmp_path / "changes.jsonl"
 
