@@ -155,7 +155,8 @@ async def test_a_watch_and_the_wait_for_a_lock_go_on(tmp_path, kind, monkeypatch
             state, acquire = following(watch), asyncio.ensure_future(call(lock.acquire))
 
             async def are_waiting():
-                return leader.server.services.metrics.connections_waiting == 2
+                metrics = leader.server.services.metrics
+                return metrics.connections_waiting == metrics.streams_open == 1
 
             await until(are_waiting)
             with firewall.forgetting():

@@ -39,6 +39,7 @@ RUN_BY = {
         "register": "an_instance_is_listed",
         "semaphore": "a_semaphore_admits",
         "keep_current": "each_configuration",
+        "def mirror": "the_mirror",
         "seconds_to_wait": "the_rate_limit",
         "pay": "a_repeated_payment",
     },

@@ -66,6 +66,7 @@ __all__ = [
     "TransactionStateError",
     "UnconfirmedError",
     "UnsupportedCommandError",
+    "ValueReplacedError",
     "WatchTimeoutError",
     "WrongKindError",
 ]
