@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call
 
-__all__ = ["Pool"]
 
 T = TypeVar("T")
 

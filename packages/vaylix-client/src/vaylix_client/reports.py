@@ -12,18 +12,6 @@ from vaylix_protocol.clients import client_fields
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-__all__ = [
-    "BackupRow",
-    "ClientRow",
-    "DumpRow",
-    "NodeReply",
-    "Report",
-    "SlowRow",
-    "backups_report",
-    "clients_report",
-    "dump_rows",
-    "slow_report",
-]
 
 _Row = TypeVar("_Row")
 _BACKUP_PROBLEMS: Final = (reasons.BACKUP_FAILED, reasons.BACKUP_HISTORY_LOST)

@@ -6,8 +6,6 @@ from string import punctuation
 from typing import Final
 from urllib.parse import quote
 
-__all__ = ["NAME_LENGTH_MAX", "client_fields", "listed_name"]
-
 NAME_LENGTH_MAX: Final = 1024
 
 

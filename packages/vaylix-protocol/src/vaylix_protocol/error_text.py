@@ -12,8 +12,6 @@ from typing import Final
 
 from vaylix_protocol.errors import ErrorCode, ProtocolError
 
-__all__ = ["describe_error", "describe_exception"]
-
 _LAYER: Final = re.compile(r"(?:engine|transport) failure: ")
 _FILLERS: Final = frozenset(("fail", "erro"))
 # With more words of its own, the opening of a message says something that the name does not.

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from vaylix_protocol._replies import Reply
     from vaylix_protocol.commands import AtomicPart, Command
 
-__all__ = ["NO_REQUEST", "UNRECOVERABLE", "entry_key", "read_entry", "write_entry"]
 
 # The `first_id` of a `Recover` that asks for no replies, and only closes the origin.
 NO_REQUEST: Final = b"\xff" * 16

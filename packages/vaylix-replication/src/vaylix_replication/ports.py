@@ -14,8 +14,6 @@ from vaylix_replication._batch import Batch, Number
 from vaylix_replication._batch_rules import Buffer
 from vaylix_replication._configuration import Configuration
 
-__all__ = ["HardState", "LogReader", "SnapshotMeta", "SnapshotReader"]
-
 
 class HardState(msgspec.Struct, frozen=True):
     """What a node must keep on disk: its term, its vote in that term, and its commit index.

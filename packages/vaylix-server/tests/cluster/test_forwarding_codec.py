@@ -19,7 +19,7 @@ from vaylix_server.cluster.forwarding.codec import (
     encode_result,
 )
 from vaylix_server.cluster.forwarding.sender import encode_run
-from vaylix_server.state.machine import Outcome
+from vaylix_server.state.outcomes import Outcome
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, ExecResult, Sum
 from vaylix_storage.commands import Command, Get, Set

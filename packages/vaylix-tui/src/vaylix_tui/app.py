@@ -23,7 +23,7 @@ from vaylix_tui.nodes.access import Access, Login
 from vaylix_tui.nodes.fleet import Fleet
 from vaylix_tui.nodes.runner import Runner
 from vaylix_tui.operations import Operations
-from vaylix_tui.panels import Panel, PanelContext, Panels
+from vaylix_tui.panels import Panels
 from vaylix_tui.screens.acts import MOVES
 from vaylix_tui.screens.audit import AuditScreen
 from vaylix_tui.screens.backups import BackupsScreen
@@ -32,6 +32,7 @@ from vaylix_tui.screens.clients import ClientsScreen
 from vaylix_tui.screens.cluster import ClusterScreen
 from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
+from vaylix_tui.screens.panel import Panel, PanelContext
 from vaylix_tui.screens.server import ServerScreen
 from vaylix_tui.screens.shell_commands import run_shell_command
 from vaylix_tui.screens.users import UsersScreen

@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Final
 import pluggy
 
 from vaylix_tui import hookspecs
-from vaylix_tui.screens.panel import Panel, PanelContext
+from vaylix_tui.screens.panel import Panel
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["ENTRY_POINT_GROUP", "Panel", "PanelContext", "Panels", "load_panels"]
 
 ENTRY_POINT_GROUP: Final = "vaylix.tui"
 

@@ -59,8 +59,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._item import Sum
 
-__all__ = ["DataCommands", "Key", "Value"]
-
 
 def _set(
     key: Key,

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from vaylix_replication import Message, Ready, SnapshotMeta
 
-__all__ = ["LockstepGroup", "LockstepNode"]
-
 
 class LockstepNode:
     """A `RaftNode` with a log and snapshots in memory. `applied` lists its applied batches."""

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_replication import Batch, Write
 
-__all__ = ["MemoryLog", "MemorySnapshots"]
-
 
 class MemoryLog:
     """A `LogReader` in memory, which also holds the node's `HardState`.

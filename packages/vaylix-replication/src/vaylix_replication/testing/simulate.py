@@ -31,7 +31,6 @@ from vaylix_replication.testing.simulation import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-__all__ = ["main"]
 
 _FRESH_SEED_BITS = 40
 # With fewer seeds a share of one in a hundred has no meaning.

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.access import Principal
-    from vaylix_server.state.machine import Outcome, StateMachine
-    from vaylix_server.state.outcomes import Question
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_server.state.outcomes import Outcome, Question
     from vaylix_server.write.paths import ConnectionPath
     from vaylix_server.write.read_barrier import Confirmation
 

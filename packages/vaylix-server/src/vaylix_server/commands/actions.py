@@ -9,7 +9,7 @@ from typing import TypeAlias
 import msgspec
 
 from vaylix_protocol import Reply, Request
-from vaylix_server.state.machine import Outcome
+from vaylix_server.state.outcomes import Outcome
 from vaylix_server.streams.stream import Stream
 from vaylix_server.waits.registry import Wait
 from vaylix_storage.commands import Command

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import KeyCover
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.commands.caller import Caller
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
 
 _EVENT_TYPE: Final = "key_change"
 _EXEC: Final = vtp.Exec.opcode.name

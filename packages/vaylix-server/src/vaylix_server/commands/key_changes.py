@@ -12,7 +12,7 @@ from vaylix_storage.operations import is_write, keys_of
 
 if TYPE_CHECKING:
     from vaylix_server.access import KeyCover
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
 
 
 # After any other error a write has changed nothing.

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from vaylix_server.connections.latency import Latency
     from vaylix_server.connections.replies import ReplyQueue
     from vaylix_server.connections.value_gate import ValueGate
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.run import RunOwner
     from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage.commands import Command

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Reply
     from vaylix_server.connections.codec import SessionCodec
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
     from vaylix_server.write.run_cursor import RunCursor

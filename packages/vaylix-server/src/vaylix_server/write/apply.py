@@ -16,7 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vaylix_server.interfaces import AckMode
-    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.gather import PendingBatch
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner

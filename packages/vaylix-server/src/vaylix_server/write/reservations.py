@@ -26,7 +26,7 @@ from vaylix_storage.operations import is_write, keys_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.run import Run, RunOwner
 
 

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessCommand, KeyCover, Principal
-    from vaylix_server.state.machine import Outcome
     from vaylix_server.state.maintenance import SetMaintenance
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.origins import Origin
     from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace

@@ -78,7 +78,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keyspace._keyspace import Keyspace
 
-__all__ = ["MigrationHooks", "MigrationOutcome", "MigrationReport", "migrate"]
 
 _REPORT_NAME: Final = "migration.json"
 # Bytes of a new directory beside its contents, and more: a segment of the log must be able to grow.

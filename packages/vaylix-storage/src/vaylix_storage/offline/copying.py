@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = ["CopyResult", "copy_directory"]
 
 _SUFFIX: Final = ".copying"
 _COPIES_MAX: Final = 3

@@ -36,17 +36,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._catalog import SegmentInfo
 
-__all__ = [
-    "DumpDamage",
-    "DumpEntry",
-    "DumpHardState",
-    "DumpRecord",
-    "DumpSegment",
-    "JsonValue",
-    "decode_store_batch",
-    "describe",
-    "dump_log",
-]
 
 JsonValue: TypeAlias = Union[bool, int, float, str, "list[JsonValue]", "dict[str, JsonValue]", None]
 _SHOWN_CHARACTERS: Final = 200

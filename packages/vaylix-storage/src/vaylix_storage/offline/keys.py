@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = ["KeyStatus", "KeyUse", "key_status", "rewrap_keys", "rotate_keys"]
-
 
 class KeyUse(msgspec.Struct, frozen=True, kw_only=True):
     """A key that encrypts stored data. `used_by` lists the files that need it, archived or not.

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Progress", "RateLimited", "no_progress"]
 
 _INTERVAL_S: Final = 0.1
 

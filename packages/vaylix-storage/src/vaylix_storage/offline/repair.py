@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = ["DroppedSnapshot", "LostTail", "RepairPlan", "RepairResult", "repair_directory"]
 
 _PLAN_NAME: Final = "repair.txt"
 _REPLACE_REMEDY: Final = (

@@ -11,8 +11,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["FORMAT_VERSION", "SegmentFacts", "SnapshotFacts", "StorageReport"]
-
 FORMAT_VERSION: Final = 4
 
 

@@ -44,16 +44,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Lock, Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = [
-    "LIVE_REMEDY",
-    "LeftOut",
-    "Problem",
-    "State",
-    "Verification",
-    "bytes_to_read",
-    "check_is_directory",
-    "verify_directory",
-]
 
 LIVE_REMEDY: Final = "stop or close what uses it; or read it while in use, with --live"
 _ATTEMPTS_MAX: Final = 5

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.backend import SnapshotSink, Storage
 
-__all__ = ["BACKEND_CHECKS", "BackendUnderTest"]
 
 _NOW_MS: Final = 1_700_000_000_000
 _SECTION: Final = "state"

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from vaylix_replication import Batch, Message, RaftNode
     from vaylix_replication.testing.simulation.disk import Disk, Entry
 
-__all__ = ["Checks", "Driver", "TimeCheck", "TimeFloor", "ViolationError", "vouched_entry"]
 
 # A lease lasts 0.8 of ten ticks of ten milliseconds, by a clock that may be slow.
 _CONFIRMED_US_MAX = 100 * MILLISECOND

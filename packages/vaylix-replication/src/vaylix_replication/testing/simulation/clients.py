@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.process import Process
     from vaylix_replication.testing.simulation.world import World
 
-__all__ = ["Client"]
 
 # Clients change the node after different times, and some only read. So some still ask an old leader
 # while others have found the new one.

@@ -23,7 +23,6 @@ from vaylix_replication.testing.simulation.world import World
 if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
-__all__ = ["QUICK_TIMEOUTS", "Report", "Simulation", "simulate"]
 
 # Once the faults are healed, 99 of 100 runs must elect a leader within this many maximum election
 # timeouts.

@@ -19,7 +19,6 @@ from vaylix_replication.testing.simulation.events import EventKind
 if TYPE_CHECKING:
     from vaylix_replication import Batch, Configuration
 
-__all__ = ["Disk", "Entry", "PendingWrite", "Waiting"]
 
 # The index and the term of an entry.
 Entry = tuple[int, int]

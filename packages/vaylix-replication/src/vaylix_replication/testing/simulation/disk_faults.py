@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.process import Process
     from vaylix_replication.testing.simulation.world import World
 
-__all__ = ["DiskFaults"]
 
 _ATTEMPTS_MAX = 100
 

@@ -2,8 +2,6 @@
 
 from enum import StrEnum
 
-__all__ = ["EventKind"]
-
 
 class EventKind(StrEnum):
     """A kind of event that a simulation counts, such as an injected fault or a leader transfer."""

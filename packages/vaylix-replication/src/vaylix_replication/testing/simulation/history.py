@@ -9,8 +9,6 @@ import msgspec
 
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 
-__all__ = ["Caller", "History", "Operation", "OperationKind"]
-
 
 class Caller(Protocol):
     """The client that waits for an answer."""

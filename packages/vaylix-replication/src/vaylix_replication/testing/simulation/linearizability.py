@@ -17,8 +17,6 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-__all__ = ["Interval", "is_linearizable"]
-
 State = int
 _STATES_MAX = 200_000
 

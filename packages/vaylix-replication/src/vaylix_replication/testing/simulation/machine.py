@@ -12,7 +12,6 @@ from vaylix_replication.testing.simulation.history import Operation, OperationKi
 if TYPE_CHECKING:
     from vaylix_replication import Batch
 
-__all__ = ["Machine"]
 
 _DIGEST_BITS = (1 << 61) - 1
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from vaylix_replication import MembershipChange
     from vaylix_replication.testing.simulation.world import World
 
-__all__ = ["Nemesis"]
-
 
 class Nemesis:
     """Injects faults until the simulation is healed. Scheduled ones are dropped then."""

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
     from vaylix_replication.testing.simulation.schedule import Schedule
 
-__all__ = ["Network"]
 
 _STRAGGLER_MS = 300
 

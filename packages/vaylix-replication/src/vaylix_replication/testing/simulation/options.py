@@ -5,8 +5,6 @@ from typing import Self
 
 import msgspec
 
-__all__ = ["SimulationOptions", "SlowLinks"]
-
 
 class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
     """The links from and to `node_ids` have a limited rate, and a buffer that never overflows.

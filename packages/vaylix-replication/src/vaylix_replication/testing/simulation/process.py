@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from vaylix_replication import Message, Ready, SnapshotChunk, SnapshotMeta
     from vaylix_replication.testing.simulation.world import World
 
-__all__ = ["SEMANTICS_VERSION_MAX", "Observer", "Process"]
 
 _COMMAND = 1
 # The newest state machine version that any simulated program supports.

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["MILLISECOND", "Schedule"]
 
 # Time is counted in whole microseconds.
 MILLISECOND = 1000

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.events import EventKind
     from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
-__all__ = ["World"]
-
 
 class World:
     """The environment of processes and clients."""

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.snapshots.iteration_lock import IterationLock
-    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup import BackupHeader

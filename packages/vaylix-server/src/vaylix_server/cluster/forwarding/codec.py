@@ -20,7 +20,7 @@ from typing import Final, cast, get_args, get_type_hints
 import msgspec
 
 from vaylix_server.access import Principal, UserCommand
-from vaylix_server.state.machine import Outcome
+from vaylix_server.state.outcomes import Outcome
 from vaylix_server.write.origins import Origin
 from vaylix_storage.commands import Command
 from vaylix_storage.internal import TypedItem

@@ -12,7 +12,7 @@ from vaylix_storage.operations import keys_of, value_keys_of
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
     from vaylix_server.interfaces import TrackedChange
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.run import Run
     from vaylix_storage.commands import Command
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from vaylix_server.access import AccessState
-    from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.engine.batch import Batch
     from vaylix_storage.commands import Command
 

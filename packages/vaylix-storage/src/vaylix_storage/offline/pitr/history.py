@@ -30,7 +30,6 @@ from vaylix_storage.offline._layout import load_identity
 from vaylix_storage.offline.pitr._archived_keys import load_all_keys
 from vaylix_storage.offline.pitr._branches import Branch, Branches
 from vaylix_storage.offline.pitr._lineage import SegmentPool
-from vaylix_storage.offline.pitr._past_log import PastLog, PastSegment
 from vaylix_storage.snapshot._manifest import load_manifest, snapshot_name
 
 if TYPE_CHECKING:
@@ -41,10 +40,9 @@ if TYPE_CHECKING:
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keys._keyring import Keyring
+    from vaylix_storage.offline.pitr._past_log import PastLog, PastSegment
     from vaylix_storage.snapshot._manifest import Manifest
     from vaylix_storage.snapshot._snapshot import SnapshotReader
-
-__all__ = ["History", "Interval", "PastSegment", "PastSnapshot", "read_history"]
 
 
 class PastSnapshot(msgspec.Struct, frozen=True, kw_only=True):
