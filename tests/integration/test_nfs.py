@@ -20,7 +20,8 @@ from vaylix_server.testing import ServerProcess, free_ports, serve_in_memory
 from vaylix_storage import Engine, FileKeyProvider, RealVfs, Store
 from vaylix_storage.errors import DirectoryLockedError, FileSystemError, LogPoisonedError
 from vaylix_storage.format3 import MigrationOutcome, migrate
-from vaylix_storage.offline import Point, RestoreOptions, restore, verify_directory
+from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
+from vaylix_storage.offline.verify import verify_directory
 
 VFS = RealVfs()
 

@@ -26,15 +26,9 @@ from vaylix_storage import (
     RetentionPolicy,
 )
 from vaylix_storage.errors import KeyringError, RestorePointError, StorageError
-from vaylix_storage.offline import (
-    History,
-    Point,
-    RestoreOptions,
-    inspect,
-    restore,
-    rewrap_keys,
-    rotate_keys,
-)
+from vaylix_storage.offline.keys import rewrap_keys, rotate_keys
+from vaylix_storage.offline.pitr import Point, RestoreOptions, inspect, restore
+from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash
 
 pytestmark = pytest.mark.long

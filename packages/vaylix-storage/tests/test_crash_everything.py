@@ -43,7 +43,7 @@ from vaylix_storage.keys._keyring_changes import drop_keys
 from vaylix_storage.keyspace._entry import Entry
 from vaylix_storage.keyspace._keyspace_snapshot import load_keyspace_chunk
 from vaylix_storage.log._log import Log
-from vaylix_storage.offline import key_status, rewrap_keys, rotate_keys
+from vaylix_storage.offline.keys import key_status, rewrap_keys, rotate_keys
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 from vaylix_storage.testing._simulated_disk import Names
 

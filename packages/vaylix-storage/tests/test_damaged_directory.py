@@ -25,7 +25,7 @@ from vaylix_storage.commands import Command, Set, decode_commands, encode_comman
 from vaylix_storage.directory._builder import keyspace_section
 from vaylix_storage.directory._staging import walk_files
 from vaylix_storage.errors import StorageError
-from vaylix_storage.offline import State, verify_directory
+from vaylix_storage.offline.verify import State, verify_directory
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive]

@@ -6,7 +6,9 @@ import pytest
 
 from support.sample_directory import Sample
 from vaylix_storage.errors import ForeignFormatError
-from vaylix_storage.offline import dump_log, inspect, verify_directory
+from vaylix_storage.offline.dump import dump_log
+from vaylix_storage.offline.pitr import inspect
+from vaylix_storage.offline.verify import verify_directory
 
 
 def filled(seed: int) -> Sample:

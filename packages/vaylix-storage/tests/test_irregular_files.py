@@ -11,7 +11,7 @@ from support.sample_directory import Sample
 from vaylix_storage import FileKeyProvider, RealVfs
 from vaylix_storage._vfs import NotRegularFileError
 from vaylix_storage.errors import KeyringError, StorageError
-from vaylix_storage.offline import verify_directory
+from vaylix_storage.offline.verify import verify_directory
 
 # To wait for somebody who writes into the pipe would be to wait for ever.
 pytestmark = pytest.mark.timeout(20)

@@ -9,7 +9,7 @@ import pytest
 from support.sample_directory import NOW_MS, Sample
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline import State, verify_directory
+from vaylix_storage.offline.verify import State, verify_directory
 
 PARTS = ("wal", "wal.begun", "manifest.bin", "snapshots")
 SUBSETS = list(chain.from_iterable(combinations(PARTS, count) for count in range(1, 5)))

@@ -29,9 +29,11 @@ from support.sample_history import (
     state_of,
 )
 from vaylix_storage.errors import StorageError
-from vaylix_storage.offline import Point, inspect, rotate_keys, verify_directory, window_of
-from vaylix_storage.offline import State as Verdict
+from vaylix_storage.offline.keys import rotate_keys
+from vaylix_storage.offline.pitr import Point, inspect, window_of
 from vaylix_storage.offline.pitr.history import History
+from vaylix_storage.offline.verify import State as Verdict
+from vaylix_storage.offline.verify import verify_directory
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive]

@@ -15,10 +15,10 @@ from vaylix_storage import EnvKeyProvider, FileKeyProvider, RealVfs
 from vaylix_storage._vfs import File
 from vaylix_storage.directory._staging import is_unfinished
 from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError
-from vaylix_storage.offline import Progress, State, copy_directory
 from vaylix_storage.offline._read_only import ContentFile
-from vaylix_storage.offline.copying import CopyResult
-from vaylix_storage.offline.progress import no_progress
+from vaylix_storage.offline.copying import CopyResult, copy_directory
+from vaylix_storage.offline.progress import Progress, no_progress
+from vaylix_storage.offline.verify import State
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival
 
 TARGET = Path("/copy")

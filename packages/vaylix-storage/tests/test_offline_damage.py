@@ -17,7 +17,7 @@ import pytest
 from support.sample_directory import Sample
 from vaylix_storage.directory._directory import NodeIdentity, read_identity
 from vaylix_storage.errors import CorruptionError, ForeignFormatError, KeyringError, StorageError
-from vaylix_storage.offline import State, Verification, verify_directory
+from vaylix_storage.offline.verify import State, Verification, verify_directory
 from vaylix_storage.testing import MemoryVfs
 
 pytestmark = [pytest.mark.long, pytest.mark.exhaustive]

@@ -12,16 +12,17 @@ from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import Batch, BatchKind
 from vaylix_storage.commands import Expire, Set, SetOptions, encode_commands
 from vaylix_storage.errors import DirectoryLockedError, FileSystemError
-from vaylix_storage.offline import (
+from vaylix_storage.offline.dump import (
     DumpDamage,
     DumpEntry,
+    DumpHardState,
+    DumpRecord,
+    DumpSegment,
     JsonValue,
-    State,
     describe,
     dump_log,
-    verify_directory,
 )
-from vaylix_storage.offline.dump import DumpHardState, DumpRecord, DumpSegment
+from vaylix_storage.offline.verify import State, verify_directory
 
 
 @pytest.fixture

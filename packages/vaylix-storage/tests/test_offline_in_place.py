@@ -13,16 +13,10 @@ from support.crashes import Arm, stops
 from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import FileSystemError, StorageError
-from vaylix_storage.offline import (
-    Point,
-    RestoreOptions,
-    State,
-    copy_directory,
-    repair_directory,
-    restore,
-    verify_directory,
-)
-from vaylix_storage.offline.repair import RepairResult
+from vaylix_storage.offline.copying import copy_directory
+from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
+from vaylix_storage.offline.repair import RepairResult, repair_directory
+from vaylix_storage.offline.verify import State, verify_directory
 from vaylix_storage.testing import SURVIVALS, MemoryVfs
 
 TARGET = Path("/lib/target")

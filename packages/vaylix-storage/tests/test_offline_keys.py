@@ -21,7 +21,8 @@ from support.sample_history import (
 )
 from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider, Keyring, find_loose_modes
 from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
-from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
+from vaylix_storage.offline.keys import key_status, rewrap_keys, rotate_keys
+from vaylix_storage.offline.pitr import Point, inspect, window_of
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
 ELSEWHERE = Path("/keys/vaylix.key")

@@ -7,16 +7,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from support.sample_directory import Sample
-from vaylix_storage.offline import (
-    DumpDamage,
-    DumpEntry,
-    State,
-    Verification,
-    dump_log,
-    inspect,
-    verify_directory,
-)
 from vaylix_storage.offline._read_only import ReadOnlyVfs
+from vaylix_storage.offline.dump import DumpDamage, DumpEntry, dump_log
+from vaylix_storage.offline.pitr import inspect
+from vaylix_storage.offline.verify import State, Verification, verify_directory
 from vaylix_storage.testing import MemoryVfs
 
 if TYPE_CHECKING:

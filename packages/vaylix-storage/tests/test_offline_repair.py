@@ -9,8 +9,8 @@ import pytest
 from support.crashes import stops
 from support.sample_directory import NOW_MS, Sample
 from vaylix_storage.errors import CorruptionError, DirectoryLockedError, FileSystemError
-from vaylix_storage.offline import RepairPlan, State, repair_directory, verify_directory
-from vaylix_storage.offline.repair import RepairResult
+from vaylix_storage.offline.repair import RepairPlan, RepairResult, repair_directory
+from vaylix_storage.offline.verify import State, verify_directory
 from vaylix_storage.testing import MemoryVfs, Survival
 
 pytestmark = pytest.mark.long

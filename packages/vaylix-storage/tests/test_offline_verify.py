@@ -16,7 +16,9 @@ from vaylix_storage.errors import (
     KeyringError,
     MigrationRequiredError,
 )
-from vaylix_storage.offline import RateLimited, State, StorageReport, Verification, verify_directory
+from vaylix_storage.offline.progress import RateLimited
+from vaylix_storage.offline.report import StorageReport
+from vaylix_storage.offline.verify import State, Verification, verify_directory
 from vaylix_storage.testing import MemoryVfs
 
 

@@ -23,7 +23,7 @@ from support.sample_history import (
 )
 from vaylix_storage import Batch, BatchKind, HardState
 from vaylix_storage.errors import CorruptionError, DirectoryLockedError, RestorePointError
-from vaylix_storage.offline import Point, RestoreOptions, Window, inspect, restore, window_of
+from vaylix_storage.offline.pitr import Point, RestoreOptions, Window, inspect, restore, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

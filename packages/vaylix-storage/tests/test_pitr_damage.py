@@ -27,7 +27,7 @@ from vaylix_storage.errors import (
     RestorePointError,
     StorageError,
 )
-from vaylix_storage.offline import Point, inspect, window_of
+from vaylix_storage.offline.pitr import Point, inspect, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

@@ -29,7 +29,7 @@ from vaylix_storage.errors import (
     RestoreTargetError,
     StorageError,
 )
-from vaylix_storage.offline import Point, RestoreOptions, restore
+from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
 from vaylix_storage.offline.pitr._plan import RestorePlan
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Survival
 

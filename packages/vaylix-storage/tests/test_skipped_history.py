@@ -11,13 +11,10 @@ from support.crashes import stops
 from support.sample_directory import NOW_MS, Sample
 from vaylix_storage import Batch, BatchKind, RetentionPolicy, SnapshotMeta, Store
 from vaylix_storage.errors import CorruptionError
-from vaylix_storage.offline import (
-    State,
-    copy_directory,
-    repair_directory,
-    rotate_keys,
-    verify_directory,
-)
+from vaylix_storage.offline.copying import copy_directory
+from vaylix_storage.offline.keys import rotate_keys
+from vaylix_storage.offline.repair import repair_directory
+from vaylix_storage.offline.verify import State, verify_directory
 from vaylix_storage.testing import MemoryVfs, Survival
 
 COPIES = Path(f"/data.repair-{NOW_MS}/wal")

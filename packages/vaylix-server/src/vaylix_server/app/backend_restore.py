@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.state.restore_report import RestoreReport
     from vaylix_storage.backend import Storage
-    from vaylix_storage.offline import Progress
     from vaylix_storage.offline.internal import NewHistory
+    from vaylix_storage.offline.progress import Progress
 
 
 # Holds the files of step 2. It has the suffix `.tmp` until the backend has created all of them.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import AccessState, User
     from vaylix_storage import Batch
-    from vaylix_storage.offline import History
+    from vaylix_storage.offline.pitr.history import History
 
 # What the reading of a snapshot or a log can raise.
 UNREADABLE: Final = (StorageError, OSError, msgspec.MsgspecError)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.recovery.restore import Restored
     from vaylix_server.interfaces import StorageBackend
     from vaylix_storage import KeyProvider
-    from vaylix_storage.offline import Progress
+    from vaylix_storage.offline.progress import Progress
 
 
 _NO_ENGINE: Final = (

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from vaylix_storage import KeyProvider, Vfs
     from vaylix_storage.backend import Storage
-    from vaylix_storage.offline import Verification
+    from vaylix_storage.offline.verify import Verification
 
 
 def describe_losses(state: ClusterState, found: Verification) -> list[str]:

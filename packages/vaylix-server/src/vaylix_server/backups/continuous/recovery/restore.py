@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.recovery.planning import Plan
     from vaylix_server.backups.continuous.recovery.request import Request
     from vaylix_storage import Batch, KeyProvider
-    from vaylix_storage.offline import Progress
     from vaylix_storage.offline.internal import RestoreTarget
+    from vaylix_storage.offline.progress import Progress
 
 
 # What entries let expire or clear must not pile up during the replay.

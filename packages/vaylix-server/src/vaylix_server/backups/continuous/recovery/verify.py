@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.recovery.restore import Restored
-    from vaylix_storage.offline import Progress
+    from vaylix_storage.offline.progress import Progress
 
 
 def find_damage(

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
     from vaylix_server.backups.continuous.recovery.request import Request
     from vaylix_storage import Entry
-    from vaylix_storage.offline import Progress
+    from vaylix_storage.offline.progress import Progress
 
 
 # The state before a smaller deletion is of no use if it lacks the last write of the key.
