@@ -8,7 +8,8 @@ import pytest
 from support.solo_node import GROUP, SoloNode
 from vaylix_replication import JoinAsLearner, Leave
 from vaylix_replication.messages import ReadIndex, ReadIndexReply
-from vaylix_replication.testing.simulation import SimulationOptions, simulate
+from vaylix_replication.testing.simulation.cluster import simulate
+from vaylix_replication.testing.simulation.options import SimulationOptions
 
 
 def leader_of(voters: str, *, allows_leases: bool = False) -> SoloNode:

@@ -7,7 +7,9 @@ import pytest
 
 from vaylix_replication.testing import planted_bugs
 from vaylix_replication.testing.planted_bugs import BUGS, PlantedBug, find, plant
-from vaylix_replication.testing.simulation import SimulationOptions, ViolationError, simulate
+from vaylix_replication.testing.simulation.checks import ViolationError
+from vaylix_replication.testing.simulation.cluster import simulate
+from vaylix_replication.testing.simulation.options import SimulationOptions
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("core_from_sources")]
 

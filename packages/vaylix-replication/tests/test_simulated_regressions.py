@@ -17,8 +17,9 @@ from vaylix_replication import ProgressMode
 from vaylix_replication.errors import CorruptionError
 from vaylix_replication.testing._sources import MODULES
 from vaylix_replication.testing.planted_bugs import BUGS, PlantedBug, plant
-from vaylix_replication.testing.simulation import SimulationOptions, simulate
+from vaylix_replication.testing.simulation.cluster import simulate
 from vaylix_replication.testing.simulation.nemesis import Nemesis
+from vaylix_replication.testing.simulation.options import SimulationOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,7 +17,8 @@ from vaylix_replication.messages import (
     InstallSnapshot,
     InstallSnapshotReply,
 )
-from vaylix_replication.testing.simulation import Simulation, SimulationOptions, SlowLinks
+from vaylix_replication.testing.simulation.cluster import Simulation
+from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
 SECOND = 1_000_000
 MB = 1_000_000

@@ -23,8 +23,9 @@ import msgspec
 from vaylix_replication import HardState, Settings
 from vaylix_replication.messages import AppendReply, TimeoutNow, Vote, VoteReply
 from vaylix_replication.testing._sources import MODULES
-from vaylix_replication.testing.simulation import SimulationOptions, simulate
+from vaylix_replication.testing.simulation.cluster import simulate
 from vaylix_replication.testing.simulation.disk import Disk
+from vaylix_replication.testing.simulation.options import SimulationOptions
 from vaylix_replication.testing.simulation.process import Process
 
 if TYPE_CHECKING:

@@ -21,12 +21,8 @@ import traceback
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from vaylix_replication.testing.simulation import (
-    QUICK_TIMEOUTS,
-    Report,
-    SimulationOptions,
-    simulate,
-)
+from vaylix_replication.testing.simulation.cluster import QUICK_TIMEOUTS, Report, simulate
+from vaylix_replication.testing.simulation.options import SimulationOptions
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

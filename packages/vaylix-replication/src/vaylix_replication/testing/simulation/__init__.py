@@ -17,26 +17,3 @@ clients     requests with timeouts
 nemesis     injects faults and heals them
 cluster     all of it together
 """
-
-from __future__ import annotations
-
-from vaylix_replication.testing.simulation.checks import ViolationError
-from vaylix_replication.testing.simulation.cluster import (
-    QUICK_TIMEOUTS,
-    Report,
-    Simulation,
-    simulate,
-)
-from vaylix_replication.testing.simulation.events import EventKind
-from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
-
-__all__ = [
-    "QUICK_TIMEOUTS",
-    "EventKind",
-    "Report",
-    "Simulation",
-    "SimulationOptions",
-    "SlowLinks",
-    "ViolationError",
-    "simulate",
-]
