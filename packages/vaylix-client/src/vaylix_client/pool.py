@@ -23,7 +23,6 @@ from vaylix_client.errors import ClientError, configuration_error
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from contextlib import AbstractAsyncContextManager
-    from types import TracebackType
     from typing import Unpack
 
     from vaylix_client._base.settings import Settings
@@ -78,12 +77,7 @@ class Pool(AsyncCommands):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     @property

@@ -50,7 +50,6 @@ from vaylix_protocol import (
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Coroutine, Iterator
-    from types import TracebackType
 
 __all__ = ["Fault", "ToyServer", "toy_server_thread"]
 
@@ -107,12 +106,7 @@ class ToyServer:
         await self.start()
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.stop()
 
     @property

@@ -18,7 +18,6 @@ from vaylix_tui.facts.node import NodeFacts
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
-    from types import TracebackType
 
     from textual.pilot import Pilot
 
@@ -124,12 +123,7 @@ class ToyCluster:
             self.say(name)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._exits.aclose()
 
     @property

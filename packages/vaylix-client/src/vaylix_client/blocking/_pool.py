@@ -21,7 +21,6 @@ from vaylix_client.errors import configuration_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from types import TracebackType
     from typing import Unpack
 
     from vaylix_client._base.settings import Settings
@@ -61,12 +60,7 @@ class Pool(BlockingCommands):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:

@@ -54,7 +54,6 @@ from vaylix_storage.store._state import load, recovery_epilogue
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
-    from types import TracebackType
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.commands import RevisionGuard, SimpleCommand
@@ -460,12 +459,7 @@ class Store:
         self._check_open()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def __del__(self) -> None:
