@@ -11,7 +11,8 @@ from compat.released_data import RELEASES, unpack
 from vaylix_protocol import Entries, Integer, Ok
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
-from vaylix_storage import RealVfs, list_archive
+from vaylix_storage import RealVfs
+from vaylix_storage.directory._archive import list_archive
 
 DATA = RELEASES / "3ed27ce"
 KEYS = {

@@ -98,7 +98,6 @@ def test_an_archive_is_listed_by_timeline_in_the_order_of_the_log() -> None:
     (archived,) = timeline.snapshots
     assert archived.header.meta == SnapshotMeta(4, 1, 5, 6)
     assert archived.size_bytes == len(vfs.content(snapshot))
-    assert timeline.key_ids == {fixed_keyring().active_key_id}
     assert vfs.content(archived.path) == vfs.content(snapshot)
     for copy, stat in zip(timeline.segments, log.segments(), strict=False):
         assert vfs.content(copy.path) == vfs.content(stat.path)

@@ -33,8 +33,8 @@ from vaylix_storage import (
     RetentionPolicy,
     SnapshotWriter,
     SyncPolicy,
-    list_archive,
 )
+from vaylix_storage.directory._archive import list_archive
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,

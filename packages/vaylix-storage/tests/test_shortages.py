@@ -18,8 +18,9 @@ from support.batch_list import (
     state_of,
     take_snapshot,
 )
-from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
+from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy
 from vaylix_storage.backend import wal_storage
+from vaylix_storage.directory._archive import list_archive
 from vaylix_storage.errors import CorruptionError, LogPoisonedError
 from vaylix_storage.testing import MemoryVfs
 

@@ -71,12 +71,6 @@ class ArchivedTimeline(msgspec.Struct, frozen=True):
     segments: tuple[ArchivedSegment, ...]
     snapshots: tuple[ArchivedSnapshot, ...]
 
-    @property
-    def key_ids(self) -> frozenset[bytes]:
-        """The ids of the storage keys that are needed to decrypt these files."""
-        of_segments = {archived.header.key_id for archived in self.segments}
-        return frozenset(of_segments | {archived.header.key_id for archived in self.snapshots})
-
 
 class ArchivePeriod(msgspec.Struct, frozen=True, eq=False):
     """One directory of an archive: what was archived until the log went back, or since then.
