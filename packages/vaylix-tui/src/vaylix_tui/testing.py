@@ -240,7 +240,6 @@ def node(
         "age_seconds": 0.1,
         "answer_ms": 0.4,
         "requests_per_second": 4812.0 if name == leader else 212.0,
-        "slow_commands": 0,
         "info": _INFO,
         "errors_per_second": 0.0,
         "p50_ms": 0.9 if name == leader else 0.04,

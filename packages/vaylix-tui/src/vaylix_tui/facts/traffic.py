@@ -90,11 +90,6 @@ class Traffic:
         count = self._growth(_ERRORS)
         return None if count is None else self._rate(count)
 
-    @property
-    def slow_commands(self) -> int | None:
-        """The slow commands of the last interval."""
-        return self._growth(_SLOW)
-
     def percentile_ms(self, share: float) -> float | None:
         """Return a percentile of the latency of data commands, over all samples."""
         texts = [sample.fields.get(_LATENCY, "") for sample in self._samples]
