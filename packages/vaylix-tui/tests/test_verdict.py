@@ -11,7 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from vaylix_protocol import ShowReplication
-from vaylix_tui.facts.cluster import ClusterFacts, Handover
+from vaylix_tui.facts.cluster import ClusterFacts
 from vaylix_tui.facts.journal import Journal
 from vaylix_tui.facts.node import NodeFacts
 from vaylix_tui.facts.text import Grade
@@ -125,7 +125,7 @@ SITUATIONS = {
             node("node-1", leader="node-2", term=8),
             node("node-2", leader="node-2", term=8, lags={"node-1": 4611}),
             node("node-3", leader="node-2", term=8),
-            handover=Handover(seconds_ago=6.2, before="node-1", gap_seconds=1.9),
+            handover_seconds=6.2,
         ),
         "▲ node-2 became leader 6 s ago",
         "Writes continue. No node may fail until node-1 has caught up.",
@@ -340,12 +340,11 @@ NODES = st.builds(
     failing_seconds=SECONDS,
     retry_seconds=SECONDS,
 )
-HANDOVERS = st.builds(Handover, seconds_ago=st.floats(0, 99), gap_seconds=st.floats(0, 9))
 CLUSTERS = st.builds(
     ClusterFacts,
     nodes=st.lists(NODES, max_size=4).map(tuple),
     leaderless_seconds=st.floats(0, 1e6),
-    handover=st.none() | HANDOVERS,
+    handover_seconds=st.none() | st.floats(0, 99),
 )
 
 

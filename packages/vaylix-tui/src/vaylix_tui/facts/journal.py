@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import reasons
-from vaylix_tui.facts.cluster import Handover
 from vaylix_tui.facts.node import BEHIND_ENTRIES, INFO
 from vaylix_tui.facts.text import Grade, duration, number
 
@@ -56,18 +55,15 @@ class Journal:
         self._leader: str | None = None
         self._leads_since: tuple[str, int, float] | None = None
         self._leaderless_since: float | None = None
-        self._handover: tuple[float, str, float] | None = None
+        self._handover_at: float | None = None
 
     def note(self, wall: float, grade: Grade, text: str) -> None:
         """Add a line; the newest comes first."""
         self.lines.appendleft(News(wall, grade, text))
 
-    def handover(self, now: float) -> Handover | None:
-        """Return the last change of the leader."""
-        if self._handover is None:
-            return None
-        at, before, gap = self._handover
-        return Handover(seconds_ago=now - at, before=before, gap_seconds=gap)
+    def handover_seconds(self, now: float) -> float | None:
+        """Return the time since the last change of the leader; `None` if none was seen."""
+        return None if self._handover_at is None else now - self._handover_at
 
     def leading_seconds(self, now: float) -> float:
         """Return for how long the leader has been seen to lead in its term."""
@@ -117,7 +113,7 @@ class Journal:
             return
         if self._leader is not None and name != self._leader:
             gap = self.leaderless_seconds(now)
-            self._handover = (now, self._leader, gap)
+            self._handover_at = now
             term = "" if cluster.leader is None else f" in term {cluster.leader.term}"
             text = f"{name} replaced {self._leader} as leader{term}"
             if gap:

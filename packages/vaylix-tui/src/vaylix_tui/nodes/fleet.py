@@ -145,7 +145,7 @@ class Fleet:
         before = self.cluster
         self.cluster = replace(
             cluster,
-            handover=self.journal.handover(now),
+            handover_seconds=self.journal.handover_seconds(now),
             leading_seconds=self.journal.leading_seconds(now),
             leaderless_seconds=self.journal.leaderless_seconds(now),
         )
