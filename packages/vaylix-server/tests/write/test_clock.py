@@ -32,8 +32,6 @@ class Clocks:
             wall_ms=lambda: self.wall,
             elapsed_ms=lambda: self.elapsed,
             start_ms=start_ms,
-            jump_ms_max=60_000,
-            jump_confirm_ms=300_000,
         )
 
     def advance(self, milliseconds: int, *, wall: int | None = None) -> None:

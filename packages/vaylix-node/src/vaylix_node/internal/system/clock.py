@@ -15,8 +15,8 @@ decides alike. That time is made here, by the node that proposes. It must
 So the time is `last + elapsed`, where `elapsed` comes from a clock that no one sets and that goes
 on while the machine sleeps (CLOCK_BOOTTIME). What the wall clock does to it depends on the offset:
 
-    within `jump_ms_max`    the time slews towards it: it runs 1 % faster or slower
-    further ahead           the time jumps, if the offset is still there `jump_confirm_ms` later
+    within `JUMP_MS_MAX`    the time slews towards it: it runs 1 % faster or slower
+    further ahead           the time jumps, if the offset is still there `JUMP_CONFIRM_MS` later
     further behind          nothing
 
 The drawback: a log once written with a clock that was ahead stays ahead. It serves as before,
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 
 JUMP_MS_MAX: Final = 60_000
+JUMP_CONFIRM_MS: Final = 300_000
 # The time gains or loses at most one millisecond in this period.
 SLEW_PERIOD_MS: Final = 100
 # Synchronised clocks differ by less.
@@ -73,13 +74,9 @@ class TimeKeeper:
         elapsed_ms: Callable[[], int],
         start_ms: int = 0,
         is_running: bool = False,
-        jump_ms_max: int = JUMP_MS_MAX,
-        jump_confirm_ms: int = 300_000,
     ) -> None:
         self._wall_ms = wall_ms
         self._elapsed_ms = elapsed_ms
-        self._jump_ms_max = jump_ms_max
-        self._jump_confirm_ms = jump_confirm_ms
         self._elapsed = elapsed_ms()
         wall = wall_ms()
         self._last = start_ms if is_running else max(start_ms, wall)
@@ -101,12 +98,12 @@ class TimeKeeper:
         elapsed = max(self._elapsed_ms(), self._elapsed)
         steady = self._last + elapsed - self._elapsed
         wall = self._wall_ms()
-        if wall - steady <= self._jump_ms_max:
+        if wall - steady <= JUMP_MS_MAX:
             self._ahead_since = None
             now = steady
             # Counted in whole periods, so that frequent calls round nothing away.
             slew = elapsed // SLEW_PERIOD_MS - self._elapsed // SLEW_PERIOD_MS
-            if slew and steady - wall <= self._jump_ms_max:
+            if slew and steady - wall <= JUMP_MS_MAX:
                 now += max(-slew, min(slew, wall - steady))
         else:
             now = self._confirm_jump(wall, steady, elapsed)
@@ -119,7 +116,7 @@ class TimeKeeper:
     def _confirm_jump(self, wall: int, steady: int, elapsed: int) -> int:
         if self._ahead_since is None:
             self._ahead_since = elapsed
-        if elapsed - self._ahead_since < self._jump_confirm_ms:
+        if elapsed - self._ahead_since < JUMP_CONFIRM_MS:
             return steady
         self._ahead_since = None
         return wall

@@ -21,13 +21,13 @@ from typing import Final
 INLINE_BYTES_MAX: Final = 256 * 1024
 # Over so many syncs the average is taken, more or less: each one counts a bit less than the next.
 _AVERAGED = 32
+_AVERAGE_SECONDS_MAX: Final = 0.001
 
 
 class SyncGate:
     """Counts quick syncs in a row. `quick_seconds_max` bounds a quick one."""
 
     __slots__ = (
-        "_average_seconds_max",
         "_quick_in_a_row",
         "_quick_seconds_max",
         "_window",
@@ -38,11 +38,9 @@ class SyncGate:
         self,
         *,
         quick_seconds_max: float = 0.004,
-        average_seconds_max: float = 0.001,
         window: int = 128,
     ) -> None:
         self._quick_seconds_max = quick_seconds_max
-        self._average_seconds_max = average_seconds_max
         self._window = window
         self._quick_in_a_row = 0
         # How long a batch takes of late.
@@ -51,10 +49,7 @@ class SyncGate:
     @property
     def is_open(self) -> bool:
         """Whether the next sync may run inline."""
-        return (
-            self._quick_in_a_row >= self._window
-            and self.average_seconds < self._average_seconds_max
-        )
+        return self._quick_in_a_row >= self._window and self.average_seconds < _AVERAGE_SECONDS_MAX
 
     def record(self, seconds: float) -> None:
         """Record how long a batch took to write and sync."""
