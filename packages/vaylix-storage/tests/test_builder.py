@@ -65,7 +65,7 @@ def build(
     hard_state: HardState | None = None,
     finish: bool = True,
 ) -> BuiltDirectory:
-    return build_directory(
+    built = build_directory(
         NEW,
         NewHistory(
             meta,
@@ -76,8 +76,10 @@ def build(
         vfs=vfs,
         provider=provider_of(vfs),
         random_bytes=counting_random_bytes(vfs.generation),
-        finish=finish,
     )
+    if finish:
+        finish_building(NEW, vfs)
+    return built
 
 
 def open_log(vfs: MemoryVfs, meta: SnapshotMeta = META) -> Log:

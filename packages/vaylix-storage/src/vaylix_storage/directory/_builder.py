@@ -17,7 +17,7 @@ import msgspec
 
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, MANIFEST_NAME
 from vaylix_storage.directory._directory import DataDirectory, NodeIdentity
-from vaylix_storage.directory._staging import begin_building, finish_building
+from vaylix_storage.directory._staging import begin_building
 from vaylix_storage.errors import CorruptionError, FileSystemError, file_errors
 from vaylix_storage.format._batch import Batch, HardState
 from vaylix_storage.keys._keyring import Keyring
@@ -92,13 +92,12 @@ def build_directory(
     vfs: Vfs,
     provider: KeyProvider,
     random_bytes: Callable[[int], bytes] = os.urandom,
-    finish: bool = True,
 ) -> BuiltDirectory:
     """Make a data directory that holds a state, and entries that follow on it.
 
     `path` must not exist, or must be without data of Vaylix. Everything is on the disk when this
-    returns. Without `finish`, the directory stays unfinished for what the caller adds to it; then
-    `finish_building` is up to the caller.
+    returns. The directory stays unfinished for what the caller adds to it, until the caller calls
+    `finish_building`.
 
     Raises subclasses of StorageError and leaves the unfinished directory: remove it with
     `remove_built`.
@@ -118,8 +117,6 @@ def build_directory(
             )
             snapshot, digests = _write_snapshot(directory, keyring, vfs, history, random_bytes)
             last_index = _write_log(directory, keyring, vfs, history, random_bytes)
-        if finish:
-            finish_building(path, vfs)
     return BuiltDirectory(path, directory.identity, snapshot, last_index, digests)
 
 

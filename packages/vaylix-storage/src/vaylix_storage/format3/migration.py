@@ -347,7 +347,6 @@ class _Migration:
                 vfs=vfs,
                 provider=provider,
                 random_bytes=random_bytes,
-                finish=False,
             )
             carried = carry_over(self._source, self._new, vfs, self.note, self._hooks.progress)
             self._verify(built, provider, contents)
