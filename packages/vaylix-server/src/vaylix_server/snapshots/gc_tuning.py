@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, ClassVar, Self
 
 if TYPE_CHECKING:
     import asyncio
-    from types import TracebackType
 
 
 # New containers, less those released, before the youngest generation is collected. A batch of
@@ -124,14 +123,8 @@ class GcPause:
             GcPause._depth += 1
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Restore the thresholds when the last context ends."""
-        del kind, error, traceback
         with GcPause._lock:
             GcPause._depth -= 1
             if GcPause._depth == 0:

@@ -75,14 +75,8 @@ class SocketClient:
         """Return itself."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Close the connection."""
-        del kind, error, traceback
         self.close()
 
     def login(self, user: str = "vaylix", password: str = "vaylix") -> None:  # noqa: S107
