@@ -13,7 +13,8 @@ from support.client_kinds import call, commit, following, kinds, opened
 from support.failover_clients import url_of
 from support.local_cluster import LocalCluster, until
 from vaylix_client import blocking, connect, errors
-from vaylix_client._commands import feeds, watches
+from vaylix_client._commands import watches
+from vaylix_client._connection import feeds
 from vaylix_protocol import SELECTORS_MAX, hashes
 from vaylix_server.testing import ServerProcess
 

@@ -12,13 +12,13 @@ import vaylix_protocol as vtp
 from vaylix_client import InvalidCallError, Item, errors
 from vaylix_client._aio.shared_stream import SharedStream
 from vaylix_client._base.settings import Settings
-from vaylix_client._commands import feeds
-from vaylix_client._commands.feeds import Feed, Stream
-from vaylix_client._commands.followers import KeyFollower, PrefixFollower, UpdateFollower
-from vaylix_client._commands.updates import Change, Mirror, cursor_text, parse_cursor
+from vaylix_client._commands.followers import KeyFollower, PrefixFollower, UpdateFollower, _pull
+from vaylix_client._connection import feeds
+from vaylix_client._connection.feeds import Feed, Stream
 from vaylix_client._connection.parts import NextParts
 from vaylix_client._connection.route import Route
 from vaylix_client._connection.steps import Operation, Poll, Pull, Runtime, Send
+from vaylix_client._connection.updates import Change, Mirror, cursor_text, parse_cursor
 from vaylix_protocol import ErrorCode, Tag, error_reply
 from vaylix_protocol.follow import (
     EVERY_POSITION,
@@ -102,10 +102,10 @@ def test_a_refusal_or_garbage_ends_only_its_feed_and_follows_its_updates(ending)
     stream.receive([part(put(b"k", b"1", 1)), part(ending), part(DENIED, position=2)])
     stream.receive([part(current(5), position=EVERY_POSITION)])
     assert (refused.cursor.revision, other.cursor.revision, other.refusal) == (1, 5, None)
-    assert Operation(refused.pull()).step is None
+    assert Operation(_pull(refused)).step is None
     refused.updates.clear()
     with pytest.raises(errors.ClientError) as raised:
-        Operation(refused.pull())
+        Operation(_pull(refused))
     assert not raised.value.retryable
 
 

@@ -16,8 +16,8 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 from vaylix_client._base.forks import random_fraction
-from vaylix_client._commands.feeds import Stream
 from vaylix_client._connection.client_state import CLOSED
+from vaylix_client._connection.feeds import Stream
 from vaylix_client._connection.retry import backoff_seconds
 from vaylix_client._connection.steps import is_transient
 from vaylix_client.errors import ClientError, InvalidCallError, QuotaExceededError
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from vaylix_client._call import Call
-    from vaylix_client._commands.feeds import Feed
+    from vaylix_client._connection.feeds import Feed
     from vaylix_protocol.follow import Part
 
 

@@ -13,7 +13,7 @@ import click
 import msgspec
 from click.shell_completion import CompletionItem, get_completion_class
 
-from vaylix_client._commands.updates import parse_cursor
+from vaylix_client._connection.updates import parse_cursor
 from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import FORMATS, KINDS
 from vaylix_client.errors import InvalidCallError

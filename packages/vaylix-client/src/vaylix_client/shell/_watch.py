@@ -24,7 +24,7 @@ from vaylix_protocol.internal import listed_name, say
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from vaylix_client._commands.updates import Change
+    from vaylix_client._connection.updates import Change
     from vaylix_client._item import Item
     from vaylix_client.blocking import Client, Watch
     from vaylix_client.shell._own_commands import WatchRequest

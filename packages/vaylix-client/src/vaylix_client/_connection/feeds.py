@@ -14,9 +14,8 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_client._call import call_of, nothing
-from vaylix_client._commands.updates import Change, Mirror, Update, cursor_text
 from vaylix_client._connection.parts import NextParts
-from vaylix_client._connection.steps import Pull
+from vaylix_client._connection.updates import Change, Mirror, Update, cursor_text
 from vaylix_client._item import Item, item_without_value
 from vaylix_client.errors import server_error, transport_error, unsendable
 from vaylix_protocol import ErrorReply, Follow, LocalProtocolError, RemoteProtocolError
@@ -25,7 +24,6 @@ from vaylix_protocol.follow import EVERY_POSITION, SUBSCRIPTIONS, Cursor, Record
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_client._connection.steps import Steps
     from vaylix_client.errors import ClientError
     from vaylix_protocol.follow import Part, Subscription
 
@@ -60,7 +58,7 @@ class Feed:
         self.time_ms = 0
         # Whether it has caught up with its present stream.
         self.is_current = False
-        # Whether it has got an update or a refusal, or has caught up, since the last `pull`.
+        # Whether it has got an update or a refusal, or has caught up, since its watch has looked.
         self.has_news = False
         self._shows_hashes = shows_hashes
         self._unread_bytes = 0
@@ -77,15 +75,6 @@ class Feed:
     def is_starting(self) -> bool:
         """Whether it has had no records from its stream yet, or only a part of a listing."""
         return self._listing is not None or not self._has_records
-
-    def pull(self) -> Steps[None]:
-        """Wait for news. Raise a refusal, once the updates ahead of it are read."""
-        if self.refusal is not None and not self.updates:
-            refusal, self.refusal = self.refusal, None
-            raise refusal
-        if not (self.has_news or self.updates):
-            yield Pull(self)
-        self.has_news = False
 
     def join(self, stream: Stream | None) -> Subscription:
         """Leave the present stream, and return what the given one has to ask for."""
@@ -105,7 +94,7 @@ class Feed:
                 self.refuse(transport_error(error.message, retryable=False))
 
     def refuse(self, error: ClientError) -> None:
-        """Leave the stream, and join none before `pull` has raised the error."""
+        """Leave the stream, and join none before its watch has raised the error."""
         self.refusal, self.has_news = error, True
         self.join(None)
 
