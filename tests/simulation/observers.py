@@ -9,19 +9,22 @@ from collections import defaultdict
 from contextvars import Context
 from dataclasses import dataclass
 
-from simulation import audit_records, log_time
+from simulation import audit_records, log_time, resets
 from simulation.reached import State, reach
 from simulation.rules import ViolationError, fail_scenario
 from simulation.world.disk_faults import DiskFaults
 from simulation.world.loop import current_process
 from simulation.world.programs import ServerProcess
+from vaylix_client._commands.feeds import Feed
 from vaylix_node.internal.network.peers import Peers
 from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_node.internal.raft.driver import Driver
 from vaylix_node.internal.raft.log import ReplicationLog
 from vaylix_replication import RaftNode, _elections
 from vaylix_replication.messages import Vote, VoteReply
+from vaylix_server.state.history import History
 from vaylix_server.state.machine import StateMachine
+from vaylix_server.streams.hub import Hub
 from vaylix_server.write.write_path import WritePath
 
 _BUG = re.compile(r"\b(Assertion|Attribute|Index|Key|Type)Error\b")
@@ -50,6 +53,10 @@ def install():
     _observe(ServerProcess, "write", _on_log_line)
     _observe(DiskFaults, "before", _on_file_operation)
     _observe(_elections, "is_up_to_date", _on_candidate)
+    _observe(History, "__init__", resets.on_restart)
+    _observe(History, "seal", resets.on_growth)
+    _observe(Hub, "_fall_behind", lambda *_: reach(State.FOLLOWER_FALLS_BEHIND))
+    _observe(Feed, "_end_update", _on_update)
 
 
 def _observe(owner, name, observer):
@@ -122,7 +129,12 @@ def _on_candidate(state, message):
     reach(State.OUTDATED_CANDIDATE, when=message.last_index < state.log.last_index)
 
 
+def _on_update(feed, changes, revision):
+    reach(State.CHANGE_DURING_LISTING, when=feed._listing is not None and changes and revision)
+
+
 def _on_snapshot(old, new):
+    resets.on_restart()
     if not old.keyspace.table.entry_count:
         return
     current_process.get().has_installed_snapshot = True

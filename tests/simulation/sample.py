@@ -9,6 +9,7 @@ from simulation import invariants, ports, readers
 from simulation.node import LOST, RefusedError
 from simulation.rules import NotYetError, eventually, expect, require
 from vaylix_client.errors import ClientError
+from vaylix_protocol.follow import Part, RecordType, Subscription, read_records
 
 ALREADY_DONE = ("SRV-019", "SRV-020", "SRV-021", "SRV-022")
 _PASSWORD, _NEW_PASSWORD = "sample-password-1", "sample-password-2"
@@ -57,6 +58,8 @@ class Sample:
         self._sessions = {}
         # By node: connections on which a user waits for a change that follows its revocation.
         self._watchers = {}
+        # By node: the same with FOLLOW.
+        self._followers = {}
         # By node: functions that each try a write on an open connection of a user.
         self._writers = {}
 
@@ -72,7 +75,11 @@ class Sample:
             await node.exchange(client, self._read("old"))
             self._sessions[node, user] = client
         self._writers[node] = await self._connect_writers(node)
-        self._watchers[node] = await self._connect_watchers(node, item)
+        wait = vtp.Wait(vtp.WAIT_MS_MAX, (vtp.Selector(item.key, item.tag),))
+        self._watchers[node] = await self._connect_watchers(node, wait)
+        if self._site.has_history:
+            follow = vtp.Follow((Subscription(f"{self.name}/old/".encode(), True),))
+            self._followers[node] = await self._connect_watchers(node, follow)
 
     async def change(self):
         await self._write(_CHANGE, "HSET @/hash changed 2 added 2")
@@ -100,6 +107,7 @@ class Sample:
         await asyncio.gather(
             self._writes_are_refused(node),
             *map(_gets_no_change, self._watchers.pop(node, ())),
+            *map(_stream_ends_before_change, self._followers.pop(node, ())),
             *(
                 self._refusal(node, self._sessions.pop((node, user)), folder)
                 for user, folder in folders.items()
@@ -122,11 +130,11 @@ class Sample:
         redis = await readers.connect_redis(node, (f"{self.name}-demoted", _PASSWORD))
         return [*writers, partial(_try_write, redis, redis.call, f"SET {others}/demoted 1")]
 
-    async def _connect_watchers(self, node, item):
+    async def _connect_watchers(self, node, command):
         watchers = []
         for user in ("kept", "demoted", "dropped"):
             client = await node.log_in((f"{self.name}-{user}", _PASSWORD))
-            client.send(vtp.Wait(vtp.WAIT_MS_MAX, (vtp.Selector(item.key, item.tag),)))
+            client.send(command)
             watchers.append(client)
         return watchers
 
@@ -190,6 +198,18 @@ async def _gets_no_change(client):
         reply = await asyncio.wait_for(client.receive(), vtp.WAIT_MS_MAX / 1000)
         is_silent = isinstance(reply, vtp.ErrorReply) or not reply.positions
         require(is_silent, "a revoked user gets no later value", reply)
+
+
+async def _stream_ends_before_change(client):
+    """The first value of the key is 1."""
+    with closing(client), suppress(OSError):
+        async with asyncio.timeout(vtp.WAIT_MS_MAX / 1000):
+            while isinstance(part := await client.receive(), Part):
+                for kind, content in read_records(part.data):
+                    if kind == RecordType.REFUSED:
+                        return
+                    is_later = kind == RecordType.PUT and content.value != b"1"
+                    require(not is_later, "a revoked user gets no later value", content)
 
 
 async def _try_write(connection, send, command):

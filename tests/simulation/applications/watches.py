@@ -1,4 +1,5 @@
 import asyncio
+from collections import defaultdict
 
 from simulation.applications.base import Application, Counter, increment_together
 from simulation.rules import expect, require
@@ -15,9 +16,12 @@ class Watches(Application):
         self._keys = self.prefix + "one", self.prefix + "other"
         self._counter = Counter(self._keys[0])
         self._seen = {}
+        # By host: the result of its client's last write.
+        self._written = defaultdict(int)
 
     async def step(self, host):
-        await self._counter.add(increment_together(host.client, *self._keys))
+        value = await self._counter.add(increment_together(host.client, *self._keys))
+        self._written[host.name] = value
 
     async def run_in_background(self, host):
         await asyncio.gather(*(self._keep_watching(host, kind) for kind in _KINDS))
@@ -34,16 +38,21 @@ class Watches(Application):
     async def _watch(self, host, kind):
         client, is_prefix = host.client, kind == "prefix"
         watch = client.watch_prefix(self.prefix) if is_prefix else client.watch(self._keys[0])
+        is_fresh = True
         async with watch:
             while True:
-                # This includes the earlier states of all watches.
-                low, state = self._counter.low, await watch.next()
+                # A stream may lag behind other clients, unless the caller has been away.
+                low = max(self._seen.get((host.name, kind), 0), self._written[host.name])
+                if is_fresh or not self.site.has_history:
+                    low = self._counter.low
+                state = await watch.next()
                 value = self._value_of_prefix(state) if is_prefix else int(state.value or 0)
                 require(value >= low, "a watch gives no older state", kind, value, "below", low)
                 self._counter.observe(value, low)
                 self._seen[host.name, kind] = value
-                # A slow reader misses changes, and its next WAIT has an old tag.
-                await asyncio.sleep(self.draw.choice((0, 0, 1)))
+                # A slow reader misses changes.
+                is_fresh = self.draw.choice((False, False, True))
+                await asyncio.sleep(1 if is_fresh else 0)
 
     def _value_of_prefix(self, items):
         values = {item.key: int(item.value) for item in items}
