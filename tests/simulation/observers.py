@@ -15,7 +15,7 @@ from simulation.rules import ViolationError, fail_scenario
 from simulation.world.disk_faults import DiskFaults
 from simulation.world.loop import current_process
 from simulation.world.programs import ServerProcess
-from vaylix_client._commands.feeds import Feed
+from vaylix_client._connection.feeds import Feed
 from vaylix_node.internal.network.peers import Peers
 from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_node.internal.raft.driver import Driver

@@ -17,7 +17,7 @@ from simulation.reached import State, reach
 from simulation.rules import expect, require
 from simulation.world.loop import Process, loop
 from simulation.world.network import network
-from vaylix_client._commands.updates import parse_cursor
+from vaylix_client._connection.updates import parse_cursor
 from vaylix_client.errors import ClientError, OutcomeUnknownError, UnsupportedCommandError
 
 _KEY_COUNT = 5
