@@ -88,6 +88,18 @@ async def test_a_listing_of_any_size_is_of_one_moment_while_keys_change(tmp_path
         assert values[names[0]] != b"0"
 
 
+async def test_a_listing_that_awaits_the_index_gets_beats_without_a_cursor(tmp_path, monkeypatch):
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        callbacks, index = [], server.server.services.index
+        with monkeypatch.context() as patch:
+            patch.setattr(index, "when_ready", callbacks.append)
+            stream = Stream(await server.handshake(), prefix())
+            await stream.until(lambda: stream.part_count == 3)
+        assert (stream.mirror.is_listing, stream.mirror.cursor) == (True, None)
+        index.when_ready(*callbacks)
+        await stream.until_current()
+
+
 async def test_a_cursor_resumes_and_any_other_is_reset_and_counted(tmp_path):
     async with serve_in_memory(tmp_path, OPEN) as server:
         writer, metrics = await server.handshake(), server.server.services.metrics
