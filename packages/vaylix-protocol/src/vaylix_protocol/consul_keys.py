@@ -27,6 +27,12 @@ CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 
 That start is the id of the lock's owner. It has this form in all releases.
 """
+# Begins an owner id whose last 16 digits are a ticket. Clients of release 0.19 let a holder whose
+# id begins with `fa12` go first, and race with any other.
+TICKET_MARK: Final = "fa12f1f0"
+_TICKET: Final = re.compile(TICKET_MARK.encode() + rb"[0-9a-f]{8}([0-9a-f]{16}):")
+# Consul's clients mark a mere lock with these flags, and delete it whatever its value is.
+_CONSUL_LOCK_FLAGS: Final = 0x2DDCCBC058A50C18
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -61,3 +67,17 @@ def meta_of(value: bytes | None) -> Meta | None:
         return None if value is None else _DECODE_META(value)
     except (ValueError, msgspec.DecodeError, RecursionError):
         return None
+
+
+def is_leftover(value: bytes, revision: int, meta_value: bytes | None, meta_revision: int) -> bool:
+    """Return whether the HTTP port has last written a key, as a lock and nothing else."""
+    meta = meta_of(meta_value)
+    if meta is None or not meta.lock_index or meta_revision < revision:
+        return False
+    return meta.flags == _CONSUL_LOCK_FLAGS or not (meta.flags or value)
+
+
+def ticket_of(value: bytes | None) -> int:
+    """Return the ticket in the value of a lock, which names its owner in the queue; 0 for none."""
+    match = _TICKET.match(value or b"")
+    return 0 if match is None else int(match[1], 16)

@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 CLOSED: Final = "its client was closed"
 # How long a release is tried.
 RELEASE_SECONDS: Final = 5.0
-# The first digits of the owner id of a client that lets the waiters of other clients go first.
-TAKES_TURNS: Final = b"fa12"
 
 _VALID_SHARE: Final = 0.9
 _RENEWALS_PER_TTL: Final = 3

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.arguments import lifetime_ms, to_bytes, value_bytes
 from vaylix_client._item import HOLDER_FORMAT
-from vaylix_client._locks.lease import TAKES_TURNS, Lease
+from vaylix_client._locks.lease import Lease
 from vaylix_client._locks.lock_steps import nested_error
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
+from vaylix_protocol.consul_keys import TICKET_MARK
 
 if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime, Value
@@ -87,8 +88,9 @@ class LockBase:
         value = self._value
         if self._names_process:
             value = HOLDER_FORMAT % (self._pid, os.fsencode(socket.gethostname()))
-        owner = TAKES_TURNS.decode() + os.urandom(14).hex()
-        return Lease(self._key, owner, value, self._ttl_ms, caller, self._margin_ms)
+        # An acquire that does not wait takes no place in the queue, so it has no ticket.
+        owner = (TICKET_MARK if self._wait_seconds else "") + os.urandom(16).hex()
+        return Lease(self._key, owner[:32], value, self._ttl_ms, caller, self._margin_ms)
 
     @property
     def _is_inherited(self) -> bool:

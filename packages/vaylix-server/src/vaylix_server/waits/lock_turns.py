@@ -1,162 +1,237 @@
-"""Decides which waiters of a lock are notified that it is free.
+"""The queues of the locks, at the leader: which waiter may take a free lock.
 
-1. A *waiter* is a WAIT with a selector whose count is `UNTIL_FREE`. The revision in that selector
-   is its position in the queue, so a repeated WAIT keeps it, also on another node.
-2. While the key is absent, the node notifies waiters in *turns*: first one, then four times as many
-   in each turn. So waiters that never take the lock delay the others by a few turns only.
-3. A waiter that arrives during a turn waits for the next one. Otherwise a client that asks again
-   immediately after its release would overtake the waiter that has just been notified.
-4. A value that is no lock is reported to all waiters, since no release will follow.
-5. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+1. A waiter has a *ticket*, and a place in the order of its arrival. It is *present* while its node
+   reports it; see `lock_waiters`. An absent waiter keeps its place for a while, and delays nobody.
+2. When the lock is free, the first present waiter is called, and has a *turn*. A waiter that has
+   let its turn pass gets twice the time at the next, so a distant one is served, too.
+3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
+4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
+   acquire is held back during a turn. Outsiders get an *open* turn now and then, in which nobody is
+   called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
+5. A value that is no lock is reported to all waiters, since no release will follow.
+6. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+
+A negative ticket stands for a connection whose acquires have none. Outsiders share its turn.
 """
 
 from __future__ import annotations
 
 import asyncio
-from heapq import nsmallest
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import UNTIL_FREE
-from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
+from vaylix_protocol import Selector, Tag
+from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER, LOCK, META, is_leftover, ticket_of
+from vaylix_server.write.acquires import acquires_of, make_fail
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable
 
-    from vaylix_protocol import Selector
     from vaylix_server.state.machine import StateMachine
-    from vaylix_server.waits.registry import Wait
-    from vaylix_server.waits.watches import Watch
+    from vaylix_server.waits.watches import Watch, Watches
+    from vaylix_server.write.reservations import Reservations
+    from vaylix_server.write.run import Run
 
 
-# Time for a waiter to take the lock, also in a busy cluster. Not Final: tests change it.
+# Not Final: tests change these. A turn lasts from the first to the second time.
 TURN_SECONDS = 0.1
-_TURN_GROWTH: Final = 4
+TURN_SECONDS_MAX = 1.0
+# An open turn follows after so many turns and so much time, so it takes at most 5 % of the time.
+OPEN_AFTER_TURNS = 16
+OPEN_AFTER_SECONDS = 2.0
+# How long a report is valid, and how much longer the place is kept.
+PRESENT_SECONDS = 2.5
+KEPT_SECONDS = 10.0
+# Of all queues together.
+PLACES_MAX = 65_536
+_ABSENT: Final = Tag(0, 0)
+
+
+class _Place:
+    def __init__(self, ticket: int, now: float) -> None:
+        self.ticket = ticket
+        # The node that has last reported it.
+        self.node: str | None = None
+        self.present_until = now
+        self.turn_seconds = TURN_SECONDS
 
 
 class _Queue:
-    """The waiters of one key. It exists while it has a waiter or a turn."""
-
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, watches: list[Watch], now: float) -> None:
         self.key = key
-        self.positions: dict[Wait, int] = {}
-        # The waiters that do not also watch the key, and so need no comparison at each change.
-        self.not_watching: set[Wait] = set()
-        # Whether a waiter was compared since the queue was last empty. From then on the key has a
-        # watch, and only a write or an expiry refreshes that.
-        self.is_compared = False
-        # The present turn: its end, its waiters, and the revision of the keyspace at its start.
-        self.timer: asyncio.TimerHandle | None = None
-        self.notified: set[Wait] = set()
-        self.turn_revision = 0
+        self.watches = watches
+        self.places: dict[int, _Place] = {}
+        # The present turn: its end, its waiter unless it is open, and whether the acquire has come.
+        self.timer: asyncio.Handle | None = None
+        self.called: _Place | None = None
+        self.is_used = False
+        # Since the last open turn.
+        self.turn_count = 0
+        self.opened_at = now
 
-    def end_turn(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-        self.notified.clear()
+    def first(self, now: float) -> _Place | None:
+        for place in self.places.values():
+            if place.present_until > now:
+                return place
+        return None
 
 
 class LockTurns:
-    """The waiters of all locks. `wake` has a WAIT compared soon. For the loop's thread only."""
+    """`call` tells a node whose turn it is. For the loop's thread only."""
 
     def __init__(
-        self, machine: StateMachine, now_ms: Callable[[], int], wake: Callable[[Wait], None]
+        self,
+        machine: StateMachine,
+        watches: Watches,
+        reservations: Reservations,
+        now_ms: Callable[[], int],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
+        self._watches = watches
+        self._reservations = reservations
         self._now_ms = now_ms
-        self._wake = wake
+        self.call: Callable[[str, bytes, int], None]
         self._queues: dict[bytes, _Queue] = {}
+        self._place_count = 0
 
-    def add(self, wait: Wait) -> None:
-        """Enter a WAIT in the queues of its locks, before its first comparison."""
-        for selector in wait.selectors:
-            if is_for_lock(selector):
-                self._enter(wait, selector.name, selector.tag.revision)
-        for selector in wait.selectors:
-            queue = self._queues.get(selector.name)
-            if queue is not None and not selector.is_prefix and not is_for_lock(selector):
-                queue.not_watching.discard(wait)
+    def join(self, node: str, key: bytes, tickets: list[int]) -> None:
+        """Note that these waiters are present at a node."""
+        queue, now = self._queues.get(key), self._loop.time()
+        if queue is None and self._place_count < PLACES_MAX:
+            watches = [
+                self._watches.add(Selector(each, _ABSENT), key) for each in (key, key + LOCK)
+            ]
+            queue = self._queues[key] = _Queue(key, watches, now)
+            self._reservations.set_screen(self._screen)
+        for ticket in tickets:
+            place = None if queue is None else self._place_of(queue, ticket, now)
+            if queue is None or place is None:
+                # Without room it is an outsider, which each report lets try.
+                if not self._is_held(key):
+                    self.call(node, key, ticket)
+                continue
+            place.node, place.present_until = node, now + PRESENT_SECONDS
+            if place is queue.called and not queue.is_used:
+                # The call may have come between two of its WAITs.
+                self.call(node, key, ticket)
+        if queue is not None:
+            self._begin_turn(queue)
 
-    def remove(self, wait: Wait) -> None:
-        """Forget a WAIT that has been answered or cancelled, also one that was never added."""
-        for selector in wait.selectors:
-            queue = self._queues.get(selector.name)
-            if queue is not None:
-                queue.positions.pop(wait, None)
-                queue.not_watching.discard(wait)
-                queue.notified.discard(wait)
-                self._drop_if_unused(queue)
+    def leave(self, node: str, key: bytes, tickets: list[int]) -> None:
+        """Note that these waiters are absent, unless another node has reported them since."""
+        queue = self._queues.get(key)
+        for ticket in tickets:
+            place = None if queue is None else queue.places.get(ticket)
+            if place is not None and place.node == node:
+                place.present_until = self._loop.time()
 
-    def on_refresh(self, watch: Watch) -> Container[Wait]:
-        """Note the new tag of a watch; return the WAITs that need no comparison for it."""
-        queue = None if watch.is_prefix else self._queues.get(watch.name)
-        if queue is None:
-            return ()
-        if watch.tag is not None and watch.tag.count:
-            queue.end_turn()
-            self._drop_if_unused(queue)
-            value = self._value_of(queue.key)
-            return queue.not_watching if value is not None and _is_lock(value) else ()
-        if queue.is_compared:
-            # Also if the tag is the same: the lock was taken and released between two refreshes.
-            self._begin_turn(queue, 1)
-        return queue.not_watching
+    def on_change(self, key: bytes) -> None:
+        """Follow a write or an expiry of a lock. It may have been taken and released again."""
+        queue, is_held = self._queues[key], self._is_held(key)
+        called = queue.called
+        if is_held or queue.is_used:
+            self._end_turn(queue)
+            if called is not None and (called.ticket < 0 or not is_held):
+                self._forget(queue, called.ticket)
+            self._forget(queue, ticket_of(self._value_of(key)))
+        self._begin_turn(queue)
 
-    def holds_back(self, wait: Wait, selector: Selector) -> bool:
-        """Return whether a comparison must not report a selector, although its tag differs."""
-        queue = self._queues.get(selector.name) if is_for_lock(selector) else None
-        if queue is None:
-            return False
-        queue.is_compared = True
-        value = self._value_of(queue.key)
-        if value is not None:
-            return _is_lock(value)
-        if queue.timer is None:
-            self._begin_turn(queue, 1)
-        return wait not in queue.notified
-
-    def _enter(self, wait: Wait, key: bytes, revision: int) -> None:
-        queue, latest = self._queues.get(key), self._machine.keyspace.table.revision
-        if queue is None:
-            queue = self._queues[key] = _Queue(key)
-        elif not queue.positions and latest != queue.turn_revision:
-            # The lock may have been taken since the turn began, while no WAIT watched the key.
-            queue.end_turn()
-        # A revision that is still to come is from before the data was replaced, and so the oldest.
-        queue.positions[wait] = revision if revision <= latest else 0
-        queue.not_watching.add(wait)
-
-    def _begin_turn(self, queue: _Queue, count: int) -> None:
-        """Notify the first `count` waiters."""
-        queue.end_turn()
-        first = nsmallest(count, queue.positions, key=queue.positions.__getitem__)
-        if not first:
-            self._drop_if_unused(queue)
-            return
-        queue.notified.update(first)
-        queue.turn_revision = self._machine.keyspace.table.revision
-        next_count = _TURN_GROWTH * len(first)
-        queue.timer = self._loop.call_later(TURN_SECONDS, self._begin_turn, queue, next_count)
-        for wait in first:
-            self._wake(wait)
-
-    def _drop_if_unused(self, queue: _Queue) -> None:
-        if not queue.positions:
-            queue.is_compared = False
-            if queue.timer is None:
+    def prune(self) -> None:
+        """Forget the waiters that have been absent for long, and the queues without any."""
+        oldest = self._loop.time() - KEPT_SECONDS
+        for queue in list(self._queues.values()):
+            for place in [each for each in queue.places.values() if each.present_until < oldest]:
+                self._forget(queue, place.ticket)
+            if not queue.places and queue.timer is None:
                 del self._queues[queue.key]
+                for watch in queue.watches:
+                    self._watches.remove(watch, queue.key)
+        if not self._queues:
+            self._reservations.set_screen(None)
+
+    def _screen(self, run: Run) -> bool:
+        """Apply the rules 3 and 4 to a run; return whether it has the acquire of a turn."""
+        has_turn, now = False, self._loop.time()
+        for position, key, ticket in acquires_of(run, self._queues):
+            queue = self._queues[key]
+            called = queue.called
+            if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
+                # The commit may take longer than a turn.
+                has_turn = queue.is_used = True
+                self._set_timer(queue, TURN_SECONDS_MAX)
+            elif not ticket or (ticket in queue.places and queue.places[ticket].node is None):
+                if called is not None:
+                    self._reservations.hold_back(key)
+            # The holder may change the value of its lock.
+            elif ticket != ticket_of(self._value_of(key)):
+                if (place := self._place_of(queue, ticket, now)) is None:
+                    continue
+                place.present_until = now
+                if queue.timer is not None or queue.first(now) is not None:
+                    make_fail(run, position, key)
+        return has_turn
+
+    def _begin_turn(self, queue: _Queue) -> None:
+        now, key = self._loop.time(), queue.key
+        if queue.timer is not None or self._is_held(key) or (first := queue.first(now)) is None:
+            return
+        if not self._is_free(key):
+            for place in list(queue.places.values()):
+                self._forget(queue, place.ticket)
+                if place.node is not None:
+                    self.call(place.node, key, place.ticket)
+        elif queue.turn_count >= OPEN_AFTER_TURNS and now >= queue.opened_at + OPEN_AFTER_SECONDS:
+            queue.turn_count, queue.opened_at, queue.is_used = 0, now, True
+            self._set_timer(queue, TURN_SECONDS)
+        else:
+            assert first.node is not None
+            queue.called, queue.turn_count = first, queue.turn_count + 1
+            self._set_timer(queue, first.turn_seconds)
+            self.call(first.node, key, first.ticket)
+
+    def _set_timer(self, queue: _Queue, seconds: float) -> None:
+        if queue.timer is not None:
+            queue.timer.cancel()
+        queue.timer = self._loop.call_later(seconds, self._pass_turn, queue)
+
+    def _pass_turn(self, queue: _Queue) -> None:
+        if (late := queue.called) is not None:
+            late.turn_seconds = min(2 * late.turn_seconds, TURN_SECONDS_MAX)
+        self._end_turn(queue)
+        self._begin_turn(queue)
+
+    def _end_turn(self, queue: _Queue) -> None:
+        if queue.timer is not None:
+            queue.timer.cancel()
+        if queue.called is not None:
+            queue.called.present_until = self._loop.time()
+        queue.timer, queue.called, queue.is_used = None, None, False
+        self._reservations.let_pass({queue.key})
+
+    def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:
+        if ticket not in queue.places and self._place_count < PLACES_MAX:
+            queue.places[ticket] = _Place(ticket, now)
+            self._place_count += 1
+        return queue.places.get(ticket)
+
+    def _forget(self, queue: _Queue, ticket: int) -> None:
+        if queue.places.pop(ticket, None) is not None:
+            self._place_count -= 1
+
+    def _is_held(self, key: bytes) -> bool:
+        """Also without an expiry, as for the client, which would otherwise try in a loop."""
+        value = self._value_of(key)
+        if value is None:
+            return False
+        return CLIENT_LOCK_OWNER.match(value) is not None or self._value_of(key + LOCK) is not None
+
+    def _is_free(self, key: bytes) -> bool:
+        find, now_ms = self._machine.keyspace.table.find, self._now_ms()
+        entry, meta = find(key, now_ms), find(key + META, now_ms)
+        if entry is None or meta is None:
+            return entry is None
+        return is_leftover(entry.value, entry.revision, meta.value, meta.revision)
 
     def _value_of(self, key: bytes) -> bytes | None:
         entry = self._machine.keyspace.table.find(key, self._now_ms())
         return None if entry is None else entry.value
-
-
-def is_for_lock(selector: Selector) -> bool:
-    """Return whether a selector asks for a turn at a lock."""
-    return selector.tag.count == UNTIL_FREE and not selector.is_prefix
-
-
-def _is_lock(value: bytes) -> bool:
-    # Also without an expiry, as for the client, which would otherwise repeat its acquire in a loop.
-    return CLIENT_LOCK_OWNER.match(value) is not None

@@ -8,6 +8,8 @@ between, so repeating it is not enough. A repeated attempt therefore carries a `
 2. The next run with the same id goes first, and the held runs follow in their order.
 3. A reservation also ends when its attempt does not conflict, and `HOLD_SECONDS` after a conflict.
 
+The turn of a lock's waiter reserves its key, too; see `waits.lock_turns`.
+
 The runs of one owner stay in order, so later runs of an owner with a held run are held, too.
 Correctness never depends on a reservation, since the guards are checked all the same. So all
 reservations may end at any time.
@@ -68,13 +70,38 @@ class Reservations:
 
     def __init__(self, submit: Callable[[Run], None]) -> None:
         self._submit = submit
-        # While this is false, a run without a `reservation_id` need not be offered.
+        # While this is false, a run without a `reservation_id` need not be shown to `concerns`.
         self.is_active = False
+        self._screen: Callable[[Run], bool] | None = None
         self._by_id: dict[int, _Reservation] = {}
         self._keys: set[bytes] = set()
         self._held: list[Run] = []
         self._held_owners: set[RunOwner] = set()
         self._held_bytes = 0
+
+    def set_screen(self, screen: Callable[[Run], bool] | None) -> None:
+        """Let `screen` see each new run. It returns whether that run goes before the held ones."""
+        self._screen = screen
+        self.is_active = bool(self._by_id) or screen is not None
+
+    def concerns(self, run: Run) -> bool:
+        """Return whether a new run must be offered."""
+        if self._screen is not None and self._screen(run):
+            if any(_is_one_connection(run, held) for held in self._held):
+                self.end_all()
+            return False
+        return bool(run.reservation_id or self._by_id or self._keys)
+
+    def hold_back(self, key: bytes) -> None:
+        """Hold the writes to a key until `let_pass`; only while there is a screen."""
+        self._keys.add(key)
+
+    def let_pass(self, keys: set[bytes]) -> None:
+        """End the hold on these keys."""
+        self._keys -= keys
+        self.is_active = bool(self._by_id) or self._screen is not None
+        for run in self._pop_held():
+            self.offer(run)
 
     def offer(self, run: Run) -> None:
         """Submit a run now or later. It needs the `access_revision` under which it was admitted."""
@@ -99,7 +126,7 @@ class Reservations:
         """Submit all runs that are held."""
         self._by_id.clear()
         self._keys.clear()
-        self.is_active = False
+        self.is_active = self._screen is not None
         for run in self._pop_held():
             self._submit(run)
 
@@ -120,12 +147,15 @@ class Reservations:
         if self._by_id.get(reservation.id) is not reservation:
             return
         del self._by_id[reservation.id]
-        self._keys -= reservation.keys
-        self.is_active = bool(self._by_id)
-        for run in self._pop_held():
-            self.offer(run)
+        self.let_pass(reservation.keys)
 
     def _pop_held(self) -> list[Run]:
         held, self._held, self._held_bytes = self._held, [], 0
         self._held_owners.clear()
         return held
+
+
+def _is_one_connection(run: Run, other: Run) -> bool:
+    # A follower is the owner for all its connections, which only their origins tell apart.
+    names = {None if each.origin is None else each.origin.name for each in (run, other)}
+    return run.owner is other.owner and len(names) == 1

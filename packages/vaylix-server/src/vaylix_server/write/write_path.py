@@ -117,7 +117,7 @@ class WritePath(DirectPath):
         self._persister = persister
         self.pacer = pacer
         self._gatherer = Gatherer(machine, metrics)
-        self._reservations = Reservations(self._gather_admitted)
+        self.reservations = Reservations(self._gather_admitted)
         self.ack_mode = ack_mode
         self._applier = Applier(machine, ack_mode, persister)
         self.commit_suffices = self._applier.commit_suffices
@@ -211,9 +211,9 @@ class WritePath(DirectPath):
     def submit(self, run: Run) -> None:
         """Accept a run of at least one command; its owner is called back with the outcome."""
         assert run.count or run.change is not None, "an empty run has no outcome"
-        if run.reservation_id or self._reservations.is_active:
+        if (run.reservation_id or self.reservations.is_active) and self.reservations.concerns(run):
             run.access_revision = self._machine.access.revision
-            self._reservations.offer(run)
+            self.reservations.offer(run)
             return
         gatherer = self._gatherer
         gatherer.add(run)
@@ -230,7 +230,7 @@ class WritePath(DirectPath):
     def submit_single(self, run: Run) -> None:
         """Begin the run of the only client now: nothing would join it in this turn."""
         has_others = self._turn_scheduled or bool(self._gatherer.runs) or bool(self._in_flight)
-        if run.owner is not self.pacer.only_owner or has_others or self._reservations.is_active:
+        if run.owner is not self.pacer.only_owner or has_others or self.reservations.is_active:
             self.submit(run)
             return
         self._gatherer.add(run)
@@ -239,8 +239,8 @@ class WritePath(DirectPath):
 
     def submit_admitted(self, run: Run) -> None:
         """Accept a run that was admitted under its `access_revision`, which may be outdated."""
-        if run.reservation_id or self._reservations.is_active:
-            self._reservations.offer(run)
+        if (run.reservation_id or self.reservations.is_active) and self.reservations.concerns(run):
+            self.reservations.offer(run)
         else:
             self._gather_admitted(run)
 
@@ -253,7 +253,7 @@ class WritePath(DirectPath):
 
     def unanswered_runs(self) -> list[Run]:
         """Return the runs whose owners have not been called back, in the order of submission."""
-        self._reservations.end_all()
+        self.reservations.end_all()
         return self._runs_under_way()
 
     def _runs_under_way(self) -> list[Run]:
@@ -262,7 +262,7 @@ class WritePath(DirectPath):
 
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
-        self._reservations.end_all()
+        self.reservations.end_all()
         if self._finished_count == self._submitted_count:
             self._loop.call_soon(callback)
         else:
@@ -281,7 +281,7 @@ class WritePath(DirectPath):
         What the ack mode still holds back then is answered as being in doubt: nothing will come
         any more that could change its mind.
         """
-        self._reservations.end_all()
+        self.reservations.end_all()
         while self._has_work():
             waiter: asyncio.Future[None] = self._loop.create_future()
             self._drain_waiters.append(waiter)

@@ -59,6 +59,7 @@ class PeerHandshake:
         own = self._store.own
         member = own.find(own.node_id) if isinstance(own, ClusterState) else None
         return Hello(
+            accepts_lock_waiters=True,
             program=self._options.program,
             semantics_version=self._options.semantics_version,
             node_id=own.node_id,

@@ -91,7 +91,7 @@ class Hello(Control, frozen=True, tag=1, kw_only=True):
     nonce: _Nonce
     address: _Address = ""
     log_end: tuple[int, int] = (0, 0)
-    # Release 0.19 requires this field and the last two to be true.
+    # Release 0.19 requires this field, `accepts_forwards` and `accepts_views` to be true.
     logs_secret: bool = True
     # Of the secrets that a member accepts; the two use the dialer's first that both have.
     secret_ids: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=16)] = ()
@@ -101,6 +101,8 @@ class Hello(Control, frozen=True, tag=1, kw_only=True):
     heard: tuple[int, int, int] | None = None
     accepts_forwards: bool = True
     accepts_views: bool = True
+    # A server of release 0.19 would end the stream at a message about the waiters of a lock.
+    accepts_lock_waiters: bool = False
 
 
 class Proof(Control, frozen=True, tag=2):
