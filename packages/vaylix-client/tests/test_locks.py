@@ -40,10 +40,9 @@ from vaylix_protocol import (
     error_reply,
     refusals,
 )
+from vaylix_protocol.consul_keys import ticket_of
 
 OTHER = b"0" * 32 + b":other"
-# The lock of a client that takes turns; `OTHER` is that of an older one.
-PEER = b"fa12" + OTHER[4:]
 
 
 class Clock:
@@ -601,142 +600,56 @@ async def test_waiters_that_pass_a_lock_among_themselves_let_a_slower_process_ha
     assert all(taken)
 
 
-async def take_after(server, driver, holder, name=b"job"):
-    """Wait for the lock of another client, take it and release it."""
-
-    async def take():
-        async with driver.block(driver.client.lock(name)):
-            pass
-
-    server.store.apply(Set(name, holder))
-    server.received.clear()
-    waiter = asyncio.create_task(take())
-    await until(lambda: server.has_waiter)
-    server.store.apply(Del((name,)))
-    server.wake()
-    await waiter
-    server.received.clear()
-
-
-def noted_pauses(monkeypatch, yield_share):
+def noted_pauses(monkeypatch):
     pauses = []
     monkeypatch.setattr(lock_steps, "Pause", lambda seconds: pauses.append(seconds) or Pause(0))
-    monkeypatch.setattr(lock_steps, "_YIELD_SHARE", yield_share)
     return pauses
 
 
-async def test_a_loop_without_known_waiters_yields_without_a_request_unless_it_cannot_wait(
-    kind, monkeypatch, clock
-):
-    pauses = noted_pauses(monkeypatch, yield_share=10**6)
-    async with running(kind) as (server, driver):
-        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.001)
-        await driver.token()
-        server.received.clear()
-        for wait in (None, None, 0):
-            await driver.token(wait=wait)
-        assert list(map(type, server.received)) == [Atomic] * 6
-        assert pauses == pytest.approx([0.003] * 2)
-
-
-async def test_a_loop_does_not_yield_for_as_long_as_it_has_waited_for_an_older_client(
-    kind, monkeypatch, clock
-):
-    pauses = noted_pauses(monkeypatch, yield_share=10**6)
-    async with running(kind) as (server, driver):
-        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.01)
-        # Two attempts, so it has waited for 20 ms. The release takes 10 ms of these.
-        await take_after(server, driver, OTHER)
-        await driver.token()
-        assert not pauses
-        await driver.token()
-        assert len(pauses) == 1
-
-
-async def test_a_handover_within_a_client_does_not_end_its_time_without_yields(monkeypatch, clock):
-    pauses = noted_pauses(monkeypatch, yield_share=10**6)
-    async with running("client") as (server, driver):
-        server.before = lambda _: setattr(clock, "seconds", clock.seconds + 0.001)
-        server.put(OTHER)
-        waiters = [await queued(driver, driver.token()) for _ in range(2)]
-        await until(lambda: server.has_waiter)
-        clock.seconds += 0.5
-        server.put(None)
-        await asyncio.gather(*waiters)
-        await driver.token()
-        assert not pauses
-
-
-async def test_a_loop_asks_once_for_other_waiters_when_the_contention_has_ended(kind, monkeypatch):
-    pauses = noted_pauses(monkeypatch, yield_share=0)
-    async with running(kind) as (server, driver):
-        await take_after(server, driver, PEER)
-        for _ in range(3):
-            await driver.token()
-        assert list(map(type, server.received)) == [Wait] + [Atomic] * 6
-        (head_start,) = pauses
-        assert 0 < head_start <= 0.05
-
-
 @pytest.mark.parametrize(
-    ("holder", "seconds", "wait"),
-    [(PEER, 0.11, None), (PEER, 0, 0), (OTHER, 0, None)],
-    ids=["after a pause", "without a wait", "beside a racing client"],
+    ("gap_seconds", "wait", "expected"),
+    [(0, None, [0.05] * 2), (0.06, None, []), (0, 0, [])],
+    ids=["without a gap", "with gaps", "without a wait"],
 )
-async def test_other_acquires_after_a_contention_ask_for_nothing(
-    kind, clock, holder, seconds, wait
+async def test_a_loop_leaves_its_lock_free_once_a_second_and_sends_no_other_request(
+    kind, monkeypatch, clock, gap_seconds, wait, expected
 ):
+    pauses = noted_pauses(monkeypatch)
     async with running(kind) as (server, driver):
-        await take_after(server, driver, holder)
-        clock.seconds += seconds
-        await driver.token(wait=wait)
-        assert list(map(type, server.received)) == [Atomic] * 2
+        for _ in range(7):
+            async with driver.lock(wait=wait):
+                clock.seconds += 0.4
+            clock.seconds += gap_seconds
+        assert (server.count(Atomic), server.count(Wait), pauses) == (14, 0, expected)
 
 
-async def test_a_refused_check_for_other_waiters_fails_no_acquire(kind):
-    async with running(kind) as (server, driver):
-        await take_after(server, driver, PEER)
-        server.replies[Wait] = error_reply(ErrorCode.QUOTA_EXCEEDED)
-        assert await driver.token()
-
-
-async def test_an_acquire_outlasts_the_rate_limit_after_its_check_for_other_waiters(kind):
-    def limit_once(_):
-        server.before = lambda _: server.replies.pop(Atomic, None)
-        server.replies[Atomic] = error_reply(ErrorCode.RATE_LIMITED)
-
-    async with running(kind) as (server, driver):
-        await take_after(server, driver, PEER)
-        server.before = limit_once
-        assert await driver.token()
-        assert list(map(type, server.received)) == [Wait] + [Atomic] * 3
-
-
-async def test_a_client_remembers_a_bounded_number_of_contended_locks(kind, monkeypatch):
+async def test_a_client_remembers_its_loops_for_a_bounded_number_of_locks(kind, monkeypatch):
     monkeypatch.setattr(lock_queue, "HISTORIES_MAX", 2)
+    async with running(kind) as (_, driver):
+        for name in "abcde":
+            async with driver.block(driver.client.lock(name)):
+                pass
+        assert list(driver.client._lock_keeper._queues._histories) == [b"e"]
 
-    async def asks_first(name):
-        server.received.clear()
-        async with driver.block(driver.client.lock(name)):
-            return server.has_waiter
 
+async def test_only_an_acquire_that_may_wait_has_a_ticket(kind):
     async with running(kind) as (server, driver):
-        for names, expected in ((b"ab", [True, True]), (b"cde", [True, False, False])):
-            for name in names:
-                await take_after(server, driver, PEER, b"%c" % name)
-            assert [await asks_first(b"%c" % name) for name in names[::-1]] == expected
+        for wait in (None, 1, 0):
+            await driver.token(wait=wait)
+        tickets = [ticket_of(each.commands[0].value) for each in server.sent(Set)]
+        assert tickets[0] != tickets[1]
+        assert list(map(bool, tickets)) == [True, True, False]
 
 
-async def test_a_waiter_does_not_spin_at_a_server_without_turns(kind):
+async def test_a_waiter_makes_one_attempt_for_each_holder_at_a_server_without_queues(kind):
     async with running(kind) as (server, driver):
-        server.put(PEER)
+        server.put(OTHER)
         waiter = asyncio.create_task(driver.token())
         for _ in range(3):
             await until(lambda: waits_for_present_holder(server))
-            server.put(PEER)
+            server.put(OTHER)
         await until(lambda: waits_for_present_holder(server))
-        # One attempt for each holder, and one that shows that the server keeps no positions.
-        assert len(server.sent(Set)) == 4 + 1
+        assert len(server.sent(Set)) == 4
         server.put(None)
         await waiter
 

@@ -8,8 +8,10 @@
 4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
    acquire is held back during a turn. Outsiders get an *open* turn now and then, in which nobody is
    called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
-5. A value that is no lock is reported to all waiters, since no release will follow.
-6. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
+   commit, and commits are most of the cost of a lock.
+6. A value that is no lock is reported to all waiters, since no release will follow.
+7. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
 
 A negative ticket stands for a connection whose acquires have none. Outsiders share its turn.
 """
@@ -21,7 +23,8 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import Selector, Tag
 from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER, LOCK, META, is_leftover, ticket_of
-from vaylix_server.write.acquires import acquires_of, make_fail
+from vaylix_server.write.acquires import atomics_of, make_fail
+from vaylix_storage.commands import Atomic, Del, RevisionGuard, Set
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,6 +38,7 @@ if TYPE_CHECKING:
 # Not Final: tests change these. A turn lasts from the first to the second time.
 TURN_SECONDS = 0.1
 TURN_SECONDS_MAX = 1.0
+RELEASE_WAIT_SECONDS = 0.002
 # An open turn follows after so many turns and so much time, so it takes at most 5 % of the time.
 OPEN_AFTER_TURNS = 16
 OPEN_AFTER_SECONDS = 2.0
@@ -64,9 +68,14 @@ class _Queue:
         self.timer: asyncio.Handle | None = None
         self.called: _Place | None = None
         self.is_used = False
+        # Whether the turn has begun with a release that is not applied yet.
+        self.is_early = False
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
+
+    def is_open_due(self, now: float) -> bool:
+        return self.turn_count >= OPEN_AFTER_TURNS and now >= self.opened_at + OPEN_AFTER_SECONDS
 
     def first(self, now: float) -> _Place | None:
         for place in self.places.values():
@@ -94,42 +103,35 @@ class LockTurns:
         self._queues: dict[bytes, _Queue] = {}
         self._place_count = 0
 
-    def join(self, node: str, key: bytes, tickets: list[int]) -> None:
-        """Note that these waiters are present at a node."""
+    def join(self, node: str, key: bytes, ticket: int) -> None:
+        """Note that a waiter is present at a node."""
         queue, now = self._queues.get(key), self._loop.time()
         if queue is None and self._place_count < PLACES_MAX:
-            watches = [
-                self._watches.add(Selector(each, _ABSENT), key) for each in (key, key + LOCK)
-            ]
+            watches = [self._watches.add(Selector(k, _ABSENT), key) for k in (key, key + LOCK)]
             queue = self._queues[key] = _Queue(key, watches, now)
             self._reservations.set_screen(self._screen)
-        for ticket in tickets:
-            place = None if queue is None else self._place_of(queue, ticket, now)
-            if queue is None or place is None:
-                # Without room it is an outsider, which each report lets try.
-                if not self._is_held(key):
-                    self.call(node, key, ticket)
-                continue
-            place.node, place.present_until = node, now + PRESENT_SECONDS
-            if place is queue.called and not queue.is_used:
-                # The call may have come between two of its WAITs.
+        if queue is None or (place := self._place_of(queue, ticket, now)) is None:
+            # Without room it has no order, and each report lets it try.
+            if not self._is_held(key):
                 self.call(node, key, ticket)
-        if queue is not None:
-            self._begin_turn(queue)
+            return
+        place.node, place.present_until = node, now + PRESENT_SECONDS
+        if place is queue.called and not queue.is_used:
+            # The call may have come between two of its WAITs.
+            self.call(node, key, ticket)
+        self._begin_turn(queue)
 
-    def leave(self, node: str, key: bytes, tickets: list[int]) -> None:
-        """Note that these waiters are absent, unless another node has reported them since."""
-        queue = self._queues.get(key)
-        for ticket in tickets:
-            place = None if queue is None else queue.places.get(ticket)
-            if place is not None and place.node == node:
-                place.present_until = self._loop.time()
+    def leave(self, node: str, key: bytes, ticket: int) -> None:
+        """Note that a waiter is absent, unless another node has reported it since."""
+        place = self._queues[key].places.get(ticket) if key in self._queues else None
+        if place is not None and place.node == node:
+            place.present_until = self._loop.time()
 
     def on_change(self, key: bytes) -> None:
         """Follow a write or an expiry of a lock. It may have been taken and released again."""
         queue, is_held = self._queues[key], self._is_held(key)
-        called = queue.called
-        if is_held or queue.is_used:
+        called, was_early, queue.is_early = queue.called, queue.is_early, False
+        if is_held or (queue.is_used and not was_early):
             self._end_turn(queue)
             if called is not None and (called.ticket < 0 or not is_held):
                 self._forget(queue, called.ticket)
@@ -150,44 +152,76 @@ class LockTurns:
             self._reservations.set_screen(None)
 
     def _screen(self, run: Run) -> bool:
-        """Apply the rules 3 and 4 to a run; return whether it has the acquire of a turn."""
-        has_turn, now = False, self._loop.time()
-        for position, key, ticket in acquires_of(run, self._queues):
-            queue = self._queues[key]
-            called = queue.called
-            if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
-                # The commit may take longer than a turn.
-                has_turn = queue.is_used = True
-                self._set_timer(queue, TURN_SECONDS_MAX)
-            elif not ticket or (ticket in queue.places and queue.places[ticket].node is None):
-                if called is not None:
-                    self._reservations.hold_back(key)
-            # The holder may change the value of its lock.
-            elif ticket != ticket_of(self._value_of(key)):
-                if (place := self._place_of(queue, ticket, now)) is None:
-                    continue
-                place.present_until = now
-                if queue.timer is not None or queue.first(now) is not None:
-                    make_fail(run, position, key)
+        """Apply the rules 3 to 5 to a run; return whether it has the acquire of a turn."""
+        has_turn = False
+        for atomic in atomics_of(run):
+            for part in atomic.commands:
+                if isinstance(part, Set) and part.key in self._queues:
+                    queue, ticket = self._queues[part.key], ticket_of(part.value)
+                    has_turn |= self._on_acquire(queue, ticket, run, atomic)
+                elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
+                    self._on_release(self._queues[part.keys[0]], atomic)
         return has_turn
 
+    def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
+        key, called, now = queue.key, queue.called, self._loop.time()
+        if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
+            if queue.is_early:
+                self._reservations.let_pass({key})
+            # The commit may take longer than a turn.
+            queue.is_used = True
+            self._set_timer(queue, TURN_SECONDS_MAX)
+            return True
+        if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
+            if called is not None:
+                self._reservations.hold_back(key)
+        # The holder may change the value of its lock.
+        elif ticket != ticket_of(self._value_of(key)) and self._place_of(queue, ticket, now):
+            queue.places[ticket].present_until = now
+            if queue.timer is not None or queue.first(now) is not None:
+                make_fail(run, acquire, key)
+        return False
+
+    def _on_release(self, queue: _Queue, release: Atomic) -> None:
+        key = queue.key
+        entry = self._machine.keyspace.table.find(key, self._now_ms())
+        is_valid = entry is not None and RevisionGuard(key, entry.revision) in release.guards
+        # Outsiders learn of a release only after its commit, so their turn begins then.
+        if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
+            self._call_first(queue)
+            if queue.called is not None:
+                queue.is_early = True
+                self._reservations.hold_back(key)
+                self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
+
+    def _let_release_pass(self, queue: _Queue) -> None:
+        if queue.is_early and not queue.is_used:
+            self._reservations.let_pass({queue.key})
+
     def _begin_turn(self, queue: _Queue) -> None:
-        now, key = self._loop.time(), queue.key
-        if queue.timer is not None or self._is_held(key) or (first := queue.first(now)) is None:
+        key = queue.key
+        if queue.timer is not None or self._is_held(key):
             return
-        if not self._is_free(key):
-            for place in list(queue.places.values()):
-                self._forget(queue, place.ticket)
-                if place.node is not None:
-                    self.call(place.node, key, place.ticket)
-        elif queue.turn_count >= OPEN_AFTER_TURNS and now >= queue.opened_at + OPEN_AFTER_SECONDS:
-            queue.turn_count, queue.opened_at, queue.is_used = 0, now, True
+        if self._is_free(key):
+            self._call_first(queue)
+            return
+        for place in list(queue.places.values()):
+            self._forget(queue, place.ticket)
+            if place.node is not None:
+                self.call(place.node, key, place.ticket)
+
+    def _call_first(self, queue: _Queue) -> None:
+        now = self._loop.time()
+        if (first := queue.first(now)) is None:
+            return
+        if queue.is_open_due(now):
+            queue.turn_count, queue.opened_at = 0, now
             self._set_timer(queue, TURN_SECONDS)
         else:
             assert first.node is not None
             queue.called, queue.turn_count = first, queue.turn_count + 1
             self._set_timer(queue, first.turn_seconds)
-            self.call(first.node, key, first.ticket)
+            self.call(first.node, queue.key, first.ticket)
 
     def _set_timer(self, queue: _Queue, seconds: float) -> None:
         if queue.timer is not None:
@@ -205,7 +239,7 @@ class LockTurns:
             queue.timer.cancel()
         if queue.called is not None:
             queue.called.present_until = self._loop.time()
-        queue.timer, queue.called, queue.is_used = None, None, False
+        queue.timer, queue.called, queue.is_used, queue.is_early = None, None, False, False
         self._reservations.let_pass({queue.key})
 
     def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:

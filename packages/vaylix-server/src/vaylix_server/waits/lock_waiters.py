@@ -12,7 +12,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import UNTIL_FREE
-from vaylix_server.cluster.messages import LockTurn, LockWaiting
+from vaylix_server.cluster.messages import LockNews
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ _HERE: Final = ""
 class LockWaiters:
     """`wake` has a WAIT answered soon with this position. For the loop's thread only.
 
-    `on_report` is called when the queues may have begun to watch a key.
+    `on_news` is called when the queues may have begun to watch a key.
     """
 
     def __init__(
@@ -40,16 +40,16 @@ class LockWaiters:
         cluster: ClusterNode | None,
         turns: LockTurns,
         wake: Callable[[Wait, int], None],
-        on_report: Callable[[], None],
+        on_news: Callable[[], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._cluster = cluster
         self._turns = turns
         self._wake = wake
-        self._on_report = on_report
-        turns.call = lambda node, key, ticket: self._send(node, LockTurn(key, ticket))
+        self._on_news = on_news
+        turns.call = lambda node, key, ticket: self._send(node, LockNews(key, [ticket], "called"))
         if cluster is not None:
-            cluster.on_lock_message = self._receive
+            cluster.on_lock_news = self._receive
         self._waiters: dict[bytes, dict[int, tuple[Wait, int]]] = {}
         self._leader = _HERE
         self._report_at = 0.0
@@ -61,7 +61,7 @@ class LockWaiters:
                 self.poll()
                 key, ticket = selector.name, selector.tag.revision
                 self._waiters.setdefault(key, {})[ticket] = (wait, position)
-                self._send(self._leader, LockWaiting(key, [ticket]))
+                self._send(self._leader, LockNews(key, [ticket], "present"))
 
     def remove(self, wait: Wait) -> None:
         """Forget a WAIT that has been answered or cancelled."""
@@ -73,7 +73,7 @@ class LockWaiters:
                 if not waiters:
                     del self._waiters[key]
                 if not wait.will_return:
-                    self._send(self._leader, LockWaiting(key, [ticket], is_present=False))
+                    self._send(self._leader, LockNews(key, [ticket], "absent"))
 
     def poll(self) -> None:
         """Report all waiters if that is due."""
@@ -81,24 +81,24 @@ class LockWaiters:
         if leader != self._leader or self._loop.time() >= self._report_at:
             self._leader, self._report_at = leader, self._loop.time() + REPORT_SECONDS
             for key, waiters in self._waiters.items():
-                self._send(leader, LockWaiting(key, list(waiters)))
+                self._send(leader, LockNews(key, list(waiters), "present"))
             self._turns.prune()
 
-    def _receive(self, sender: str, message: LockWaiting | LockTurn) -> None:
-        if isinstance(message, LockWaiting):
-            note = self._turns.join if message.is_present else self._turns.leave
-            note(sender, message.key, message.tickets)
-            self._on_report()
-        elif sender == self._leader:
-            waiter = self._waiters.get(message.key, {}).get(message.ticket)
-            if waiter is not None:
-                self._wake(*waiter)
+    def _receive(self, sender: str, news: LockNews) -> None:
+        for ticket in news.tickets:
+            if news.state == "present":
+                self._turns.join(sender, news.key, ticket)
+            elif news.state == "absent":
+                self._turns.leave(sender, news.key, ticket)
+            elif sender == self._leader and ticket in self._waiters.get(news.key, ()):
+                self._wake(*self._waiters[news.key][ticket])
+        self._on_news()
 
-    def _send(self, node: str, message: LockWaiting | LockTurn) -> None:
+    def _send(self, node: str, news: LockNews) -> None:
         if self._cluster is None or node == _HERE:
-            self._receive(_HERE, message)
+            self._receive(_HERE, news)
         else:
-            self._cluster.send_lock_message(node, message)
+            self._cluster.send_lock_news(node, news)
 
 
 def is_for_lock(selector: Selector) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the acquires of locks in a run, and lets one fail."""
+"""Finds the acquires and releases of locks in a run, and lets an acquire fail."""
 
 from __future__ import annotations
 
@@ -6,40 +6,37 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from vaylix_protocol.consul_keys import ticket_of
-from vaylix_storage.commands import Atomic, Bounded, RevisionGuard, Set
+from vaylix_storage.commands import Atomic, Bounded, RevisionGuard
 
 if TYPE_CHECKING:
-    from collections.abc import Container
-
     from vaylix_server.write.run import Run
+    from vaylix_storage.commands import Command
 
 
 _ATOMIC_TAG: Final = int(Atomic.__struct_config__.tag or 0)
 _NO_REVISION: Final = 2**63 - 1
 
 
-def acquires_of(run: Run, keys: Container[bytes]) -> list[tuple[int, bytes, int]]:
-    """Return the position, key and ticket of each ATOMIC that sets one of these keys."""
+def atomics_of(run: Run) -> list[Atomic]:
+    """Return the ATOMICs of a run. A run of the native path is decoded only if it has one."""
     span = run.span
-    found: list[tuple[int, bytes, int]] = []
-    if span is None or _ATOMIC_TAG in span.tags():
-        for position, command in enumerate(run.commands if span is None else span.commands()):
-            inner = command.command if isinstance(command, Bounded) else command
-            if isinstance(inner, Atomic):
-                writes = [each for each in inner.commands if isinstance(each, Set)]
-                found += [(position, w.key, ticket_of(w.value)) for w in writes if w.key in keys]
-    return found
+    if span is not None and _ATOMIC_TAG not in span.tags():
+        return []
+    commands = map(_unbounded, run.commands if span is None else span.commands())
+    return [each for each in commands if isinstance(each, Atomic)]
 
 
-def make_fail(run: Run, position: int, key: bytes) -> None:
+def make_fail(run: Run, acquire: Atomic, key: bytes) -> None:
     """Let the guard of an acquire fail. So it keeps its order, and its outcome can be recovered."""
-    run.spell_out()
-    command = run.commands[position]
-    inner = command.command if isinstance(command, Bounded) else command
-    assert isinstance(inner, Atomic)
     never = RevisionGuard(key, _NO_REVISION)
-    atomic = replace(inner, guards=tuple([never if g.key == key else g for g in inner.guards]))
-    failing = replace(command, command=atomic) if isinstance(command, Bounded) else atomic
+    failing = replace(acquire, guards=tuple([never if g.key == key else g for g in acquire.guards]))
+    run.spell_out()
     for commands in (run.commands, run.logged):
-        commands[:] = [failing if each is command else each for each in commands]
+        for position, each in enumerate(commands):
+            if _unbounded(each) == acquire:
+                is_bounded = isinstance(each, Bounded)
+                commands[position] = replace(each, command=failing) if is_bounded else failing
+
+
+def _unbounded(command: Command) -> Command:
+    return command.command if isinstance(command, Bounded) else command
