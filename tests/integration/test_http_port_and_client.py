@@ -14,6 +14,7 @@ from vaylix_client.errors import LockTimeoutError, NotALockError
 from vaylix_client.internal.locks import find_lock, list_locks
 from vaylix_client.tools import find_holder, run
 from vaylix_server import Settings, compose
+from vaylix_server.waits import lock_turns
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 
@@ -65,6 +66,40 @@ async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, flags, 
         assert await worker is False
         assert (await client.read_prefix_page("job")).items == []
         assert await http.put(f"kv/job?acquire={second}")
+
+
+async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_path, monkeypatch):
+    limits = {"TURN_SECONDS": 3600.0, "OPEN_AFTER_SECONDS": 0.0, "OPEN_AFTER_TURNS": 1}
+    for name, value in limits.items():
+        monkeypatch.setattr(lock_turns, name, value)
+    async with running(tmp_path) as (server, http, client):
+        session = await http.session(LockDelay="0s")
+        assert await http.put(f"kv/job?acquire={session}")
+        first = asyncio.create_task(client.lock("job").acquire())
+        await waiting(server, 1)
+        async with await aio.connect(f"vaylix://{ADMIN}@{server.address}") as other:
+            second = asyncio.create_task(other.lock("job").acquire())
+            await waiting(server, 2)
+            # A session that loops overtakes no waiter. The next turn is open, and it gets that one.
+            assert await http.put(f"kv/job?release={session}")
+            assert not await http.put(f"kv/job?acquire={session}")
+            await (await first).release()
+            assert await http.put(f"kv/job?acquire={session}")
+            assert await http.put(f"kv/job?release={session}")
+            await (await second).release()
+
+
+async def test_data_of_the_http_port_ends_all_waiters_of_its_key(tmp_path, monkeypatch):
+    monkeypatch.setattr(lock_turns, "TURN_SECONDS_MAX", 3600.0)
+    async with running(tmp_path) as (server, http, client):
+        session = await http.session(LockDelay="0s")
+        assert await http.put(f"kv/job?acquire={session}", b"state")
+        async with await aio.connect(f"vaylix://{ADMIN}@{server.address}") as other:
+            tasks = [asyncio.create_task(each.lock("job").acquire()) for each in (client, other)]
+            await waiting(server, 2)
+            assert await http.put(f"kv/job?release={session}", b"state")
+            errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert list(map(type, errors)) == [NotALockError] * 2
 
 
 async def test_a_lock_replaces_no_data_that_a_holder_or_a_later_write_has_left(tmp_path):

@@ -25,10 +25,10 @@ from simulation.world.network import network
 from vaylix_client.errors import ClientError
 
 TTL_SECONDS = 2
-# The server notifies the oldest waiter first. Each time a lock stays free for this long, it wakes
-# four times as many.
-_TURN_SECONDS, _TURN_FACTOR = 0.1, 4
-# Beside the time on the network: two syncs, and the pause of a client that yields to others.
+# The time for which the leader reserves a free lock for a waiter that does not take it.
+_TURN_SECONDS = 0.1
+_SEVERAL_SILENT = 4
+# Beside the time on the network: two syncs, and the pause of a client that has kept the lock.
 _HANDOVER_SECONDS = 0.07
 _HANDOVER_MESSAGES = 10
 
@@ -162,7 +162,7 @@ class Contest:
             rule = "a free lock with a live waiter is taken"
             require(not await self._is_awaited_and_free(), rule, self._key, f"in {seconds:.2f} s")
         journal.note("operator", f"{self._key} is taken after {loop.now - began:.3f} s")
-        reach(State.LOCK_PASSES_SILENT_WAITERS, when=silent_count >= _TURN_FACTOR)
+        reach(State.LOCK_PASSES_SILENT_WAITERS, when=silent_count >= _SEVERAL_SILENT)
         reach(State.LOCK_TAKEN_AFTER_EXPIRY, when=has_expired and self.live_waiters)
 
     async def _is_awaited_and_free(self):
@@ -207,7 +207,5 @@ class Contest:
 
 def _handover_seconds(silent_count):
     """Return how long a lock may stay free if so many waiters do not use their turn."""
-    seconds, notified_count = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds, 1
-    while notified_count <= silent_count:
-        seconds, notified_count = seconds + _TURN_SECONDS, notified_count * _TURN_FACTOR
-    return seconds
+    seconds = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds
+    return seconds + silent_count * _TURN_SECONDS

@@ -12,10 +12,10 @@ from simulation.actions.registry import action, skip_unless
 from simulation.contest import Claim, Contest, Program, RacingProgram
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
-from simulation.world.network import LOCAL_LATENCY_SECONDS, network
+from simulation.world.network import network
 
 _WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
-# A waiter may see so many jobs of the others. Without a common queue, they yield only at random.
+# A waiter may see so many jobs of the others. One that races has only the open turns.
 _JOBS_IN_QUEUE_MAX, _JOBS_MAX = 2 * _WORKERS, 600
 # In this time a client gives up a silent connection, and ends its longest backoff.
 _RECONNECT_SECONDS = 12
@@ -63,7 +63,8 @@ async def pass_lock_on_after_fault(site, node):
         skip_unless(can_serve_without(site, node))
         contests = [Contest(site, f"contest/{next(site.numbers)}")]
         for _ in range(6):
-            await _line_up(contests, start(node=None))
+            # Some wait at a node that need not lead, and go on only if it serves after the fault.
+            await _line_up(contests, start(node=site.draw.choice((None, *site.nodes_for_writes))))
         await site.draw.choice((crash, freeze, isolate, promote))(site, node)
         await asyncio.sleep(timeouts.extend(_RECONNECT_SECONDS, elections=2))
         await eventually(site.find_leader)
@@ -75,19 +76,23 @@ async def pass_lock_on_after_fault(site, node):
 @action(weight=1, needs_writes=True)
 async def take_lock_in_loops(site, _node):
     """Workers at the leader ask again as soon as they have released the lock."""
-    # Over long links an acquire outlasts its turn, and the next waiters compete with it.
-    is_local = network.latency_seconds <= LOCAL_LATENCY_SECONDS
-    jobs_max = _JOBS_IN_QUEUE_MAX if is_local else _JOBS_MAX
     async with _healthy_period(site, site.leader) as start:
-        await _take_turns(site, start(), [start() for _ in range(_WORKERS)], jobs_max)
+        await _take_turns(site, start(), [start() for _ in range(_WORKERS)])
 
 
 @action(weight=1, needs_cluster=True, needs_writes=True)
 async def take_lock_in_loops_at_all_nodes(site, _node):
-    """Each node has a queue of its own, and a follower hears of a release later."""
+    """A waiter at a follower hears of its turn later, and its acquire takes longer."""
     skip_unless(site.flags["follower-mode"] == "serve")
     async with _healthy_period(site, site.leader) as start:
         nodes = cycle(site.draw.sample(site.ready, len(site.ready)))
+        contest = Contest(site, f"contest/{next(site.numbers)}")
+        claims = [(await _line_up([contest], start(node=next(nodes))))[0] for _ in range(6)]
+        for number, claim in enumerate(claims[1:], 1):
+            await contest.pass_on()
+            await _let_requests_arrive()
+            rule = "waiters get a lock in the order of their arrival"
+            require(contest.holders == [claim], rule, "waiter", number, "at", claim.program.node)
         await _take_turns(site, start(), [start(node=next(nodes)) for _ in range(_WORKERS)])
 
 
@@ -95,10 +100,10 @@ async def take_lock_in_loops_at_all_nodes(site, _node):
 async def take_lock_in_loops_with_racing_client(site, _node):
     async with _healthy_period(site, site.leader) as start:
         workers = [start(RacingProgram), *(start() for _ in range(_WORKERS - 1))]
-        await _take_turns(site, start(), workers)
+        await _take_turns(site, start(), workers, _JOBS_MAX)
 
 
-async def _take_turns(site, first_holder, workers, jobs_max=_JOBS_MAX):
+async def _take_turns(site, first_holder, workers, jobs_max=_JOBS_IN_QUEUE_MAX):
     """Let the workers loop until each has had some jobs."""
     key = f"contest/{next(site.numbers)}"
     # For each worker, how many jobs of the others it has seen before each of its own, and since.
@@ -119,9 +124,6 @@ async def _work(program, key, waits, jobs_max):
                 rule = "no live waiter is passed over without bound"
                 require(waits[other][-1] <= jobs_max, rule, *details)
             await asyncio.sleep(_JOB_SECONDS)
-        if isinstance(program, RacingProgram):
-            # Without a pause it would keep the lock, and no server can prevent that.
-            await _let_requests_arrive()
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""The waiters of a lock are notified in turns that it is free, and none is forgotten."""
+"""The waiters of a lock get it in the order of their arrival, and none is forgotten."""
 
 from __future__ import annotations
 
@@ -9,20 +9,30 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import until
-from vaylix_protocol import Changed
+from vaylix_protocol import Capabilities, Changed
+from vaylix_protocol.consul_keys import TICKET_MARK
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 from vaylix_server.waits import lock_turns
 
 KEY = b"job"
-LOCK = b"0" * 32 + b":"
-TAKE = vtp.Set(KEY, LOCK, expiration=vtp.Expiration(vtp.TimeUnit.MILLISECONDS, 3_600_000))
+PASSWORD = "Meadow-House-42"
 RELEASE = vtp.Del((KEY,))
-TURNS = vtp.ConnectionSettings(capabilities=vtp.Capabilities.ALL | vtp.Capabilities.LOCK_TURNS)
+TICKETS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK_TICKETS)
+TURNS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK_TURNS)
 
 
-def until_free(position: int, key: bytes = KEY) -> vtp.Selector:
-    return vtp.Selector(key, vtp.Tag(position, vtp.UNTIL_FREE))
+def take(ticket: int = 0, key: bytes = KEY) -> vtp.Set:
+    owner = f"{TICKET_MARK}{ticket:024x}" if ticket else "0" * 32
+    return vtp.Set(key, f"{owner}:".encode(), expiration=vtp.Expiration(vtp.TimeUnit.SECONDS, 3600))
+
+
+def acquire(ticket: int = 0) -> vtp.Atomic:
+    return vtp.Atomic((vtp.RevisionGuard(KEY, 0),), (take(ticket),))
+
+
+def until_free(ticket: int, key: bytes = KEY) -> vtp.Selector:
+    return vtp.Selector(key, vtp.Tag(ticket, vtp.UNTIL_FREE))
 
 
 class Waiters:
@@ -30,88 +40,133 @@ class Waiters:
 
     def __init__(self, server, holder) -> None:
         self.server = server
+        self.services = server.server.services
         self.holder = holder
         self.connections = {}
         self.replies = {}
 
-    async def add(self, name, *selectors: vtp.Selector) -> None:
-        client = self.connections[name] = await self.server.handshake(TURNS)
-        client.send(vtp.Wait(vtp.WAIT_MS_MAX, selectors))
-        self.replies[name] = asyncio.ensure_future(client.receive())
+    async def send(self, name, command, settings=TICKETS) -> None:
+        if name not in self.connections:
+            self.connections[name] = await self.server.handshake(settings)
+        self.connections[name].send(command)
+        self.replies[name] = asyncio.ensure_future(self.connections[name].receive())
         await self.settle()
 
-    async def add_at(self, *positions: int) -> None:
-        for position in positions:
-            await self.add(position, until_free(position))
+    async def add(self, *tickets: int) -> None:
+        for ticket in tickets:
+            await self.send(ticket, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(ticket),)))
 
     async def settle(self) -> None:
         """Return when the server has compared all that was due."""
         for _ in range(2):
             await self.holder.ask(vtp.Wait(0, (vtp.Selector(b"other", vtp.Tag(0, 0)),)))
 
-    async def notified(self, *writes) -> dict:
-        """Write, and return the positions of the WAITs that were answered since the last call."""
+    async def answered(self, *writes) -> dict:
+        """Write, and return the replies that have come since the last call."""
         for write in writes:
             await self.holder.ask(write)
         await self.settle()
         done = [name for name, reply in self.replies.items() if reply.done()]
-        return {name: self.replies.pop(name).result().positions for name in done}
+        return {name: self.replies.pop(name).result() for name in done}
 
-    async def is_free(self, position: int) -> bool:
-        return await self.holder.ask(vtp.Wait(0, (until_free(position),))) == Changed((0,))
+    async def called(self, *writes) -> list:
+        replies = await self.answered(*writes)
+        assert all(each == Changed((0,)) for each in replies.values())
+        return list(replies)
 
-    async def take(self) -> int:
-        return (await self.holder.ask(vtp.Atomic((), (TAKE,)))).revision
+    async def acquires(self, ticket: int) -> bool:
+        return (await self.holder.ask(acquire(ticket))).succeeded
+
+    async def is_free(self, ticket: int) -> bool:
+        return await self.holder.ask(vtp.Wait(0, (until_free(ticket),))) == Changed((0,))
+
+    def end_turn(self) -> float:
+        """Let the time of the present turn pass, and return it in multiples of the shortest."""
+        turns = self.services.waits.source._turns
+        queue = turns._queues[KEY]
+        seconds = queue.timer.when() - asyncio.get_running_loop().time()
+        turns._pass_turn(queue)
+        return round(seconds / lock_turns.TURN_SECONDS)
+
+    async def begin_release(self) -> None:
+        revision = (await self.holder.ask(vtp.Read((KEY,)))).items[0].revision
+        await self.send("release", vtp.Atomic((vtp.RevisionGuard(KEY, revision),), (RELEASE,)))
 
 
 @pytest.fixture(autouse=True)
-def endless_turns(monkeypatch) -> None:
-    monkeypatch.setattr(lock_turns, "TURN_SECONDS", 3600)
+def no_time_limits(monkeypatch) -> None:
+    for name in ("TURN_SECONDS", "PRESENT_SECONDS", "KEPT_SECONDS", "RELEASE_WAIT_SECONDS"):
+        monkeypatch.setattr(lock_turns, name, 3600.0)
+    monkeypatch.setattr(lock_turns, "TURN_SECONDS_MAX", 36_000.0)
 
 
 @asynccontextmanager
-async def held_lock(tmp_path):
+async def held_lock(tmp_path, *tickets):
     async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
-        waiters = Waiters(server, await server.handshake(TURNS))
-        await waiters.take()
+        waiters = Waiters(server, await server.handshake(TICKETS))
+        await waiters.holder.ask(take())
+        await waiters.add(*tickets)
         yield waiters
         for reply in waiters.replies.values():
             reply.cancel()
 
 
-async def test_each_release_notifies_the_waiter_with_the_lowest_revision(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(3, 1, 2)
-        for position in (1, 2, 3):
-            assert await waiters.notified(TAKE) == {}
-            assert await waiters.notified(RELEASE) == {position: (0,)}
+async def test_each_release_calls_the_waiter_that_has_arrived_first(tmp_path) -> None:
+    async with held_lock(tmp_path, 3, 1, 2) as waiters:
+        for ticket in (3, 1, 2):
+            assert await waiters.called(RELEASE) == [ticket]
+            assert await waiters.called(acquire(ticket)) == []
 
 
-async def test_a_revision_from_before_the_data_was_replaced_goes_first(tmp_path) -> None:
+async def test_a_waiter_keeps_its_place_and_its_turn_between_two_waits(tmp_path) -> None:
     async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2**63)
-        assert list(await waiters.notified(RELEASE)) == [2**63]
+        assert await waiters.holder.ask(vtp.Wait(1, (until_free(1),))) == Changed(())
+        await waiters.add(2)
+        assert await waiters.called(RELEASE) == []
+        assert await waiters.is_free(1)
+
+
+async def test_an_acquire_out_of_turn_fails_on_a_free_lock_and_takes_a_place(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        result = await waiters.holder.ask(acquire(2))
+        assert (result.succeeded, result.items[0].value) == (False, None)
+        await waiters.add(3, 2)
+        assert await waiters.acquires(1)
+        assert await waiters.called(RELEASE) == [2]
+
+
+async def test_an_acquire_that_follows_the_release_in_its_pipeline_overtakes_nobody(tmp_path):
+    async with held_lock(tmp_path, 1) as waiters:
+        replies = await waiters.holder.ask_all([RELEASE, vtp.Get(KEY), acquire(2)])
+        assert not replies[2].succeeded
+        assert await waiters.called() == [1]
+
+
+async def test_a_holder_changes_its_value_while_others_wait(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        guard = vtp.RevisionGuard(
+            KEY, (await waiters.holder.ask(vtp.Atomic((), (take(2),)))).revision
+        )
+        assert (await waiters.holder.ask(vtp.Atomic((guard,), (take(2),)))).succeeded
 
 
 @pytest.mark.parametrize("write", [vtp.Clear(), vtp.Rename(KEY, b"elsewhere")])
 async def test_any_removal_of_the_key_is_a_release(tmp_path, write) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2)
-        assert list(await waiters.notified(write)) == [1]
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        assert await waiters.called(write) == [1]
 
 
 async def test_an_expiry_is_a_release(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2)
+    async with held_lock(tmp_path, 1, 2) as waiters:
         await waiters.holder.ask(vtp.Atomic((), (vtp.ExpireMs(KEY, 10),)))
         await waiters.replies[1]
-        assert list(await waiters.notified()) == [1]
+        assert await waiters.called() == [1]
 
 
 async def test_a_value_that_is_no_lock_is_reported_to_all(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2, 3)
-        assert list(await waiters.notified(vtp.Set(KEY, b"data"))) == [1, 2, 3]
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
+        assert await waiters.called(vtp.Set(KEY, b"data")) == [1, 2, 3]
         assert await waiters.is_free(4)
 
 
@@ -121,103 +176,168 @@ async def test_a_lock_without_an_expiry_is_held(tmp_path) -> None:
         assert not await waiters.is_free(1)
 
 
-async def test_a_lock_that_is_retaken_within_a_batch_notifies_no_waiter(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2)
-        assert await waiters.notified(vtp.Atomic((), (RELEASE, TAKE))) == {}
-        assert list(await waiters.notified(RELEASE)) == [1]
+async def test_a_lock_that_is_retaken_within_a_batch_calls_no_waiter(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        assert await waiters.called(vtp.Atomic((), (RELEASE, take()))) == []
+        assert await waiters.called(RELEASE) == [1]
 
 
-async def test_a_lock_that_is_taken_and_released_within_a_batch_notifies_the_next(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2, 3)
-        assert list(await waiters.notified(RELEASE)) == [1]
-        assert list(await waiters.notified(vtp.Atomic((), (TAKE, RELEASE)))) == [2]
+async def test_a_lock_that_is_taken_and_released_within_a_batch_calls_the_next(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        assert await waiters.called(vtp.Atomic((), (take(1), RELEASE))) == [2]
 
 
-@pytest.mark.parametrize("positions", [(1,), (1, 3)], ids=["empty queue", "others wait"])
-async def test_a_waiter_that_arrives_during_a_turn_gets_the_next(tmp_path, positions) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(*positions)
-        assert list(await waiters.notified(RELEASE)) == [1]
-        await waiters.add_at(2)
-        assert await waiters.notified() == {}
-        assert list(await waiters.notified(TAKE, RELEASE)) == [2]
-
-
-async def test_a_turn_that_was_used_unseen_delays_no_waiter(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1)
-        await waiters.notified(RELEASE)
-        await waiters.holder.ask_all([TAKE, RELEASE])
-        assert await waiters.is_free(1)
-
-
-async def test_a_waiter_that_has_left_gets_no_turn(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        await waiters.add_at(1, 2, 3)
+async def test_a_waiter_that_has_left_gets_no_turn_and_refuses_no_acquire(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
         waiters.replies.pop(1).cancel()
         waiters.connections[1].transport.close()
         waiters.connections[2].send(vtp.Ping())
-        assert await waiters.notified() == {2: ()}
-        assert list(await waiters.notified(RELEASE)) == [3]
+        assert await waiters.answered() == {2: Changed(())}
+        assert await waiters.called(RELEASE, acquire(3), RELEASE) == [3]
+        assert await waiters.acquires(4)
 
 
-def manual_turns(monkeypatch):
-    """Return a function that lets the time of the present turn pass."""
-    loop, turns = asyncio.get_running_loop(), []
-    call_later = loop.call_later
-
-    def noting(seconds, callback, *arguments, **options):
-        timer = call_later(seconds, callback, *arguments, **options)
-        if seconds == lock_turns.TURN_SECONDS:
-            turns.append((timer, callback, arguments))
-        return timer
-
-    def end_turn() -> None:
-        ((timer, callback, arguments),) = [turn for turn in turns if not turn[0].cancelled()]
-        timer.cancel()
-        callback(*arguments)
-
-    monkeypatch.setattr(loop, "call_later", noting)
-    return end_turn
+async def test_each_frozen_waiter_costs_one_turn_once(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2, 3, 4) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        for ticket in (2, 3):
+            assert waiters.end_turn() == 1
+            assert await waiters.called() == [ticket]
+        assert await waiters.called(acquire(3), RELEASE) == [4]
 
 
-async def test_each_unused_turn_notifies_four_times_as_many(tmp_path, monkeypatch) -> None:
-    async with held_lock(tmp_path) as waiters:
-        end_turn = manual_turns(monkeypatch)
-        token = await waiters.take()
-        for number in range(24):
-            await waiters.add(number, until_free(token))
-        assert list(await waiters.notified(RELEASE)) == [0]
-        for numbers in (range(1, 5), range(5, 21)):
-            end_turn()
-            assert list(await waiters.notified()) == list(numbers)
-        # The waiters that have missed their turn delay no later handover.
-        assert list(await waiters.notified(TAKE, RELEASE)) == [21]
+async def test_a_slow_waiter_keeps_its_place_and_gets_longer_turns_up_to_a_bound(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        for ticket, length in enumerate((1, 2, 4, 8, 10, 10), 2):
+            await waiters.add(ticket)
+            assert await waiters.called(RELEASE) == [1]
+            assert waiters.end_turn() == length
+            assert not await waiters.acquires(1)
+            assert await waiters.called(acquire(ticket)) == [ticket]
+            await waiters.add(1)
 
 
-async def test_a_waiter_is_notified_at_the_end_of_an_unused_turn(tmp_path, monkeypatch) -> None:
-    async with held_lock(tmp_path) as waiters:
-        monkeypatch.setattr(lock_turns, "TURN_SECONDS", 0.02)
-        await waiters.add_at(1)
-        await waiters.notified(RELEASE)
-        await waiters.add_at(2)
+async def test_a_turn_ends_by_itself_and_an_unused_queue_is_forgotten(tmp_path, monkeypatch):
+    monkeypatch.setattr(lock_turns, "TURN_SECONDS", 0.01)
+    monkeypatch.setattr(lock_turns, "KEPT_SECONDS", 0.0)
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        await waiters.holder.ask(RELEASE)
         assert await waiters.replies[2] == Changed((0,))
 
-        async def are_forgotten() -> bool:
-            return not waiters.server.server.services.waits.source._turns._queues
+        async def costs_writes_nothing() -> bool:
+            return not waiters.services.write_path.reservations.is_active
 
-        await until(are_forgotten)
+        await until(costs_writes_nothing)
+        assert not waiters.services.waits.source._watches
 
 
-async def test_one_wait_has_its_own_turn_at_each_lock_and_misses_no_watch(tmp_path) -> None:
-    async with held_lock(tmp_path) as waiters:
-        second = b"second"
-        await waiters.holder.ask(vtp.Set(second, LOCK))
-        watch = vtp.Selector(KEY, vtp.Tag(await waiters.take(), 1))
-        await waiters.add_at(1)
-        await waiters.add("locks", until_free(2), until_free(2, second))
-        await waiters.add("lock and watch", until_free(3), watch)
-        notified = await waiters.notified(vtp.Del((KEY, second)))
-        assert notified == {1: (0,), "locks": (1,), "lock and watch": (1,)}
+async def test_a_release_and_the_next_acquire_share_one_batch(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        await waiters.begin_release()
+        assert await waiters.called() == [1]
+        result = await waiters.holder.ask(acquire(1))
+        release = await waiters.replies.pop("release")
+        assert (result.succeeded, release.succeeded, release.now_ms) == (True, True, result.now_ms)
+        assert await waiters.called() == []
+
+
+async def test_a_release_does_not_wait_for_a_slow_waiter(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(lock_turns, "RELEASE_WAIT_SECONDS", 0.001)
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        await waiters.begin_release()
+        assert (await waiters.replies.pop("release")).succeeded
+        assert await waiters.called(acquire(1)) == [1]
+
+
+async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []
+
+
+@pytest.mark.parametrize("is_used", [True, False])
+async def test_an_acquire_without_a_ticket_waits_for_the_end_of_a_turn(tmp_path, is_used) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        await waiters.send("outsider", acquire())
+        assert await waiters.answered(vtp.Set(b"unrelated", b"")) == {}
+        assert await waiters.acquires(1) if is_used else waiters.end_turn()
+        assert (await waiters.replies["outsider"]).succeeded is not is_used
+
+
+async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        await waiters.send("both", acquire())
+        waiters.connections["both"].send(acquire(1))
+        assert (await waiters.replies["both"]).succeeded
+        assert not (await waiters.connections["both"].receive()).succeeded
+
+
+@pytest.mark.parametrize("outsider", [0, 9], ids=["without a ticket", "at a node without queues"])
+async def test_outsiders_get_an_open_turn_and_a_loop_does_not(tmp_path, monkeypatch, outsider):
+    monkeypatch.setattr(lock_turns, "OPEN_AFTER_TURNS", 2)
+    monkeypatch.setattr(lock_turns, "OPEN_AFTER_SECONDS", 0.0)
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
+        assert not await waiters.acquires(outsider)
+        assert await waiters.called(RELEASE, acquire(1), RELEASE, acquire(2), RELEASE) == [1, 2]
+        assert not await waiters.acquires(4)
+        assert await waiters.acquires(outsider)
+        assert await waiters.called(RELEASE) == [3]
+
+
+async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_path) -> None:
+    wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
+    async with held_lock(tmp_path, 1) as waiters:
+        for name in "ab":
+            await waiters.send(name, wait, TURNS)
+        await waiters.add(2)
+        assert await waiters.called(RELEASE, acquire(1), RELEASE) == [1, "a"]
+        assert not await waiters.acquires(3)
+        assert await waiters.acquires(0)
+        await waiters.send("a", wait)
+        for name, ticket in (("b", 0), (2, 2), ("a", 0)):
+            assert await waiters.called(RELEASE, acquire(ticket)) == [name]
+
+
+async def test_a_waiter_beyond_the_bound_has_no_place_and_gets_a_free_lock(tmp_path, monkeypatch):
+    monkeypatch.setattr(lock_turns, "PLACES_MAX", 1)
+    async with held_lock(tmp_path, 1) as waiters:
+        await waiters.holder.ask(take(key=b"second"))
+        await waiters.send(2, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(2, b"second"),)))
+        assert not await waiters.acquires(3)
+        queues = waiters.services.waits.source._turns._queues
+        assert {key: list(queue.places) for key, queue in queues.items()} == {KEY: [1]}
+        await waiters.holder.ask(vtp.Del((b"second",)))
+        assert await waiters.replies[2] == Changed((0,))
+
+
+async def test_one_wait_has_its_own_turn_at_each_lock_and_still_watches(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        await waiters.holder.ask(take(key=b"second"))
+        watch = vtp.Selector(b"new", vtp.Tag(0, 0))
+        await waiters.send(2, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(2), until_free(2, b"second"))))
+        await waiters.send(3, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(3), watch)))
+        answered = await waiters.answered(vtp.Del((KEY, b"second")), vtp.Set(b"new", b""))
+        assert answered == {1: Changed((0,)), 2: Changed((1,)), 3: Changed((1,))}
+
+
+@pytest.mark.parametrize("settings", [TICKETS, TURNS], ids=["ticket", "no ticket"])
+async def test_only_a_user_who_may_write_the_key_can_wait_for_a_turn(tmp_path, settings) -> None:
+    wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
+    async with serve_in_memory(tmp_path) as server:
+        admin, ann = await server.login(), await server.handshake(settings)
+        grants = [vtp.GrantPermission(name, "job", "r") for name in ("read", "write")]
+        users = [vtp.CreateUser("ann", PASSWORD), vtp.CreateRole("r"), vtp.GrantRole("r", "ann")]
+        await admin.ask_all([*users, *grants, take()])
+        await ann.ask(vtp.Auth("ann", PASSWORD))
+        ann.send(wait)
+
+        async def waits() -> bool:
+            return server.server.services.metrics.connections_waiting == 1
+
+        await until(waits)
+        await admin.ask(vtp.RevokePermission("write", "job", "r"))
+        assert (await ann.receive()).code == (await ann.ask(wait)).code == "SRV-017"
+        await admin.ask(RELEASE)
+        assert (await admin.ask(acquire(2))).succeeded
