@@ -250,6 +250,14 @@ async def test_a_release_does_not_wait_for_a_slow_waiter(tmp_path, monkeypatch) 
         assert await waiters.called(acquire(1)) == [1]
 
 
+async def test_an_outsider_does_not_pass_together_with_a_release(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        await waiters.begin_release()
+        await waiters.send("outsider", acquire())
+        assert await waiters.acquires(1)
+        assert not (await waiters.replies["outsider"]).succeeded
+
+
 async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []

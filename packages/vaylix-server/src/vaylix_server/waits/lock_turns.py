@@ -68,8 +68,9 @@ class _Queue:
         self.timer: asyncio.Handle | None = None
         self.called: _Place | None = None
         self.is_used = False
-        # Whether the turn has begun with a release that is not applied yet.
+        # Whether the turn has begun with a release that is not applied yet, or even held back.
         self.is_early = False
+        self.holds_release = False
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
@@ -166,14 +167,14 @@ class LockTurns:
     def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
         key, called, now = queue.key, queue.called, self._loop.time()
         if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
-            if queue.is_early:
-                self._reservations.let_pass({key})
+            self._let_release_pass(queue)
             # The commit may take longer than a turn.
             queue.is_used = True
             self._set_timer(queue, TURN_SECONDS_MAX)
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
             if called is not None:
+                self._let_release_pass(queue)
                 self._reservations.hold_back(key)
         # The holder may change the value of its lock.
         elif ticket != ticket_of(self._value_of(key)) and self._place_of(queue, ticket, now):
@@ -190,12 +191,13 @@ class LockTurns:
         if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
             self._call_first(queue)
             if queue.called is not None:
-                queue.is_early = True
+                queue.is_early = queue.holds_release = True
                 self._reservations.hold_back(key)
                 self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
 
     def _let_release_pass(self, queue: _Queue) -> None:
-        if queue.is_early and not queue.is_used:
+        if queue.holds_release:
+            queue.holds_release = False
             self._reservations.let_pass({queue.key})
 
     def _begin_turn(self, queue: _Queue) -> None:
