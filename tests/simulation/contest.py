@@ -26,7 +26,9 @@ from vaylix_client.errors import ClientError
 
 TTL_SECONDS = 2
 # The time for which the leader reserves a free lock for a waiter that does not take it.
-_TURN_SECONDS = 0.1
+_TURN_SECONDS = 0.25
+# After so many turns the leader may leave one open.
+_OPEN_AFTER_TURNS = 16
 _SEVERAL_SILENT = 4
 # Beside the time on the network: two syncs, and the pause of a client that has kept the lock.
 _HANDOVER_SECONDS = 0.07
@@ -114,7 +116,7 @@ class Contest:
     def __init__(self, site, key):
         self._site, self._key = site, key
         self._claims = []
-        self._highest_token = 0
+        self._highest_token = self._turn_count = 0
         self._is_taken = asyncio.Event()
 
     @property
@@ -153,6 +155,8 @@ class Contest:
         """End the present holding with `end`, and require that a waiter takes the lock in time."""
         silent = [each for each in self.waiters if each not in self.live_waiters]
         silent_count = sum(each.program.process.exit_code is None for each in silent)
+        self._turn_count += 1 + silent_count
+        extra_seconds += _TURN_SECONDS * (self._turn_count > _OPEN_AFTER_TURNS)
         has_expired = await self._end_holding(end)
         self._is_taken.clear()
         began, seconds = loop.now, _handover_seconds(silent_count) + extra_seconds

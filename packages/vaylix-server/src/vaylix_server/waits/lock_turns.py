@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run
 
 
-# Not Final: tests change these. A turn lasts from the first to the second time.
-TURN_SECONDS = 0.1
+# Not Final: tests change these. The shortest turn suffices for a waiter in another region.
+TURN_SECONDS = 0.25
 TURN_SECONDS_MAX = 1.0
 RELEASE_WAIT_SECONDS = 0.002
 # An open turn follows after so many turns and so much time, so it takes at most 5 % of the time.
 OPEN_AFTER_TURNS = 16
-OPEN_AFTER_SECONDS = 2.0
+OPEN_AFTER_SECONDS = 5.0
 # How long a report is valid, and how much longer the place is kept.
 PRESENT_SECONDS = 2.5
 KEPT_SECONDS = 10.0
