@@ -26,7 +26,7 @@ from vaylix_client.errors import ClientError
 
 TTL_SECONDS = 2
 # The time for which the leader reserves a free lock for a waiter that does not take it.
-_TURN_SECONDS = 0.25
+TURN_SECONDS = 0.25
 # After so many turns the leader may leave one open.
 _OPEN_AFTER_TURNS = 16
 _SEVERAL_SILENT = 4
@@ -156,7 +156,7 @@ class Contest:
         silent = [each for each in self.waiters if each not in self.live_waiters]
         silent_count = sum(each.program.process.exit_code is None for each in silent)
         self._turn_count += 1 + silent_count
-        extra_seconds += _TURN_SECONDS * (self._turn_count > _OPEN_AFTER_TURNS)
+        extra_seconds += TURN_SECONDS * (self._turn_count > _OPEN_AFTER_TURNS)
         has_expired = await self._end_holding(end)
         self._is_taken.clear()
         began, seconds = loop.now, _handover_seconds(silent_count) + extra_seconds
@@ -212,4 +212,4 @@ class Contest:
 def _handover_seconds(silent_count):
     """Return how long a lock may stay free if so many waiters do not use their turn."""
     seconds = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds
-    return seconds + silent_count * _TURN_SECONDS
+    return seconds + silent_count * TURN_SECONDS

@@ -9,14 +9,14 @@ from simulation.actions.faults import crash, freeze
 from simulation.actions.members import promote
 from simulation.actions.partitions import can_serve_without, isolate
 from simulation.actions.registry import action, skip_unless
-from simulation.contest import Claim, Contest, Program, RacingProgram
+from simulation.contest import TURN_SECONDS, Claim, Contest, Program, RacingProgram
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
 from simulation.world.network import network
 
 _WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
 # A waiter may see so many jobs of the others. One that races has only the open turns.
-_JOBS_IN_QUEUE_MAX, _JOBS_MAX = 2 * _WORKERS, 600
+_JOBS_IN_QUEUE_MAX, _JOBS_MAX = _WORKERS + 1, 600
 # In this time a client gives up a silent connection, and ends its longest backoff.
 _RECONNECT_SECONDS = 12
 # Only the connection of the WAIT has followed the leader. That of the acquire has been idle, so it
@@ -86,13 +86,7 @@ async def take_lock_in_loops_at_all_nodes(site, _node):
     skip_unless(site.flags["follower-mode"] == "serve")
     async with _healthy_period(site, site.leader) as start:
         nodes = cycle(site.draw.sample(site.ready, len(site.ready)))
-        contest = Contest(site, f"contest/{next(site.numbers)}")
-        claims = [(await _line_up([contest], start(node=next(nodes))))[0] for _ in range(6)]
-        for number, claim in enumerate(claims[1:], 1):
-            await contest.pass_on()
-            await _let_requests_arrive()
-            rule = "waiters get a lock in the order of their arrival"
-            require(contest.holders == [claim], rule, "waiter", number, "at", claim.program.node)
+        await _check_order(site, [start(node=next(nodes)) for _ in range(6)])
         await _take_turns(site, start(), [start(node=next(nodes)) for _ in range(_WORKERS)])
 
 
@@ -101,6 +95,21 @@ async def take_lock_in_loops_with_racing_client(site, _node):
     async with _healthy_period(site, site.leader) as start:
         workers = [start(RacingProgram), *(start() for _ in range(_WORKERS - 1))]
         await _take_turns(site, start(), workers, _JOBS_MAX)
+
+
+async def _check_order(site, programs):
+    """The first holder asks again while the lock is free, in the turn of a frozen waiter."""
+    contest = Contest(site, f"contest/{next(site.numbers)}")
+    first, frozen, *claims = [(await _line_up([contest], each))[0] for each in programs]
+    await frozen.freeze()
+    await first.release()
+    claims.append(contest.claim(first.program))
+    await asyncio.sleep(TURN_SECONDS)
+    for number, claim in enumerate(claims):
+        await _let_requests_arrive()
+        rule = "waiters get a lock in the order of their arrival"
+        require(contest.holders == [claim], rule, "waiter", number, "at", claim.program.node)
+        await claim.release()
 
 
 async def _take_turns(site, first_holder, workers, jobs_max=_JOBS_IN_QUEUE_MAX):

@@ -258,6 +258,17 @@ async def test_an_outsider_does_not_pass_together_with_a_release(tmp_path) -> No
         assert not (await waiters.replies["outsider"]).succeeded
 
 
+async def test_a_renewal_just_before_the_release_ends_no_turn(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        revision = (await waiters.holder.ask(vtp.Read((KEY,)))).items[0].revision
+        guards = (vtp.RevisionGuard(KEY, revision),)
+        holder = await waiters.server.handshake()
+        holder.send(vtp.Atomic(guards, (vtp.ExpireMs(KEY, 7_200_000),)))
+        await waiters.send("release", vtp.Atomic(guards, (RELEASE,)))
+        assert await waiters.called() == [1]
+        assert await waiters.acquires(1)
+
+
 async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []

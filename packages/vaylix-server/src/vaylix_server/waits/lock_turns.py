@@ -68,8 +68,8 @@ class _Queue:
         self.timer: asyncio.Handle | None = None
         self.called: _Place | None = None
         self.is_used = False
-        # Whether the turn has begun with a release that is not applied yet, or even held back.
-        self.is_early = False
+        # The revision whose release has begun the turn, until that is applied; 0 for none.
+        self.released = 0
         self.holds_release = False
         # Since the last open turn.
         self.turn_count = 0
@@ -131,8 +131,12 @@ class LockTurns:
     def on_change(self, key: bytes) -> None:
         """Follow a write or an expiry of a lock. It may have been taken and released again."""
         queue, is_held = self._queues[key], self._is_held(key)
-        called, was_early, queue.is_early = queue.called, queue.is_early, False
-        if is_held or (queue.is_used and not was_early):
+        called, released = queue.called, queue.released
+        if released and released == self._revision_of(key):
+            # A renewal was on its way before the release.
+            return
+        queue.released = 0
+        if is_held or (queue.is_used and not released):
             self._end_turn(queue)
             if called is not None and (called.ticket < 0 or not is_held):
                 self._forget(queue, called.ticket)
@@ -184,14 +188,13 @@ class LockTurns:
         return False
 
     def _on_release(self, queue: _Queue, release: Atomic) -> None:
-        key = queue.key
-        entry = self._machine.keyspace.table.find(key, self._now_ms())
-        is_valid = entry is not None and RevisionGuard(key, entry.revision) in release.guards
+        key, revision = queue.key, self._revision_of(queue.key)
+        is_valid = revision != 0 and RevisionGuard(key, revision) in release.guards
         # Outsiders learn of a release only after its commit, so their turn begins then.
         if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
             self._call_first(queue)
             if queue.called is not None:
-                queue.is_early = queue.holds_release = True
+                queue.released, queue.holds_release = revision, True
                 self._reservations.hold_back(key)
                 self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
 
@@ -241,7 +244,7 @@ class LockTurns:
             queue.timer.cancel()
         if queue.called is not None:
             queue.called.present_until = self._loop.time()
-        queue.timer, queue.called, queue.is_used, queue.is_early = None, None, False, False
+        queue.timer, queue.called, queue.is_used, queue.released = None, None, False, 0
         self._reservations.let_pass({queue.key})
 
     def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:
@@ -267,6 +270,10 @@ class LockTurns:
         if entry is None or meta is None:
             return entry is None
         return is_leftover(entry.value, entry.revision, meta.value, meta.revision)
+
+    def _revision_of(self, key: bytes) -> int:
+        entry = self._machine.keyspace.table.find(key, self._now_ms())
+        return 0 if entry is None else entry.revision
 
     def _value_of(self, key: bytes) -> bytes | None:
         entry = self._machine.keyspace.table.find(key, self._now_ms())
