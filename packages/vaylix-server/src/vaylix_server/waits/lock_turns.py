@@ -1,162 +1,280 @@
-"""Decides which waiters of a lock are notified that it is free.
+"""The queues of the locks, at the leader: which waiter may take a free lock.
 
-1. A *waiter* is a WAIT with a selector whose count is `UNTIL_FREE`. The revision in that selector
-   is its position in the queue, so a repeated WAIT keeps it, also on another node.
-2. While the key is absent, the node notifies waiters in *turns*: first one, then four times as many
-   in each turn. So waiters that never take the lock delay the others by a few turns only.
-3. A waiter that arrives during a turn waits for the next one. Otherwise a client that asks again
-   immediately after its release would overtake the waiter that has just been notified.
-4. A value that is no lock is reported to all waiters, since no release will follow.
-5. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+1. A waiter has a *ticket*, and a place in the order of its arrival. It is *present* while its node
+   reports it; see `lock_waiters`. An absent waiter keeps its place for a while, and delays nobody.
+2. When the lock is free, the first present waiter is called, and has a *turn*. A waiter that has
+   let its turn pass gets twice the time at the next, so a distant one is served, too.
+3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
+4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
+   acquire is held back during a turn. Outsiders get an *open* turn now and then, in which nobody is
+   called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
+5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
+   commit, and commits are most of the cost of a lock.
+6. A value that is no lock is reported to all waiters, since no release will follow.
+7. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
+
+A negative ticket stands for a connection whose acquires have none. Outsiders share its turn.
 """
 
 from __future__ import annotations
 
 import asyncio
-from heapq import nsmallest
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import UNTIL_FREE
-from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER
+from vaylix_protocol import Selector, Tag
+from vaylix_protocol.consul_keys import CLIENT_LOCK_OWNER, LOCK, META, is_leftover, ticket_of
+from vaylix_server.write.acquires import atomics_of, make_fail
+from vaylix_storage.commands import Atomic, Del, RevisionGuard, Set
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container
+    from collections.abc import Callable
 
-    from vaylix_protocol import Selector
     from vaylix_server.state.machine import StateMachine
-    from vaylix_server.waits.registry import Wait
-    from vaylix_server.waits.watches import Watch
+    from vaylix_server.waits.watches import Watch, Watches
+    from vaylix_server.write.reservations import Reservations
+    from vaylix_server.write.run import Run
 
 
-# Time for a waiter to take the lock, also in a busy cluster. Not Final: tests change it.
-TURN_SECONDS = 0.1
-_TURN_GROWTH: Final = 4
+# Not Final: tests change these. The shortest turn suffices for a waiter in another region.
+TURN_SECONDS = 0.25
+TURN_SECONDS_MAX = 1.0
+RELEASE_WAIT_SECONDS = 0.002
+# An open turn follows after so many turns and so much time, so it takes at most 5 % of the time.
+OPEN_AFTER_TURNS = 16
+OPEN_AFTER_SECONDS = 5.0
+# How long a report is valid, and how much longer the place is kept.
+PRESENT_SECONDS = 2.5
+KEPT_SECONDS = 10.0
+# Of all queues together.
+PLACES_MAX = 65_536
+_ABSENT: Final = Tag(0, 0)
+
+
+class _Place:
+    def __init__(self, ticket: int, now: float) -> None:
+        self.ticket = ticket
+        # The node that has last reported it.
+        self.node: str | None = None
+        self.present_until = now
+        self.turn_seconds = TURN_SECONDS
 
 
 class _Queue:
-    """The waiters of one key. It exists while it has a waiter or a turn."""
-
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, watches: list[Watch], now: float) -> None:
         self.key = key
-        self.positions: dict[Wait, int] = {}
-        # The waiters that do not also watch the key, and so need no comparison at each change.
-        self.not_watching: set[Wait] = set()
-        # Whether a waiter was compared since the queue was last empty. From then on the key has a
-        # watch, and only a write or an expiry refreshes that.
-        self.is_compared = False
-        # The present turn: its end, its waiters, and the revision of the keyspace at its start.
-        self.timer: asyncio.TimerHandle | None = None
-        self.notified: set[Wait] = set()
-        self.turn_revision = 0
+        self.watches = watches
+        self.places: dict[int, _Place] = {}
+        # The present turn: its end, its waiter unless it is open, and whether the acquire has come.
+        self.timer: asyncio.Handle | None = None
+        self.called: _Place | None = None
+        self.is_used = False
+        # The revision whose release has begun the turn, until that is applied; 0 for none.
+        self.released = 0
+        self.holds_release = False
+        # Since the last open turn.
+        self.turn_count = 0
+        self.opened_at = now
 
-    def end_turn(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-        self.notified.clear()
+    def is_open_due(self, now: float) -> bool:
+        return self.turn_count >= OPEN_AFTER_TURNS and now >= self.opened_at + OPEN_AFTER_SECONDS
+
+    def first(self, now: float) -> _Place | None:
+        for place in self.places.values():
+            if place.present_until > now:
+                return place
+        return None
 
 
 class LockTurns:
-    """The waiters of all locks. `wake` has a WAIT compared soon. For the loop's thread only."""
+    """`call` tells a node whose turn it is. For the loop's thread only."""
 
     def __init__(
-        self, machine: StateMachine, now_ms: Callable[[], int], wake: Callable[[Wait], None]
+        self,
+        machine: StateMachine,
+        watches: Watches,
+        reservations: Reservations,
+        now_ms: Callable[[], int],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
+        self._watches = watches
+        self._reservations = reservations
         self._now_ms = now_ms
-        self._wake = wake
+        self.call: Callable[[str, bytes, int], None]
         self._queues: dict[bytes, _Queue] = {}
+        self._place_count = 0
 
-    def add(self, wait: Wait) -> None:
-        """Enter a WAIT in the queues of its locks, before its first comparison."""
-        for selector in wait.selectors:
-            if is_for_lock(selector):
-                self._enter(wait, selector.name, selector.tag.revision)
-        for selector in wait.selectors:
-            queue = self._queues.get(selector.name)
-            if queue is not None and not selector.is_prefix and not is_for_lock(selector):
-                queue.not_watching.discard(wait)
-
-    def remove(self, wait: Wait) -> None:
-        """Forget a WAIT that has been answered or cancelled, also one that was never added."""
-        for selector in wait.selectors:
-            queue = self._queues.get(selector.name)
-            if queue is not None:
-                queue.positions.pop(wait, None)
-                queue.not_watching.discard(wait)
-                queue.notified.discard(wait)
-                self._drop_if_unused(queue)
-
-    def on_refresh(self, watch: Watch) -> Container[Wait]:
-        """Note the new tag of a watch; return the WAITs that need no comparison for it."""
-        queue = None if watch.is_prefix else self._queues.get(watch.name)
-        if queue is None:
-            return ()
-        if watch.tag is not None and watch.tag.count:
-            queue.end_turn()
-            self._drop_if_unused(queue)
-            value = self._value_of(queue.key)
-            return queue.not_watching if value is not None and _is_lock(value) else ()
-        if queue.is_compared:
-            # Also if the tag is the same: the lock was taken and released between two refreshes.
-            self._begin_turn(queue, 1)
-        return queue.not_watching
-
-    def holds_back(self, wait: Wait, selector: Selector) -> bool:
-        """Return whether a comparison must not report a selector, although its tag differs."""
-        queue = self._queues.get(selector.name) if is_for_lock(selector) else None
-        if queue is None:
-            return False
-        queue.is_compared = True
-        value = self._value_of(queue.key)
-        if value is not None:
-            return _is_lock(value)
-        if queue.timer is None:
-            self._begin_turn(queue, 1)
-        return wait not in queue.notified
-
-    def _enter(self, wait: Wait, key: bytes, revision: int) -> None:
-        queue, latest = self._queues.get(key), self._machine.keyspace.table.revision
-        if queue is None:
-            queue = self._queues[key] = _Queue(key)
-        elif not queue.positions and latest != queue.turn_revision:
-            # The lock may have been taken since the turn began, while no WAIT watched the key.
-            queue.end_turn()
-        # A revision that is still to come is from before the data was replaced, and so the oldest.
-        queue.positions[wait] = revision if revision <= latest else 0
-        queue.not_watching.add(wait)
-
-    def _begin_turn(self, queue: _Queue, count: int) -> None:
-        """Notify the first `count` waiters."""
-        queue.end_turn()
-        first = nsmallest(count, queue.positions, key=queue.positions.__getitem__)
-        if not first:
-            self._drop_if_unused(queue)
+    def join(self, node: str, key: bytes, ticket: int) -> None:
+        """Note that a waiter is present at a node."""
+        queue, now = self._queues.get(key), self._loop.time()
+        if queue is None and self._place_count < PLACES_MAX:
+            watches = [self._watches.add(Selector(k, _ABSENT), key) for k in (key, key + LOCK)]
+            queue = self._queues[key] = _Queue(key, watches, now)
+            self._reservations.set_screen(self._screen)
+        if queue is None or (place := self._place_of(queue, ticket, now)) is None:
+            # Without room it has no order, and each report lets it try.
+            if not self._is_held(key):
+                self.call(node, key, ticket)
             return
-        queue.notified.update(first)
-        queue.turn_revision = self._machine.keyspace.table.revision
-        next_count = _TURN_GROWTH * len(first)
-        queue.timer = self._loop.call_later(TURN_SECONDS, self._begin_turn, queue, next_count)
-        for wait in first:
-            self._wake(wait)
+        place.node, place.present_until = node, now + PRESENT_SECONDS
+        if place is queue.called and not queue.is_used:
+            # The call may have come between two of its WAITs.
+            self.call(node, key, ticket)
+        self._begin_turn(queue)
 
-    def _drop_if_unused(self, queue: _Queue) -> None:
-        if not queue.positions:
-            queue.is_compared = False
-            if queue.timer is None:
+    def leave(self, node: str, key: bytes, ticket: int) -> None:
+        """Note that a waiter is absent, unless another node has reported it since."""
+        place = self._queues[key].places.get(ticket) if key in self._queues else None
+        if place is not None and place.node == node:
+            place.present_until = self._loop.time()
+
+    def on_change(self, key: bytes) -> None:
+        """Follow a write or an expiry of a lock. It may have been taken and released again."""
+        queue, is_held = self._queues[key], self._is_held(key)
+        called, released = queue.called, queue.released
+        if released and released == self._revision_of(key):
+            # A renewal was on its way before the release.
+            return
+        queue.released = 0
+        if is_held or (queue.is_used and not released):
+            self._end_turn(queue)
+            if called is not None and (called.ticket < 0 or not is_held):
+                self._forget(queue, called.ticket)
+            self._forget(queue, ticket_of(self._value_of(key)))
+        self._begin_turn(queue)
+
+    def prune(self) -> None:
+        """Forget the waiters that have been absent for long, and the queues without any."""
+        oldest = self._loop.time() - KEPT_SECONDS
+        for queue in list(self._queues.values()):
+            for place in [each for each in queue.places.values() if each.present_until < oldest]:
+                self._forget(queue, place.ticket)
+            if not queue.places and queue.timer is None:
                 del self._queues[queue.key]
+                for watch in queue.watches:
+                    self._watches.remove(watch, queue.key)
+        if not self._queues:
+            self._reservations.set_screen(None)
+
+    def _screen(self, run: Run) -> bool:
+        """Apply the rules 3 to 5 to a run; return whether it has the acquire of a turn."""
+        has_turn = False
+        for atomic in atomics_of(run):
+            for part in atomic.commands:
+                if isinstance(part, Set) and part.key in self._queues:
+                    queue, ticket = self._queues[part.key], ticket_of(part.value)
+                    has_turn |= self._on_acquire(queue, ticket, run, atomic)
+                elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
+                    self._on_release(self._queues[part.keys[0]], atomic)
+        return has_turn
+
+    def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
+        key, called, now = queue.key, queue.called, self._loop.time()
+        if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
+            self._let_release_pass(queue)
+            # The commit may take longer than a turn.
+            queue.is_used = True
+            self._set_timer(queue, TURN_SECONDS_MAX)
+            return True
+        if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
+            if called is not None:
+                self._let_release_pass(queue)
+                self._reservations.hold_back(key)
+        # The holder may change the value of its lock.
+        elif ticket != ticket_of(self._value_of(key)) and self._place_of(queue, ticket, now):
+            queue.places[ticket].present_until = now
+            if queue.timer is not None or queue.first(now) is not None:
+                make_fail(run, acquire, key)
+        return False
+
+    def _on_release(self, queue: _Queue, release: Atomic) -> None:
+        key, revision = queue.key, self._revision_of(queue.key)
+        is_valid = revision != 0 and RevisionGuard(key, revision) in release.guards
+        # Outsiders learn of a release only after its commit, so their turn begins then.
+        if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
+            self._call_first(queue)
+            if queue.called is not None:
+                queue.released, queue.holds_release = revision, True
+                self._reservations.hold_back(key)
+                self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
+
+    def _let_release_pass(self, queue: _Queue) -> None:
+        if queue.holds_release:
+            queue.holds_release = False
+            self._reservations.let_pass({queue.key})
+
+    def _begin_turn(self, queue: _Queue) -> None:
+        key = queue.key
+        if queue.timer is not None or self._is_held(key):
+            return
+        if self._is_free(key):
+            self._call_first(queue)
+            return
+        for place in list(queue.places.values()):
+            self._forget(queue, place.ticket)
+            if place.node is not None:
+                self.call(place.node, key, place.ticket)
+
+    def _call_first(self, queue: _Queue) -> None:
+        now = self._loop.time()
+        if (first := queue.first(now)) is None:
+            return
+        if queue.is_open_due(now):
+            queue.turn_count, queue.opened_at = 0, now
+            self._set_timer(queue, TURN_SECONDS)
+        else:
+            assert first.node is not None
+            queue.called, queue.turn_count = first, queue.turn_count + 1
+            self._set_timer(queue, first.turn_seconds)
+            self.call(first.node, queue.key, first.ticket)
+
+    def _set_timer(self, queue: _Queue, seconds: float) -> None:
+        if queue.timer is not None:
+            queue.timer.cancel()
+        queue.timer = self._loop.call_later(seconds, self._pass_turn, queue)
+
+    def _pass_turn(self, queue: _Queue) -> None:
+        if (late := queue.called) is not None:
+            late.turn_seconds = min(2 * late.turn_seconds, TURN_SECONDS_MAX)
+        self._end_turn(queue)
+        self._begin_turn(queue)
+
+    def _end_turn(self, queue: _Queue) -> None:
+        if queue.timer is not None:
+            queue.timer.cancel()
+        if queue.called is not None:
+            queue.called.present_until = self._loop.time()
+        queue.timer, queue.called, queue.is_used, queue.released = None, None, False, 0
+        self._reservations.let_pass({queue.key})
+
+    def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:
+        if ticket not in queue.places and self._place_count < PLACES_MAX:
+            queue.places[ticket] = _Place(ticket, now)
+            self._place_count += 1
+        return queue.places.get(ticket)
+
+    def _forget(self, queue: _Queue, ticket: int) -> None:
+        if queue.places.pop(ticket, None) is not None:
+            self._place_count -= 1
+
+    def _is_held(self, key: bytes) -> bool:
+        """Also without an expiry, as for the client, which would otherwise try in a loop."""
+        value = self._value_of(key)
+        if value is None:
+            return False
+        return CLIENT_LOCK_OWNER.match(value) is not None or self._value_of(key + LOCK) is not None
+
+    def _is_free(self, key: bytes) -> bool:
+        find, now_ms = self._machine.keyspace.table.find, self._now_ms()
+        entry, meta = find(key, now_ms), find(key + META, now_ms)
+        if entry is None or meta is None:
+            return entry is None
+        return is_leftover(entry.value, entry.revision, meta.value, meta.revision)
+
+    def _revision_of(self, key: bytes) -> int:
+        entry = self._machine.keyspace.table.find(key, self._now_ms())
+        return 0 if entry is None else entry.revision
 
     def _value_of(self, key: bytes) -> bytes | None:
         entry = self._machine.keyspace.table.find(key, self._now_ms())
         return None if entry is None else entry.value
-
-
-def is_for_lock(selector: Selector) -> bool:
-    """Return whether a selector asks for a turn at a lock."""
-    return selector.tag.count == UNTIL_FREE and not selector.is_prefix
-
-
-def _is_lock(value: bytes) -> bool:
-    # Also without an expiry, as for the client, which would otherwise repeat its acquire in a loop.
-    return CLIENT_LOCK_OWNER.match(value) is not None
