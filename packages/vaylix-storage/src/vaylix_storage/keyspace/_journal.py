@@ -47,7 +47,7 @@ def encode_journal(records: list[Record]) -> bytes:
     return _encode(records)
 
 
-def as_array(count: int, records: bytes) -> bytes:
+def as_array(count: int, records: bytearray | memoryview) -> bytes:
     """Return the input of `decode_journal` for so many encoded records."""
     return b"\xdd" + count.to_bytes(4, "big") + records
 
@@ -95,6 +95,6 @@ class Journal:
 
     def take(self) -> bytes:
         """See `Table.take_journal`."""
-        records = as_array(self._count, bytes(self.data))
+        records = as_array(self._count, self.data)
         self.data, self._count = bytearray(), 0
         return records

@@ -41,11 +41,11 @@ static int execute_on_entry(Slice encoded, uint64_t now_ms, ExportedEntry *entry
     if (!parse_command(&reader, &command) || !names_only_empty_key(&command)) return EFFECT_REFUSED;
 
     /* Revision 0 distinguishes this value from one that the command stores. */
-    int status = entry->value.data == NULL
-        ? vx_drop(table, &scratch.key)
+    bool is_done = entry->value.data == NULL
+        ? vx_drop(table, &scratch.key) == 0
         : vx_store(table, &scratch.key, (const char *)entry->value.data, (uint32_t)entry->value.size,
-                   1, entry->expires_at_ms, 0, entry->kind);
-    if (status < 0) return -1;
+                   1, entry->expires_at_ms, 0, entry->kind) != NULL;
+    if (!is_done) return -1;
     output_release(out);
     execution_init(&scratch.run, table, now_ms, true);
     out->reply_bytes = 0;

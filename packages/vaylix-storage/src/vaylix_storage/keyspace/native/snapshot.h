@@ -97,9 +97,10 @@ static int vx_adopt(vx_table *table, uint32_t shard, const unsigned char *map, s
         vx_key key;
         vx_key_init(&key, name, key_bytes);
         if (key.shard != shard) return VX_MISPLACED_KEY;
-        int is_new =
-            vx_store(table, &key, value, value_bytes, version, expires_at_ms, revision, (uint8_t)kind);
-        if (is_new <= 0) return is_new < 0 ? -1 : VX_MISPLACED_KEY;
+        uint64_t stored_count = table->contents->entry_count;
+        if (!vx_store(table, &key, value, value_bytes, version, expires_at_ms, revision, (uint8_t)kind))
+            return -1;
+        if (stored_count == table->contents->entry_count) return VX_MISPLACED_KEY;
     }
     return source.is_bad || source.at != source.end ? VX_MALFORMED : VX_ADOPTED;
 }
