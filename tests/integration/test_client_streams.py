@@ -173,7 +173,7 @@ async def test_large_values_that_were_replaced_say_so_and_hashes_are_as_in_a_rea
 
 @kinds
 async def test_no_state_is_older_than_a_write_of_the_same_client(kind, url, monkeypatch):
-    monkeypatch.setattr("vaylix_client._commands.followers._AWAY_SECONDS_MAX", 600)
+    monkeypatch.setattr("vaylix_client._commands.followers._LAG_SECONDS_MAX", 600)
     async with opened(kind, url) as client:
         await following(watch := client.watch_prefix("k"))
         for number in range(50):
@@ -185,7 +185,7 @@ async def test_no_state_is_older_than_a_write_of_the_same_client(kind, url, monk
 
 
 async def test_256_watches_share_one_stream_and_a_change_costs_no_request(url, monkeypatch):
-    monkeypatch.setattr("vaylix_client._commands.followers._AWAY_SECONDS_MAX", 600)
+    monkeypatch.setattr("vaylix_client._commands.followers._LAG_SECONDS_MAX", 600)
     async with await connect(url) as client, await connect(url) as writer:
         all_watches = [client.watch(f"k{n}") for n in range(SELECTORS_MAX)]
         await asyncio.gather(*map(following, all_watches))

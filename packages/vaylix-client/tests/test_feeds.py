@@ -212,11 +212,11 @@ def test_a_renewal_is_no_state_but_shows_in_the_next_one():
     assert first[1].ttl is None
 
 
-@pytest.mark.parametrize("cause", ["write", "absence", "short absences", "timeout", None])
+@pytest.mark.parametrize("cause", ["write", "absence", "lag", "timeout", None])
 def test_a_watch_catches_up_where_its_caller_could_tell_an_old_state(cause):
     caller = Caller(PrefixFollower)
     caller.next(RESET_RECORD, current(0))
-    caller.now += 0.06 if cause == "short absences" else 0
+    caller.now += 0.06 if cause == "lag" else 0
     caller.next(put(b"k", b"1", 1))
     caller.now += 0.2 if cause == "absence" else 0.06
     if cause == "write":
@@ -231,6 +231,46 @@ def test_a_watch_catches_up_where_its_caller_could_tell_an_old_state(cause):
         assert state is None
         assert caller.arrive(put(b"k", b"3", 3), current(3))[0].value == b"3"
         assert len(caller.streams) == 2
+
+
+def test_a_watch_skips_the_backlog_of_a_stream_that_lags():
+    caller = Caller(KeyFollower)
+    caller.next(RESET_RECORD, current(0))
+    caller.begin()
+    caller.now += 5
+    assert caller.arrive(put(b"k", b"1", 1), current(1, NOW + 5000)).value == b"1"
+    caller.begin()
+    caller.now += 1
+    assert caller.arrive(put(b"k", b"2", 2), current(2, NOW + 5001)) is None
+    assert caller.operation.step.feed.cursor is None
+    assert caller.arrive(RESET_RECORD, put(b"k", b"9", 9), current(9)).value == b"9"
+    # A clock that has jumped costs only one new stream.
+    assert caller.next(put(b"k", b"10", 10)).value == b"10"
+
+
+@pytest.mark.parametrize(("key_count", "lists_again"), [(1, True), (300, False)])
+def test_a_prefix_is_listed_again_only_if_its_replay_costs_more(key_count, lists_again):
+    caller = Caller(PrefixFollower)
+    caller.next(RESET_RECORD, *[put(b"k%d" % n, b"", 1) for n in range(key_count)], current(1))
+    caller.now += 1
+    assert caller.next(*[put(b"k0", b"", revision) for revision in range(2, 202)]) is None
+    feed = caller.operation.step.feed
+    assert (feed.stream is None, feed.cursor is None) == (lists_again, lists_again)
+
+
+def test_after_a_write_a_waiting_watch_needs_no_stream_of_its_own():
+    caller = Caller(KeyFollower)
+    caller.next(RESET_RECORD, current(0))
+    caller.route.latest_write.request_id = b"new"
+    caller.begin()
+    assert caller.arrive(current(1)) is None
+    feed = caller.operation.step.feed
+    assert [feed.stream] == caller.streams
+    # Another watch of the connection renews the stream.
+    Stream([feed])
+    assert caller.arrive(put(b"k", b"2", 2)) is None
+    assert caller.arrive(current(2)).value == b"2"
+    assert len(caller.streams) == 1
 
 
 def test_a_watch_that_polls_goes_over_to_the_stream_without_repeating_its_state():

@@ -58,6 +58,8 @@ class Feed:
         self.time_ms = 0
         # Whether it has caught up with its present stream.
         self.is_current = False
+        # Set by its watch if the client has written. Any later stream has that write.
+        self.may_lack_write = False
         # Whether it has got an update or a refusal, or has caught up, since its watch has looked.
         self.has_news = False
         self._shows_hashes = shows_hashes
@@ -79,7 +81,7 @@ class Feed:
     def join(self, stream: Stream | None) -> Subscription:
         """Leave the present stream, and return what the given one has to ask for."""
         self.stream, self.is_current, self._has_records = stream, False, False
-        self._pieces, self._listing = [], None
+        self._pieces, self._listing, self.may_lack_write = [], None, False
         return msgspec.structs.replace(self._subscription, after=self.cursor)
 
     def receive(self, part: Part) -> None:
