@@ -16,7 +16,7 @@ from vaylix_protocol import Ok
 from vaylix_protocol.follow import Cursor, RecordType, Subscription
 from vaylix_server.access import AccessState
 from vaylix_server.settings import Settings
-from vaylix_server.streams import hub
+from vaylix_server.streams import hub, topics
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Keyspace
 
@@ -192,11 +192,24 @@ async def test_large_values_wait_for_the_throttle(tmp_path):
             return len(services.budget.connections.sizes)
 
         assert await until(filled) < 8
+        await follow(server, key(b"small"))
+        assert await filled() < 8
         for stream in streams:
             stream.client.transport.resume_reading()
         for stream in streams:
             await stream.until(lambda stream=stream: stream.mirror.changes)
             assert stream.mirror.changes == [(PUT, b"p/a", value)]
+
+
+async def test_too_many_large_values_reset_only_their_followers(tmp_path, monkeypatch):
+    monkeypatch.setattr(topics, "UPDATE_BYTES_MAX", 30_000)
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        writer, stream = await server.handshake(), await follow(server, prefix(), prefix(b"q/"))
+        large = {b"p/%d" % n: b"v" * 20_000 for n in range(3)}
+        await writer.ask(vtp.MSet((*large.items(), (b"q/a", b"1"))))
+        await until_marked(stream, writer)
+        found = [(each.reset_count, each.values) for each in stream.mirrors]
+        assert found == [(2, large), (1, {b"q/a": b"1"})]
 
 
 async def test_records_are_cut_to_the_frames_of_the_client(tmp_path):

@@ -47,7 +47,7 @@ class Node:
         while not topics.read(lambda: True, step_bytes):
             if topics.position is None:
                 return None
-        return updates_of(read_records(b"".join(topic.records)))
+        return None if topic.is_lost else updates_of(read_records(b"".join(topic.records)))
 
     def changes(self, position) -> list:
         return [
@@ -142,6 +142,21 @@ def test_a_large_value_comes_from_the_table_unless_it_is_replaced(node):
     assert (second.value, second.expires_at_ms) == (LARGE + b"2", 0)
 
 
+def test_only_the_last_put_of_a_transaction_gets_the_stored_value(node):
+    before = node.apply(c.Exec((c.Set(b"a", LARGE), c.Set(b"a", LARGE + b"2"))))
+    assert [value for _, _, value in node.changes(before)] == [None, LARGE + b"2"]
+
+
+def test_a_mass_expiry_is_decoded_once_for_all_cursors_ahead_of_it(node, monkeypatch):
+    node.apply(*[c.Set(b"key%d" % n, b"", c.SetOptions(ttl_ms=9)) for n in range(20_000)])
+    before = node.history.end
+    node.history.advance(START_MS + 9)
+    assert node.has(before)
+    monkeypatch.setattr(journal, "decode_journal", None)
+    assert node.has(before)
+    assert node.read(before, b"other/") == []
+
+
 def test_only_positions_of_this_data_are_known(node):
     first = node.apply(c.Set(b"a", b"1"), at=10)
     revision, time_ms = node.apply(c.Set(b"a", b"2"), at=20)
@@ -192,7 +207,7 @@ def test_a_large_batch_is_decoded_once_and_other_keys_not_at_all(node, monkeypat
 
 
 def test_an_update_with_too_many_large_values_is_a_loss(node, monkeypatch):
-    monkeypatch.setattr(topics_module, "UPDATE_BYTES_MAX", 3 * len(LARGE))
+    monkeypatch.setattr(topics_module, "UPDATE_BYTES_MAX", 2 * len(LARGE))
     before = node.apply(c.MSet(tuple((b"%d" % n, LARGE) for n in range(4))))
     assert node.read(before) is None
     assert len(node.read(before, b"1")) == 1

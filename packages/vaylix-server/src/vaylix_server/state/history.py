@@ -41,6 +41,8 @@ class Chunk(NamedTuple):
     revision: int
     end: Position
     data: bytes
+    # Set if the chunk is known to have only the update at `end`.
+    is_one_update: bool = False
 
     def records(self) -> list[journal.Record]:
         """Decode the records."""
@@ -161,14 +163,14 @@ class History:
     def split(self, chunk: Chunk, updates: list[Update]) -> None:
         """Replace a large chunk by small ones, so that no reader decodes it again."""
         count = len(chunk.data) // _CHUNK_BYTES
-        if count < 4 or len(updates) < 2:
+        if count < 4 or not updates or chunk.is_one_update:
             return
         parts: list[Chunk] = []
         revision, step = chunk.revision, max(1, len(updates) // count)
         for first in range(0, len(updates), step):
             some = updates[first : first + step]
             data = journal.encode_journal([each for _, records in some for each in records])
-            parts.append(Chunk(revision, some[-1][0], data))
+            parts.append(Chunk(revision, some[-1][0], data, len(some) == 1))
             revision = some[-1][0][0]
         index = bisect_right(self._chunks, chunk.end, key=_END) - 1
         self._chunks[index : index + 1] = parts
@@ -185,8 +187,10 @@ class History:
             return False
         if (chunk := self.chunk_after(position)) is None:
             return True
+        updates = [(chunk.end, [])] if chunk.is_one_update else chunk.updates(chunk.records())
+        self.split(chunk, updates)
         known = chunk.revision
-        for later, _ in chunk.updates(chunk.records()):
+        for later, _ in updates:
             if later > position:
                 return known == revision and later[1] >= time_ms
             known = later[0]

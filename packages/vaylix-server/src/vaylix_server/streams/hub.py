@@ -28,7 +28,6 @@ from vaylix_protocol.follow import (
     current_record,
     refused_record,
 )
-from vaylix_server.limits.throttle import LARGE_BYTES
 from vaylix_server.streams.sender import Sender, push
 from vaylix_server.streams.topics import STEP_BYTES, Topic, Topics, list_page
 
@@ -216,13 +215,15 @@ class Hub:
         live, history = self._live, self._history
         self._lags = not live.read(lambda: monotonic() < deadline, _LIVE_BYTES)
         self._read_bytes = history.total_bytes
-        if live.position is None:
-            for member in live.members():
+        is_lost, fresh = live.position is None, live.take_fresh()
+        for topic in live.all() if is_lost else [each for each in fresh if each.is_lost]:
+            for member in list(topic.members):
                 self._leave(member)
                 member.position, self._behind[member] = None, None
+        if is_lost:
             live.position, self._lags = history.end, False
         # Renewals cause no send.
-        for topic in [each for each in live.take_fresh() if each.is_due]:
+        for topic in [each for each in fresh if each.is_due]:
             self._flush(topic)
 
     def _flush(self, topic: Topic[Member]) -> None:
@@ -254,21 +255,31 @@ class Hub:
 
     def _advance(self, member: Member, deadline: float) -> None:
         """Take one step with a member that is behind."""
-        history, stream = self._history, member.stream
-        # The size of a step is not known before, so it waits like a large one.
-        if stream.outlet.delays_push(LARGE_BYTES, stream.resume):
+        history, stream, after = self._history, member.stream, member.unchecked
+        if after is not None and after.source == self._source():
+            position = after.revision, after.time_ms
+            member.position = position if history.has(position) else None
+        member.unchecked, before = None, (member.position, member.unlisted)
+        if stream.outlet.delays_push(member.step_bytes, stream.resume):
             stream.delayed.append(member)
             return
         records = self._read_alone(member, deadline)
-        if member.position == history.end and member.unlisted is not None:
-            if member.wish.is_prefix and not self._index.is_ready:
-                push(member, records)
-                self._await_index(member)
-                return
+        needs_page = member.position == history.end and member.unlisted is not None
+        if needs_page and member.wish.is_prefix and not self._index.is_ready:
+            self._push_step(member, records)
+            self._await_index(member)
+            return
+        if needs_page and member.unlisted is not None:
             page, member.unlisted = list_page(
                 self._keyspace, member.wish, member.unlisted, history.time_ms
             )
             records += page
+        member.step_bytes = sum(map(len, records))
+        if stream.outlet.delays_push(member.step_bytes, stream.resume):
+            member.position, member.unlisted = before
+            stream.delayed.append(member)
+            return
+        member.step_bytes = 0
         is_current = member.position == history.end and member.unlisted is None
         if is_current:
             records.append(self._current(history.end))
@@ -276,25 +287,23 @@ class Hub:
             self._join(member)
         else:
             self._behind[member] = None
+        self._push_step(member, records)
+
+    def _push_step(self, member: Member, records: list[bytes]) -> None:
+        self._metrics.stream_resets += member.has_cursor and records[:1] == [RESET_RECORD]
+        member.has_cursor = True
         push(member, records)
 
     def _read_alone(self, member: Member, deadline: float) -> list[bytes]:
         """Return the next records of a member that is behind, or its reset."""
         history, wish = self._history, member.wish
-        has_lost = member.has_begun or wish.after is not None
-        if not member.has_begun and (after := wish.after) is not None:
-            position = after.revision, after.time_ms
-            if after.source == self._source() and history.has(position):
-                member.position = position
-        member.has_begun = True
         if member.position is not None:
             topics: Topics[Member] = Topics(self._keyspace, history, member.position)
             topic = topics.topic_of(wish)
             topics.read(lambda: monotonic() < deadline, STEP_BYTES)
             member.position = topics.position
-            if member.position is not None:
+            if member.position is not None and not topic.is_lost:
                 return topic.records
-        self._metrics.stream_resets += has_lost
         member.position, member.unlisted = history.end, wish.name if wish.lists else None
         return [RESET_RECORD]
 

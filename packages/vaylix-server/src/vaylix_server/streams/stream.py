@@ -39,8 +39,12 @@ class Member:
         self.topic: Topic[Member] | None = None
         # While it is behind: what it has been sent, or None if it needs a reset.
         self.position: Position | None = None
-        # Whether its cursor has been looked up.
-        self.has_begun = False
+        # The cursor of the request, until it is looked up.
+        self.unchecked = wish.after
+        # False until its first reset, if it has come without a cursor.
+        self.has_cursor = wish.after is not None
+        # The size of a step that had to wait, so that it is not read again in vain.
+        self.step_bytes = 0
         # During a listing, the first key that is still to come.
         self.unlisted: bytes | None = None
 

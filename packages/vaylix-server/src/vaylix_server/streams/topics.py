@@ -23,8 +23,8 @@ M = TypeVar("M")
 
 # The size of a page, and of what a member that is behind reads in one step.
 STEP_BYTES: Final = 64 * 1024
-# A transaction that edits many large values is treated like a loss. Not Final: tests lower it.
-UPDATE_BYTES_MAX = 64 * 1024 * 1024
+# A transaction that edits many large values is a loss for their topics. Not Final: tests lower it.
+UPDATE_BYTES_MAX = 24 * 1024 * 1024
 # A chunk is not decoded if it lacks the first bytes of all names, unless there are too many kinds.
 _HEAD_BYTES: Final = 4
 _HEADS_MAX: Final = 8
@@ -49,6 +49,8 @@ class Topic(Generic[M]):
         self.until: Position = (0, 0)
         # False while all records are renewals.
         self.has_changes = False
+        # Whether its records lack changes, so that its members need a reset.
+        self.is_lost = False
 
     @property
     def is_due(self) -> bool:
@@ -82,10 +84,9 @@ class Topics(Generic[M]):
                 self._keys[wish.name] = topic
         return topic
 
-    def members(self) -> list[M]:
-        """Return the members of all topics."""
-        topics = (*self._keys.values(), *self._prefixes.by_name.values())
-        return [member for topic in topics for member in topic.members]
+    def all(self) -> list[Topic[M]]:
+        """Return all topics."""
+        return [*self._keys.values(), *self._prefixes.by_name.values()]
 
     def take_fresh(self) -> list[Topic[M]]:
         """Return the topics that have gained records since the last call."""
@@ -144,7 +145,7 @@ class Topics(Generic[M]):
                 size_bytes += self._read_update(update, position, matches)
                 position = update[0]
             if size_bytes >= bytes_max:
-                self.position = position if size_bytes <= UPDATE_BYTES_MAX else None
+                self.position = position
                 return size_bytes
         self.position = chunk.end
         return size_bytes
@@ -159,16 +160,16 @@ class Topics(Generic[M]):
         self, update: Update, before: Position, matches: dict[bytes, list[Topic[M]]]
     ) -> int:
         """Give the topics their records; return the size of those."""
-        position, size_bytes = update[0], 0
-        for record in update[1]:
-            topics = matches.get(record.key)
-            if topics is None or record.action == journal.WRITE:
-                continue
-            encoded = change_record(_RECORD_TYPES[record.action], self._item_of(record))
+        (position, records), size_bytes = update, 0
+        records = [each for each in records if each.key in matches and each.action != journal.WRITE]
+        stored = self._with_stored_value(records) if records else {}
+        for record in records:
+            is_stored = stored.get(record.key) is record
+            is_lost = is_stored and size_bytes > UPDATE_BYTES_MAX
+            item = self._item_of(record, is_stored=is_stored and not is_lost)
+            encoded = change_record(_RECORD_TYPES[record.action], item)
             size_bytes += len(encoded)
-            if size_bytes > UPDATE_BYTES_MAX:
-                break
-            for topic in topics:
+            for topic in matches[record.key]:
                 if not topic.records:
                     topic.since, self.filled[topic] = before, None
                 if topic.until != position:
@@ -177,17 +178,25 @@ class Topics(Generic[M]):
                 topic.records.append(encoded)
                 topic.size_bytes += len(encoded)
                 topic.has_changes |= record.action != journal.RENEW
+                topic.is_lost |= is_lost
         return size_bytes
 
-    def _item_of(self, record: journal.Record) -> vtp.Item:
-        key, value, table = record.key, record.value, self._keyspace.table
+    def _with_stored_value(self, records: list[journal.Record]) -> dict[bytes, journal.Record]:
+        """Return the puts whose value only the table has. Those of one update share a revision."""
+        table = self._keyspace.table
+        puts = {each.key: each for each in records if each.action == journal.PUT}
+        return {
+            key: put
+            for key, put in puts.items()
+            if put.value is None and (table.stamp(key, 0) or (0, 0))[0] == put.revision
+        }
+
+    def _item_of(self, record: journal.Record, *, is_stored: bool) -> vtp.Item:
+        key, value = record.key, record.value
         if record.action in {journal.DELETE, journal.EXPIRE}:
             return vtp.Item(key, None, 0, 0)
-        if record.action == journal.PUT and value is None:
-            # The table has the value that the journal lacks, unless a later write has replaced it.
-            stamp = table.stamp(key, 0)
-            if stamp is not None and stamp[0] == record.revision and (entry := table.find(key, 0)):
-                value = entry.value
+        if is_stored and (entry := self._keyspace.table.find(key, 0)) is not None:
+            value = entry.value
         kind = 0 if value is None else record.kind
         return vtp.make_item(key, value, record.revision, record.time_ms, kind)
 
