@@ -88,9 +88,12 @@ class Waiters:
         turns._pass_turn(queue)
         return round(seconds / lock_turns.TURN_SECONDS)
 
-    async def begin_release(self) -> None:
+    async def release(self) -> vtp.Atomic:
         revision = (await self.holder.ask(vtp.Read((KEY,)))).items[0].revision
-        await self.send("release", vtp.Atomic((vtp.RevisionGuard(KEY, revision),), (RELEASE,)))
+        return vtp.Atomic((vtp.RevisionGuard(KEY, revision),), (RELEASE,))
+
+    async def begin_release(self) -> None:
+        await self.send("release", await self.release())
 
 
 @pytest.fixture(autouse=True)
@@ -240,6 +243,27 @@ async def test_a_release_and_the_next_acquire_share_one_batch(tmp_path) -> None:
         release = await waiters.replies.pop("release")
         assert (result.succeeded, release.succeeded, release.now_ms) == (True, True, result.now_ms)
         assert await waiters.called() == []
+
+
+async def test_an_acquire_does_not_overtake_a_release_that_is_held_behind_another(tmp_path):
+    async with held_lock(tmp_path, 1) as waiters:
+        taken = await waiters.holder.ask(vtp.Atomic((), (take(key=b"second"),)))
+        await waiters.send(2, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(2, b"second"),)))
+        guard = vtp.RevisionGuard(b"second", taken.revision)
+        await waiters.send("both", vtp.Atomic((guard,), (vtp.Del((b"second",)),)))
+        waiters.connections["both"].send(await waiters.release())
+        assert set(await waiters.called()) == {1, 2}
+        assert await waiters.acquires(1)
+
+
+async def test_a_waiter_whose_acquire_has_failed_is_called_again_in_the_same_turn(tmp_path):
+    failing = vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (take(1),))
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        assert await waiters.called(RELEASE, failing) == [1]
+        timer = waiters.services.waits.source._turns._queues[KEY].timer
+        assert await waiters.is_free(1)
+        assert await waiters.called(failing) == []
+        assert not timer.cancelled()
 
 
 async def test_a_release_does_not_wait_for_a_slow_waiter(tmp_path, monkeypatch) -> None:

@@ -70,7 +70,7 @@ class _Queue:
         self.is_used = False
         # The revision whose release has begun the turn, until that is applied; 0 for none.
         self.released = 0
-        self.holds_release = False
+        self.held_release: Run | None = None
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
@@ -117,8 +117,8 @@ class LockTurns:
                 self.call(node, key, ticket)
             return
         place.node, place.present_until = node, now + PRESENT_SECONDS
-        if place is queue.called and not queue.is_used:
-            # The call may have come between two of its WAITs.
+        if place is queue.called:
+            # The call may have come between two of its WAITs, or its acquire has failed.
             self.call(node, key, ticket)
         self._begin_turn(queue)
 
@@ -165,16 +165,17 @@ class LockTurns:
                     queue, ticket = self._queues[part.key], ticket_of(part.value)
                     has_turn |= self._on_acquire(queue, ticket, run, atomic)
                 elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
-                    self._on_release(self._queues[part.keys[0]], atomic)
+                    self._on_release(self._queues[part.keys[0]], run, atomic)
         return has_turn
 
     def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
         key, called, now = queue.key, queue.called, self._loop.time()
         if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
             self._let_release_pass(queue)
-            # The commit may take longer than a turn.
-            queue.is_used = True
-            self._set_timer(queue, TURN_SECONDS_MAX)
+            if not queue.is_used:
+                # The commit may take longer than a turn.
+                queue.is_used = True
+                self._set_timer(queue, TURN_SECONDS_MAX)
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
             if called is not None:
@@ -187,21 +188,23 @@ class LockTurns:
                 make_fail(run, acquire, key)
         return False
 
-    def _on_release(self, queue: _Queue, release: Atomic) -> None:
+    def _on_release(self, queue: _Queue, run: Run, release: Atomic) -> None:
         key, revision = queue.key, self._revision_of(queue.key)
         is_valid = revision != 0 and RevisionGuard(key, revision) in release.guards
         # Outsiders learn of a release only after its commit, so their turn begins then.
         if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
             self._call_first(queue)
             if queue.called is not None:
-                queue.released, queue.holds_release = revision, True
+                queue.released, queue.held_release = revision, run
                 self._reservations.hold_back(key)
                 self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
 
     def _let_release_pass(self, queue: _Queue) -> None:
-        if queue.holds_release:
-            queue.holds_release = False
+        if (run := queue.held_release) is not None:
+            queue.held_release = None
             self._reservations.let_pass({queue.key})
+            # Its owner may have another held run, and then the acquire would overtake it.
+            self._reservations.submit_held(run)
 
     def _begin_turn(self, queue: _Queue) -> None:
         key = queue.key

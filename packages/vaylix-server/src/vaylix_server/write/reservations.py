@@ -103,6 +103,13 @@ class Reservations:
         for run in self._pop_held():
             self.offer(run)
 
+    def submit_held(self, run: Run) -> None:
+        """Submit a run if it is held, after the earlier runs of its owner."""
+        if run in self._held:
+            last, owner = self._held.index(run), run.owner
+            for position, each in enumerate(self._pop_held()):
+                (self._submit if position <= last and each.owner is owner else self.offer)(each)
+
     def offer(self, run: Run) -> None:
         """Submit a run now or later. It needs the `access_revision` under which it was admitted."""
         own = self._by_id.get(run.reservation_id)
