@@ -343,6 +343,16 @@ async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_p
             assert await waiters.called(RELEASE, acquire(ticket)) == [name]
 
 
+async def test_a_client_without_tickets_is_absent_after_a_timeout_and_keeps_its_place(tmp_path):
+    async with held_lock(tmp_path) as waiters:
+        await waiters.send("old", vtp.Wait(1, (until_free(1),)), TURNS)
+        assert await waiters.replies.pop("old") == Changed(())
+        await waiters.add(2, 3)
+        assert await waiters.called(RELEASE, acquire(2)) == [2]
+        await waiters.send("old", vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),)))
+        assert await waiters.called(RELEASE) == ["old"]
+
+
 async def test_a_waiter_beyond_the_bound_has_no_place_and_gets_a_free_lock(tmp_path, monkeypatch):
     monkeypatch.setattr(lock_turns, "PLACES_MAX", 1)
     async with held_lock(tmp_path, 1) as waiters:

@@ -72,7 +72,8 @@ class LockWaiters:
                 del waiters[ticket]
                 if not waiters:
                     del self._waiters[key]
-                if not wait.will_return:
+                # A client without tickets may give up by letting its WAIT time out.
+                if not wait.will_return or ticket < 0:
                     self._send(self._leader, LockNews(key, [ticket], "absent"))
 
     def poll(self) -> None:
