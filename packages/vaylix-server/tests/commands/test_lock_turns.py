@@ -14,6 +14,10 @@ from vaylix_protocol.consul_keys import TICKET_MARK
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 from vaylix_server.waits import lock_turns
+from vaylix_server.write.acquires import make_fail
+from vaylix_server.write.run import Run
+from vaylix_server.write.sources import source_of
+from vaylix_storage import commands
 
 KEY = b"job"
 PASSWORD = "Meadow-House-42"
@@ -144,6 +148,17 @@ async def test_an_acquire_that_follows_the_release_in_its_pipeline_overtakes_nob
         replies = await waiters.holder.ask_all([RELEASE, vtp.Get(KEY), acquire(2)])
         assert not replies[2].succeeded
         assert await waiters.called() == [1]
+
+
+def test_a_bounded_acquire_that_is_made_to_fail_still_counts_as_logged() -> None:
+    atomic = commands.Atomic((commands.RevisionGuard(KEY, 0),), (commands.Set(KEY, b""),))
+    run = Run(None, None)
+    run.add_read(b"1", commands.Get(KEY))
+    run.add_write(b"2", commands.Bounded(atomic, 1000), 30)
+    source = source_of(run, 0)
+    make_fail(run, atomic, KEY)
+    assert run.logged[0].command != atomic
+    assert source_of(run, 0) == source
 
 
 async def test_a_holder_changes_its_value_while_others_wait(tmp_path) -> None:

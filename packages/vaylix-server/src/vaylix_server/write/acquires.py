@@ -31,11 +31,11 @@ def make_fail(run: Run, acquire: Atomic, key: bytes) -> None:
     never = RevisionGuard(key, _NO_REVISION)
     failing = replace(acquire, guards=tuple([never if g.key == key else g for g in acquire.guards]))
     run.spell_out()
-    for commands in (run.commands, run.logged):
-        for position, each in enumerate(commands):
-            if _unbounded(each) == acquire:
-                is_bounded = isinstance(each, Bounded)
-                commands[position] = replace(each, command=failing) if is_bounded else failing
+    for old in [each for each in run.commands if _unbounded(each) == acquire]:
+        # Both lists get one object, since `sources` compares them by identity.
+        new = replace(old, command=failing) if isinstance(old, Bounded) else failing
+        for commands in (run.commands, run.logged):
+            commands[:] = [new if each is old else each for each in commands]
 
 
 def _unbounded(command: Command) -> Command:
