@@ -150,15 +150,15 @@ async def test_an_acquire_that_follows_the_release_in_its_pipeline_overtakes_nob
         assert await waiters.called() == [1]
 
 
-def test_a_bounded_acquire_that_is_made_to_fail_still_counts_as_logged() -> None:
+def test_an_acquire_that_is_made_to_fail_counts_as_logged_and_reserves_nothing() -> None:
     atomic = commands.Atomic((commands.RevisionGuard(KEY, 0),), (commands.Set(KEY, b""),))
     run = Run(None, None)
     run.add_read(b"1", commands.Get(KEY))
     run.add_write(b"2", commands.Bounded(atomic, 1000), 30)
-    source = source_of(run, 0)
+    source, run.reservation_id = source_of(run, 0), 7
     make_fail(run, atomic, KEY)
     assert run.logged[0].command != atomic
-    assert source_of(run, 0) == source
+    assert (source_of(run, 0), run.reservation_id) == (source, 0)
 
 
 async def test_a_holder_changes_its_value_while_others_wait(tmp_path) -> None:
@@ -313,23 +313,25 @@ async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
         assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []
 
 
-@pytest.mark.parametrize("is_used", [True, False])
-async def test_an_acquire_without_a_ticket_waits_for_the_end_of_a_turn(tmp_path, is_used) -> None:
-    async with held_lock(tmp_path, 1) as waiters:
+async def test_an_acquire_without_a_ticket_fails_in_each_turn_and_delays_nothing(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2) as waiters:
         assert await waiters.called(RELEASE) == [1]
-        await waiters.send("outsider", acquire())
-        assert await waiters.answered(vtp.Set(b"unrelated", b"")) == {}
-        assert await waiters.acquires(1) if is_used else waiters.end_turn()
-        assert (await waiters.replies["outsider"]).succeeded is not is_used
+        for _ in range(2):
+            replies = await waiters.holder.ask_all([acquire(), vtp.Set(b"unrelated", b"")])
+            assert not replies[0].succeeded
+            waiters.end_turn()
+        assert await waiters.acquires(0)
 
 
 async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
+        await waiters.holder.ask(take(key=b"second"))
+        waiters.services.write_path.reservations.hold_back(b"second")
         assert await waiters.called(RELEASE) == [1]
-        await waiters.send("both", acquire())
+        await waiters.send("both", vtp.Del((b"second",)))
         waiters.connections["both"].send(acquire(1))
-        assert (await waiters.replies["both"]).succeeded
-        assert not (await waiters.connections["both"].receive()).succeeded
+        await waiters.replies["both"]
+        assert (await waiters.connections["both"].receive()).succeeded
 
 
 @pytest.mark.parametrize("outsider", [0, 9], ids=["without a ticket", "at a node without queues"])

@@ -6,7 +6,7 @@
    let its turn pass gets twice the time at the next, so a distant one is served, too.
 3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
 4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
-   acquire is held back during a turn. Outsiders get an *open* turn now and then, in which nobody is
+   acquire fails during a turn. Outsiders get an *open* turn now and then, in which nobody is
    called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
 5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
    commit, and commits are most of the cost of a lock.
@@ -179,8 +179,7 @@ class LockTurns:
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
             if called is not None:
-                self._let_release_pass(queue)
-                self._reservations.hold_back(key)
+                make_fail(run, acquire, key)
         # The holder may change the value of its lock.
         elif ticket != ticket_of(self._value_of(key)) and self._place_of(queue, ticket, now):
             queue.places[ticket].present_until = now
@@ -248,7 +247,7 @@ class LockTurns:
         if queue.called is not None:
             queue.called.present_until = self._loop.time()
         queue.timer, queue.called, queue.is_used, queue.released = None, None, False, 0
-        self._reservations.let_pass({queue.key})
+        self._let_release_pass(queue)
 
     def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:
         if ticket not in queue.places and self._place_count < PLACES_MAX:

@@ -31,6 +31,8 @@ def make_fail(run: Run, acquire: Atomic, key: bytes) -> None:
     never = RevisionGuard(key, _NO_REVISION)
     failing = replace(acquire, guards=tuple([never if g.key == key else g for g in acquire.guards]))
     run.spell_out()
+    # No write has caused this conflict, so none should be held back for the next attempt.
+    run.reservation_id = 0
     for old in [each for each in run.commands if _unbounded(each) == acquire]:
         # Both lists get one object, since `sources` compares them by identity.
         new = replace(old, command=failing) if isinstance(old, Bounded) else failing
