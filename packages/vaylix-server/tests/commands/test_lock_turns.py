@@ -346,6 +346,16 @@ async def test_outsiders_get_an_open_turn_and_a_loop_does_not(tmp_path, monkeypa
         assert await waiters.called(RELEASE) == [3]
 
 
+async def test_a_ticket_that_no_node_reports_gets_an_open_turn_after_one_round(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
+        for _ in range(2):
+            assert not await waiters.acquires(9)
+        assert await waiters.called(RELEASE, acquire(1), RELEASE, acquire(2), RELEASE) == [1, 2]
+        assert await waiters.acquires(9)
+        await waiters.add(4, 5)
+        assert await waiters.called(RELEASE, acquire(3), RELEASE, acquire(4), RELEASE) == [3, 4, 5]
+
+
 async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_path) -> None:
     wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
     async with held_lock(tmp_path, 1) as waiters:

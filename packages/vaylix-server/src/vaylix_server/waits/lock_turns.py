@@ -7,7 +7,8 @@
 3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
 4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
    acquire fails during a turn. Outsiders get an *open* turn now and then, in which nobody is
-   called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
+   called. The leader cannot know of all: the HTTP port sends nothing while the lock is held.
+   One with a ticket is known by its second acquire, and gets an open turn once in each round.
 5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
    commit, and commits are most of the cost of a lock.
 6. A value that is no lock is reported to all waiters, since no release will follow.
@@ -74,8 +75,12 @@ class _Queue:
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
+        # The last ticket that has tried again without a report; 0 for none.
+        self.outsider = 0
 
     def is_open_due(self, now: float) -> bool:
+        if self.outsider in self.places and self.turn_count >= len(self.places):
+            return True
         return self.turn_count >= OPEN_AFTER_TURNS and now >= self.opened_at + OPEN_AFTER_SECONDS
 
     def first(self, now: float) -> _Place | None:
@@ -178,6 +183,7 @@ class LockTurns:
                 self._set_timer(queue, TURN_SECONDS_MAX)
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
+            queue.outsider = ticket or queue.outsider
             if called is not None:
                 make_fail(run, acquire, key)
         # The holder may change the value of its lock.
@@ -222,7 +228,7 @@ class LockTurns:
         if (first := queue.first(now)) is None:
             return
         if queue.is_open_due(now):
-            queue.turn_count, queue.opened_at = 0, now
+            queue.turn_count, queue.opened_at, queue.outsider = 0, now, 0
             self._set_timer(queue, TURN_SECONDS)
         else:
             assert first.node is not None
