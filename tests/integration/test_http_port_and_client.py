@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+import time
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
@@ -10,9 +11,12 @@ import pytest
 
 from support.http_port import ADMIN, LISTEN, PASSWORD, HttpClient, waiting
 from vaylix_client import aio
+from vaylix_client._commands.watches import wait_call
 from vaylix_client.errors import LockTimeoutError, NotALockError
 from vaylix_client.internal.locks import find_lock, list_locks
 from vaylix_client.tools import find_holder, run
+from vaylix_consul import _writes
+from vaylix_protocol import UNTIL_FREE, Selector, Tag
 from vaylix_server import Settings, compose
 from vaylix_server.waits import lock_turns
 
@@ -87,6 +91,23 @@ async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_p
             assert await http.put(f"kv/job?acquire={session}")
             assert await http.put(f"kv/job?release={session}")
             await (await second).release()
+
+
+async def test_a_session_pauses_between_its_attempts_in_the_turn_of_a_waiter(tmp_path, monkeypatch):
+    times, make_fail = [], lock_turns.make_fail
+
+    def timed_failure(*arguments):
+        times.append(time.monotonic())
+        if len(times) < 4:
+            make_fail(*arguments)
+
+    monkeypatch.setattr(lock_turns, "TURN_SECONDS", 3600.0)
+    monkeypatch.setattr(lock_turns, "make_fail", timed_failure)
+    monkeypatch.setattr(_writes, "_POLL_SECONDS", 0.2)
+    async with running(tmp_path) as (_, http, client):
+        assert await client.execute(wait_call([Selector(b"job", Tag(1, UNTIL_FREE))], 50))
+        assert await http.put(f"kv/job?acquire={await http.session()}")
+    assert times[3] - times[2] > 0.15
 
 
 async def test_data_of_the_http_port_ends_all_waiters_of_its_key(tmp_path, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -32,8 +33,8 @@ _WITH_VALUE: Final = _STORING | {Verb.LOCK, Verb.UNLOCK}
 # These may store nothing, so only their commit can meet the memory limit.
 _OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
 _KEY_WRITES: Final = _STORING | _OTHER_WRITES
-# How often an acquire looks whether a renewal still has priority.
-_PRIORITY_POLL_SECONDS: Final = 0.01
+# How often an acquire looks whether a renewal, or the turn of a waiter, still has priority.
+_POLL_SECONDS: Final = 0.01
 _TRUE: Final = Response(200, b"true")
 _FALSE: Final = Response(200, b"false")
 
@@ -122,8 +123,15 @@ async def _acquire(
     """
     if (outcome := await store.attempt(_transact_once, operations, session_ids)) is not None:
         return outcome
-    queue = record_name(min(session_ids))
-    return await store.attempt_in_queue(queue, _transact, operations, session_ids)
+    repeats = count()
+
+    async def repeat(store: Store) -> tuple[Evaluation, int]:
+        # A reservation ends a conflict with other writes, but not the turn of a waiting client.
+        if next(repeats) > 1:
+            await asyncio.sleep(_POLL_SECONDS)
+        return await _transact(store, operations, session_ids)
+
+    return await store.attempt_in_queue(record_name(min(session_ids)), repeat)
 
 
 async def _transact_once(
@@ -142,7 +150,7 @@ async def _transact(
     sessions: dict[str, Session] = {}
     for session_id in session_ids:
         if view.items[priority_name(session_id)].value is not None:
-            await asyncio.sleep(_PRIORITY_POLL_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
             raise ConflictError
         item = view.items[record_name(session_id)]
         if (session := decoded(item, Session)) is not None:

@@ -75,8 +75,8 @@ class _Queue:
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
-        # The last ticket that has tried again without a report; 0 for none.
-        self.outsider = 0
+        # The last ticket that has tried again without a report.
+        self.outsider: int | None = None
 
     def is_open_due(self, now: float) -> bool:
         if self.outsider in self.places and self.turn_count >= len(self.places):
@@ -228,7 +228,7 @@ class LockTurns:
         if (first := queue.first(now)) is None:
             return
         if queue.is_open_due(now):
-            queue.turn_count, queue.opened_at, queue.outsider = 0, now, 0
+            queue.turn_count, queue.opened_at, queue.outsider = 0, now, None
             self._set_timer(queue, TURN_SECONDS)
         else:
             assert first.node is not None
