@@ -14,6 +14,10 @@ from vaylix_protocol.consul_keys import TICKET_MARK
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 from vaylix_server.waits import lock_turns
+from vaylix_server.write.acquires import make_fail
+from vaylix_server.write.run import Run
+from vaylix_server.write.sources import source_of
+from vaylix_storage import commands
 
 KEY = b"job"
 PASSWORD = "Meadow-House-42"
@@ -88,9 +92,12 @@ class Waiters:
         turns._pass_turn(queue)
         return round(seconds / lock_turns.TURN_SECONDS)
 
-    async def begin_release(self) -> None:
+    async def release(self) -> vtp.Atomic:
         revision = (await self.holder.ask(vtp.Read((KEY,)))).items[0].revision
-        await self.send("release", vtp.Atomic((vtp.RevisionGuard(KEY, revision),), (RELEASE,)))
+        return vtp.Atomic((vtp.RevisionGuard(KEY, revision),), (RELEASE,))
+
+    async def begin_release(self) -> None:
+        await self.send("release", await self.release())
 
 
 @pytest.fixture(autouse=True)
@@ -141,6 +148,17 @@ async def test_an_acquire_that_follows_the_release_in_its_pipeline_overtakes_nob
         replies = await waiters.holder.ask_all([RELEASE, vtp.Get(KEY), acquire(2)])
         assert not replies[2].succeeded
         assert await waiters.called() == [1]
+
+
+def test_an_acquire_that_is_made_to_fail_counts_as_logged_and_reserves_nothing() -> None:
+    atomic = commands.Atomic((commands.RevisionGuard(KEY, 0),), (commands.Set(KEY, b""),))
+    run = Run(None, None)
+    run.add_read(b"1", commands.Get(KEY))
+    run.add_write(b"2", commands.Bounded(atomic, 1000), 30)
+    source, run.reservation_id = source_of(run, 0), 7
+    make_fail(run, atomic, KEY)
+    assert run.logged[0].command != atomic
+    assert (source_of(run, 0), run.reservation_id) == (source, 0)
 
 
 async def test_a_holder_changes_its_value_while_others_wait(tmp_path) -> None:
@@ -242,6 +260,27 @@ async def test_a_release_and_the_next_acquire_share_one_batch(tmp_path) -> None:
         assert await waiters.called() == []
 
 
+async def test_an_acquire_does_not_overtake_a_release_that_is_held_behind_another(tmp_path):
+    async with held_lock(tmp_path, 1) as waiters:
+        taken = await waiters.holder.ask(vtp.Atomic((), (take(key=b"second"),)))
+        await waiters.send(2, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(2, b"second"),)))
+        guard = vtp.RevisionGuard(b"second", taken.revision)
+        await waiters.send("both", vtp.Atomic((guard,), (vtp.Del((b"second",)),)))
+        waiters.connections["both"].send(await waiters.release())
+        assert set(await waiters.called()) == {1, 2}
+        assert await waiters.acquires(1)
+
+
+async def test_a_waiter_whose_acquire_has_failed_is_called_again_in_the_same_turn(tmp_path):
+    failing = vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (take(1),))
+    async with held_lock(tmp_path, 1, 2) as waiters:
+        assert await waiters.called(RELEASE, failing) == [1]
+        timer = waiters.services.waits.source._turns._queues[KEY].timer
+        assert await waiters.is_free(1)
+        assert await waiters.called(failing) == []
+        assert not timer.cancelled()
+
+
 async def test_a_release_does_not_wait_for_a_slow_waiter(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(lock_turns, "RELEASE_WAIT_SECONDS", 0.001)
     async with held_lock(tmp_path, 1, 2) as waiters:
@@ -274,23 +313,25 @@ async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
         assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []
 
 
-@pytest.mark.parametrize("is_used", [True, False])
-async def test_an_acquire_without_a_ticket_waits_for_the_end_of_a_turn(tmp_path, is_used) -> None:
-    async with held_lock(tmp_path, 1) as waiters:
+async def test_an_acquire_without_a_ticket_fails_in_each_turn_and_delays_nothing(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2) as waiters:
         assert await waiters.called(RELEASE) == [1]
-        await waiters.send("outsider", acquire())
-        assert await waiters.answered(vtp.Set(b"unrelated", b"")) == {}
-        assert await waiters.acquires(1) if is_used else waiters.end_turn()
-        assert (await waiters.replies["outsider"]).succeeded is not is_used
+        for _ in range(2):
+            replies = await waiters.holder.ask_all([acquire(), vtp.Set(b"unrelated", b"")])
+            assert not replies[0].succeeded
+            waiters.end_turn()
+        assert await waiters.acquires(0)
 
 
 async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
+        await waiters.holder.ask(take(key=b"second"))
+        waiters.services.write_path.reservations.hold_back(b"second")
         assert await waiters.called(RELEASE) == [1]
-        await waiters.send("both", acquire())
+        await waiters.send("both", vtp.Del((b"second",)))
         waiters.connections["both"].send(acquire(1))
-        assert (await waiters.replies["both"]).succeeded
-        assert not (await waiters.connections["both"].receive()).succeeded
+        await waiters.replies["both"]
+        assert (await waiters.connections["both"].receive()).succeeded
 
 
 @pytest.mark.parametrize("outsider", [0, 9], ids=["without a ticket", "at a node without queues"])
@@ -305,6 +346,16 @@ async def test_outsiders_get_an_open_turn_and_a_loop_does_not(tmp_path, monkeypa
         assert await waiters.called(RELEASE) == [3]
 
 
+async def test_a_ticket_that_no_node_reports_gets_an_open_turn_after_one_round(tmp_path) -> None:
+    async with held_lock(tmp_path, 1, 2, 3) as waiters:
+        for _ in range(2):
+            assert not await waiters.acquires(9)
+        assert await waiters.called(RELEASE, acquire(1), RELEASE, acquire(2), RELEASE) == [1, 2]
+        assert await waiters.acquires(9)
+        await waiters.add(4, 5)
+        assert await waiters.called(RELEASE, acquire(3), RELEASE, acquire(4), RELEASE) == [3, 4, 5]
+
+
 async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_path) -> None:
     wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
     async with held_lock(tmp_path, 1) as waiters:
@@ -317,6 +368,16 @@ async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_p
         await waiters.send("a", wait)
         for name, ticket in (("b", 0), (2, 2), ("a", 0)):
             assert await waiters.called(RELEASE, acquire(ticket)) == [name]
+
+
+async def test_a_client_without_tickets_is_absent_after_a_timeout_and_keeps_its_place(tmp_path):
+    async with held_lock(tmp_path) as waiters:
+        await waiters.send("old", vtp.Wait(1, (until_free(1),)), TURNS)
+        assert await waiters.replies.pop("old") == Changed(())
+        await waiters.add(2, 3)
+        assert await waiters.called(RELEASE, acquire(2)) == [2]
+        await waiters.send("old", vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),)))
+        assert await waiters.called(RELEASE) == ["old"]
 
 
 async def test_a_waiter_beyond_the_bound_has_no_place_and_gets_a_free_lock(tmp_path, monkeypatch):

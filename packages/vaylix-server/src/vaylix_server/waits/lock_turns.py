@@ -6,8 +6,9 @@
    let its turn pass gets twice the time at the next, so a distant one is served, too.
 3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
 4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
-   acquire is held back during a turn. Outsiders get an *open* turn now and then, in which nobody is
-   called. The leader cannot know of them: the HTTP port sends nothing while the lock is held.
+   acquire fails during a turn. Outsiders get an *open* turn now and then, in which nobody is
+   called. The leader cannot know of all: the HTTP port sends nothing while the lock is held.
+   One with a ticket is known by its second acquire, and gets an open turn once in each round.
 5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
    commit, and commits are most of the cost of a lock.
 6. A value that is no lock is reported to all waiters, since no release will follow.
@@ -70,12 +71,16 @@ class _Queue:
         self.is_used = False
         # The revision whose release has begun the turn, until that is applied; 0 for none.
         self.released = 0
-        self.holds_release = False
+        self.held_release: Run | None = None
         # Since the last open turn.
         self.turn_count = 0
         self.opened_at = now
+        # The last ticket that has tried again without a report.
+        self.outsider: int | None = None
 
     def is_open_due(self, now: float) -> bool:
+        if self.outsider in self.places and self.turn_count >= len(self.places):
+            return True
         return self.turn_count >= OPEN_AFTER_TURNS and now >= self.opened_at + OPEN_AFTER_SECONDS
 
     def first(self, now: float) -> _Place | None:
@@ -117,8 +122,8 @@ class LockTurns:
                 self.call(node, key, ticket)
             return
         place.node, place.present_until = node, now + PRESENT_SECONDS
-        if place is queue.called and not queue.is_used:
-            # The call may have come between two of its WAITs.
+        if place is queue.called:
+            # The call may have come between two of its WAITs, or its acquire has failed.
             self.call(node, key, ticket)
         self._begin_turn(queue)
 
@@ -165,21 +170,22 @@ class LockTurns:
                     queue, ticket = self._queues[part.key], ticket_of(part.value)
                     has_turn |= self._on_acquire(queue, ticket, run, atomic)
                 elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
-                    self._on_release(self._queues[part.keys[0]], atomic)
+                    self._on_release(self._queues[part.keys[0]], run, atomic)
         return has_turn
 
     def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
         key, called, now = queue.key, queue.called, self._loop.time()
         if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
             self._let_release_pass(queue)
-            # The commit may take longer than a turn.
-            queue.is_used = True
-            self._set_timer(queue, TURN_SECONDS_MAX)
+            if not queue.is_used:
+                # The commit may take longer than a turn.
+                queue.is_used = True
+                self._set_timer(queue, TURN_SECONDS_MAX)
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
+            queue.outsider = ticket or queue.outsider
             if called is not None:
-                self._let_release_pass(queue)
-                self._reservations.hold_back(key)
+                make_fail(run, acquire, key)
         # The holder may change the value of its lock.
         elif ticket != ticket_of(self._value_of(key)) and self._place_of(queue, ticket, now):
             queue.places[ticket].present_until = now
@@ -187,21 +193,23 @@ class LockTurns:
                 make_fail(run, acquire, key)
         return False
 
-    def _on_release(self, queue: _Queue, release: Atomic) -> None:
+    def _on_release(self, queue: _Queue, run: Run, release: Atomic) -> None:
         key, revision = queue.key, self._revision_of(queue.key)
         is_valid = revision != 0 and RevisionGuard(key, revision) in release.guards
         # Outsiders learn of a release only after its commit, so their turn begins then.
         if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
             self._call_first(queue)
             if queue.called is not None:
-                queue.released, queue.holds_release = revision, True
+                queue.released, queue.held_release = revision, run
                 self._reservations.hold_back(key)
                 self._loop.call_later(RELEASE_WAIT_SECONDS, self._let_release_pass, queue)
 
     def _let_release_pass(self, queue: _Queue) -> None:
-        if queue.holds_release:
-            queue.holds_release = False
+        if (run := queue.held_release) is not None:
+            queue.held_release = None
             self._reservations.let_pass({queue.key})
+            # Its owner may have another held run, and then the acquire would overtake it.
+            self._reservations.submit_held(run)
 
     def _begin_turn(self, queue: _Queue) -> None:
         key = queue.key
@@ -220,7 +228,7 @@ class LockTurns:
         if (first := queue.first(now)) is None:
             return
         if queue.is_open_due(now):
-            queue.turn_count, queue.opened_at = 0, now
+            queue.turn_count, queue.opened_at, queue.outsider = 0, now, None
             self._set_timer(queue, TURN_SECONDS)
         else:
             assert first.node is not None
@@ -245,7 +253,7 @@ class LockTurns:
         if queue.called is not None:
             queue.called.present_until = self._loop.time()
         queue.timer, queue.called, queue.is_used, queue.released = None, None, False, 0
-        self._reservations.let_pass({queue.key})
+        self._let_release_pass(queue)
 
     def _place_of(self, queue: _Queue, ticket: int, now: float) -> _Place | None:
         if ticket not in queue.places and self._place_count < PLACES_MAX:

@@ -8,7 +8,7 @@ between, so repeating it is not enough. A repeated attempt therefore carries a `
 2. The next run with the same id goes first, and the held runs follow in their order.
 3. A reservation also ends when its attempt does not conflict, and `HOLD_SECONDS` after a conflict.
 
-The turn of a lock's waiter reserves its key, too; see `waits.lock_turns`.
+The release of a lock is held back for a moment, too; see `waits.lock_turns`.
 
 The runs of one owner stay in order, so later runs of an owner with a held run are held, too.
 Correctness never depends on a reservation, since the guards are checked all the same. So all
@@ -102,6 +102,13 @@ class Reservations:
         self.is_active = bool(self._by_id) or self._screen is not None
         for run in self._pop_held():
             self.offer(run)
+
+    def submit_held(self, run: Run) -> None:
+        """Submit a run if it is held, after the earlier runs of its owner."""
+        if run in self._held:
+            last, owner = self._held.index(run), run.owner
+            for position, each in enumerate(self._pop_held()):
+                (self._submit if position <= last and each.owner is owner else self.offer)(each)
 
     def offer(self, run: Run) -> None:
         """Submit a run now or later. It needs the `access_revision` under which it was admitted."""
