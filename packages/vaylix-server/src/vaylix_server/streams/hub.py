@@ -130,7 +130,7 @@ class Hub:
             self._history.on_change = None
 
     def poll(self) -> None:
-        """Do periodic work; called at least ten times a second."""
+        """Do periodic work; called at each tick of the housekeeping."""
         if not self._streams:
             return
         confirmations, due_count = self._confirmations, self._keyspace.table.due_count

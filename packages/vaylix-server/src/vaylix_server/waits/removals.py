@@ -122,7 +122,7 @@ class RemovalLog:
             watched.add(selector.name, self._unwatched())
 
     def poll(self) -> None:
-        """Make room for further removals; called at least ten times a second."""
+        """Make room for further removals; called at each tick of the housekeeping."""
         if self._restart_count is not None:
             self.start()
 
