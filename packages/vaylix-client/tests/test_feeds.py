@@ -258,6 +258,20 @@ def test_a_prefix_is_listed_again_only_if_its_replay_costs_more(key_count, lists
     assert (feed.stream is None, feed.cursor is None) == (lists_again, lists_again)
 
 
+def test_a_listing_does_not_count_as_a_replay():
+    caller = Caller(PrefixFollower)
+    caller.begin()
+    feed = caller.operation.step.feed
+    Stream([feed])
+    listing = [put(b"k%d" % n, b"", 1) for n in range(300)]
+    changes = [put(b"k0", b"", revision) for revision in range(2, 202)]
+    feed.receive(Part(0, is_last=True, data=b"".join([RESET_RECORD, *listing, current(1)])))
+    # Another watch of the connection renews the stream.
+    Stream([feed])
+    assert caller.arrive(*changes) is None
+    assert feed.cursor is not None
+
+
 def test_after_a_write_a_waiting_watch_needs_no_stream_of_its_own():
     caller = Caller(KeyFollower)
     caller.next(RESET_RECORD, current(0))

@@ -323,6 +323,13 @@ async def test_an_acquire_without_a_ticket_fails_in_each_turn_and_delays_nothing
         assert await waiters.acquires(0)
 
 
+async def test_a_guarded_write_that_takes_no_lock_does_not_fail_in_a_turn(tmp_path) -> None:
+    async with held_lock(tmp_path, 1) as waiters:
+        assert await waiters.called(RELEASE) == [1]
+        write = vtp.Atomic((vtp.RevisionGuard(KEY, 0),), (vtp.Set(KEY, b"data"),))
+        assert (await waiters.holder.ask(write)).succeeded
+
+
 async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         await waiters.holder.ask(take(key=b"second"))

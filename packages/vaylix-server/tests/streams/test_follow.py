@@ -312,6 +312,26 @@ async def test_a_cursor_moves_between_nodes_without_gap_or_repeat(tmp_path):
 
 
 @pytest.mark.medium
+async def test_an_idle_member_ticks_seldom_until_a_write_or_a_near_expiry(tmp_path):
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        stream = await Stream(await follower.connect(), prefix()).until_current()
+        housekeeping = follower.server._housekeeping
+
+        async def is_idle() -> bool:
+            return housekeeping._is_idle
+
+        await until(is_idle)
+        await stream.until_current()
+        await leader.ask(vtp.Atomic((), (vtp.Set(b"p/a", b"1"), vtp.ExpireMs(b"p/a", 500))))
+        await stream.until(lambda: stream.mirror.changes)
+        is_stored = b"p/a" in follower.server.services.keyspace.table
+        assert not (is_stored and housekeeping._may_idle())
+        await stream.until(lambda: not stream.mirror.items)
+        await until(is_idle)
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
 async def test_a_node_without_a_majority_ends_its_streams(tmp_path, monkeypatch, position):
     async with LocalCluster(tmp_path) as cluster:

@@ -134,6 +134,8 @@ class Hub:
         if not self._streams:
             return
         confirmations, due_count = self._confirmations, self._keyspace.table.due_count
+        if self._is_time_for_beat():
+            confirmations.ask()
         confirmations.poll()
         # The clock of this node decides when to ask, never whether a key has expired.
         now_ms = confirmations.time_ms + int((self._loop.time() - confirmations.time_at) * 1000)
@@ -156,9 +158,12 @@ class Hub:
             del self._unconfirmed[stream]
             self._behind.update(stream.members)
             self._check_rights(stream)
-        self._is_beat_due |= self._loop.time() >= self._beat_at + 0.9 * BEAT_SECONDS
+        self._is_beat_due |= self._is_time_for_beat()
         if waiting or self._is_beat_due:
             self._schedule()
+
+    def _is_time_for_beat(self) -> bool:
+        return self._loop.time() >= self._beat_at + 0.9 * BEAT_SECONDS
 
     def _on_change(self) -> None:
         history = self._history

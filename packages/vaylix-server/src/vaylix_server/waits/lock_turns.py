@@ -166,7 +166,7 @@ class LockTurns:
         has_turn = False
         for atomic in atomics_of(run):
             for part in atomic.commands:
-                if isinstance(part, Set) and part.key in self._queues:
+                if isinstance(part, Set) and part.key in self._queues and _locks(part, atomic):
                     queue, ticket = self._queues[part.key], ticket_of(part.value)
                     has_turn |= self._on_acquire(queue, ticket, run, atomic)
                 elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
@@ -286,3 +286,10 @@ class LockTurns:
     def _value_of(self, key: bytes) -> bytes | None:
         entry = self._machine.keyspace.table.find(key, self._now_ms())
         return None if entry is None else entry.value
+
+
+def _locks(write: Set, atomic: Atomic) -> bool:
+    """Return whether a write takes its key as a lock, for a client or an HTTP session."""
+    return CLIENT_LOCK_OWNER.match(write.value) is not None or any(
+        isinstance(part, Set) and part.key == write.key + LOCK for part in atomic.commands
+    )
