@@ -26,7 +26,7 @@ from vaylix_server.backups.continuous.recovery import shortfalls
 from vaylix_server.backups.continuous.recovery.restore import read_databases
 from vaylix_server.backups.continuous.upload import writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
-from vaylix_server.cli.tools.backup import backup as backup_tool
+from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.interfaces import BackupScheme
 from vaylix_server.settings import Settings
 from vaylix_server.state.keyspace_payload import encode_items, join_payload

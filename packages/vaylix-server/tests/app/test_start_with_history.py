@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from vaylix_server.cli.tools.storage import storage
+from vaylix_server.cli.tools import storage
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 

@@ -23,7 +23,7 @@ from vaylix_protocol import hashes
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.upload import source, writer
 from vaylix_server.builtin.backup_directory import DirectoryStore
-from vaylix_server.cli.tools.backup import backup as backup_tool
+from vaylix_server.cli.tools import backup as backup_tool
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory

@@ -17,8 +17,7 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
-from vaylix_server.cli.tools.pitr import pitr
-from vaylix_server.cli.tools.storage import storage
+from vaylix_server.cli.tools import pitr, storage
 from vaylix_server.settings import Settings
 from vaylix_server.snapshots import disk_watch, snapshotter
 from vaylix_server.testing import serve_in_memory

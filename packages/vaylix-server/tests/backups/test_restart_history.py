@@ -11,7 +11,7 @@ from click.testing import CliRunner
 import vaylix_protocol as vtp
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from support.local_cluster import LocalCluster, until
-from vaylix_server.cli.tools.pitr import pitr
+from vaylix_server.cli.tools import pitr
 from vaylix_server.settings import Settings
 from vaylix_server.snapshots import disk_watch, snapshotter
 from vaylix_server.testing import serve_in_memory

@@ -26,17 +26,19 @@ from vaylix_server.cli.options import (
     server_options,
 )
 from vaylix_server.cli.protocol_flags import declared_choices
-from vaylix_server.cli.tools._common import OutputError
-from vaylix_server.cli.tools.audit import audit
-from vaylix_server.cli.tools.backup import backup
-from vaylix_server.cli.tools.cluster import cluster
-from vaylix_server.cli.tools.completion import completion
-from vaylix_server.cli.tools.config import config
-from vaylix_server.cli.tools.engine import engine
-from vaylix_server.cli.tools.keys import keys
-from vaylix_server.cli.tools.pitr import pitr
-from vaylix_server.cli.tools.plugins import plugins
-from vaylix_server.cli.tools.storage import storage
+from vaylix_server.cli.tools import (
+    OutputError,
+    audit,
+    backup,
+    cluster,
+    completion,
+    config,
+    engine,
+    keys,
+    pitr,
+    plugins,
+    storage,
+)
 from vaylix_server.errors import refusal
 from vaylix_server.settings import read_configuration
 from vaylix_server.system.signals import DEFERRED_SIGNALS
