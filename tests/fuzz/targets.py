@@ -20,6 +20,7 @@ from vaylix_server.wire_protocols import RequestRun
 from vaylix_storage import Keyspace, encoded
 from vaylix_storage import commands as log
 from vaylix_storage.errors import CommandEncodingError
+from vaylix_storage.internal import journal
 from vaylix_storage.operations import is_write, keys_of, returns_data
 from vaylix_storage.testing import random_command
 
@@ -31,7 +32,7 @@ _fields_of = attrgetter("value", "version", "expires_at_ms", "revision")
 # Small, so that spans shrink.
 _VALUES_BYTES_MAX = 8
 # Small, so that the notes of removed keys overflow.
-_REMOVED_BYTES_MAX = 600
+_JOURNAL_BYTES = 600
 # Between the messages of one input. A mutation then moves no length that stands elsewhere.
 _SEPARATOR = b"\xfe|\xfd"
 
@@ -177,7 +178,7 @@ def _run_executor(data: bytes, stored_hash: bytes | None = None) -> None:
     reference, leader, *followers = keyspaces
     for keyspace in keyspaces:
         keyspace.enable_revisions()
-        keyspace.table.removed, keyspace.table.removed_room_bytes = {}, _REMOVED_BYTES_MAX
+        keyspace.table.start_journal(_JOURNAL_BYTES)
         if stored_hash is not None:
             keyspace.apply([log.SetTyped(b"h", stored_hash, 1)], _NOW_MS, want_results=False)
     admission, now_ms, pinned, stored = _admission(), _NOW_MS, [], set()
@@ -207,8 +208,9 @@ def _run_executor(data: bytes, stored_hash: bytes | None = None) -> None:
     _check_same_state(leader, reference, now_ms)
     _check_same_state(followers[1], followers[0], now_ms)
     for table in (leader.table, reference.table):
-        if table.removed_room_bytes >= 0 and not table.generation:
-            assert stored <= {*leader.table.entries(), *table.removed}
+        records = journal.decode_journal(table.take_journal())
+        if not table.generation:
+            assert stored <= {each.key for each in records if each.action == journal.PUT}
 
 
 def _executor_seeds() -> Iterator[bytes]:
