@@ -1,4 +1,5 @@
-# Alert rules for Prometheus (`rule_files`). They expect a job `vaylix` that scrapes /metrics of --http-bind.
+# Alert rules for Prometheus (`rule_files`). They expect a job `vaylix` that scrapes /metrics of --http-bind,
+# at least once a minute, which is the default.
 groups:
   - name: vaylix
     rules:
@@ -20,9 +21,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} serves no clients; HEALTH gives the reason"
-      # The report of a node has short pauses if the leaders take turns.
+      # The second term bridges the pauses that the report of a node has if the leaders take turns.
       - alert: VaylixWritesStalled
-        expr: max_over_time(vaylix_replication_writes_stalled[30s]) == 1
+        expr: vaylix_replication_writes_stalled == 1 or avg_over_time(vaylix_replication_writes_stalled[5m]) > 0.3
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -160,7 +160,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'vaylix_replication_writes_stalled{instance="x", node="a"}', values: 1x2 }
-      - { series: 'vaylix_replication_writes_stalled{instance="y", node="b"}', values: 1 0 0 }
+      - { series: 'vaylix_replication_writes_stalled{instance="y", node="b"}', values: 0 0 1 }
       - { series: 'vaylix_replication_cut_links{instance="y", node="b"}', values: 1x2 }
       - { series: 'vaylix_replication_cut_links{instance="z", node="c"}', values: 0x2 }
     promql_expr_test:

@@ -30,6 +30,8 @@ DASHBOARD = json.loads((MONITORING / "grafana.json").read_text(encoding="utf-8")
 STATS = {panel["title"]: panel for panel in DASHBOARD["panels"] if panel["type"] == "stat"}
 # Prometheus itself adds these.
 SCRAPE_LABELS = {"instance", "job"}
+# The default of Prometheus, which the guide keeps.
+SCRAPE_SECONDS = 60
 
 
 def queries():
@@ -157,6 +159,54 @@ def test_the_dashboard_shows_a_dead_node_as_not_ready(tmp_path):
         ],
     }
     (path := tmp_path / "test.json").write_text(json.dumps({"tests": [case]}))
+    subprocess.run([shutil.which("promtool"), "test", "rules", path], check=True, timeout=120)
+
+
+def seconds(duration):
+    return int(duration[:-1]) * {"s": 1, "m": 60, "h": 3600}[duration[-1]]
+
+
+def test_each_range_holds_four_samples_of_the_default_scrape():
+    """Grafana's `$__rate_interval` is four times the `interval` of a query, or of 15 s."""
+    targets = [target for panel in DASHBOARD["panels"] for target in panel["targets"]]
+    targets += [{"expr": query} for query in re.findall(r"expr: (.*)", RULES)]
+    ranges = {}
+    for target in targets:
+        rate_interval = f"{4 * seconds(target.get('interval', '15s'))}s"
+        query = target["expr"].replace("$__rate_interval", rate_interval)
+        ranges |= {(query, each): seconds(each) for each in re.findall(r"\[(.*?)\]", query)}
+    assert ranges
+    assert [where for where, length in ranges.items() if length < 4 * SCRAPE_SECONDS] == []
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+@pytest.mark.parametrize("scrape_seconds", [15, SCRAPE_SECONDS])
+def test_stalled_writes_alert_whenever_the_scrapes_come(tmp_path, scrape_seconds):
+    # By node: whether it reports at a second, and the minutes at which its alert fires.
+    nodes = {
+        "steady": (lambda at: at >= 300, range(7, 21)),
+        "pausing": (lambda at: at >= 300 and at // 60 % 2, range(11, 21)),
+        "once": (lambda at: 300 <= at < 345, ()),
+    }
+    cases = []
+    for offset in range(0, scrape_seconds, 5):
+        for reports, minutes in nodes.values():
+            values = " ".join(
+                "_" if at % scrape_seconds != offset else str(int(reports(at)))
+                for at in range(0, 1200, 5)
+            )
+            checks = [
+                {
+                    "expr": 'count(ALERTS{alertstate="firing"}) or vector(0)',
+                    "eval_time": f"{minute}m",
+                    "exp_samples": [{"labels": "{}", "value": int(bool(minutes))}],
+                }
+                for minute in minutes or range(21)
+            ]
+            series = [{"series": "vaylix_replication_writes_stalled", "values": values}]
+            cases.append({"interval": "5s", "input_series": series, "promql_expr_test": checks})
+    test = {"rule_files": [str(MONITORING / "alerts.yaml")], "tests": cases}
+    (path := tmp_path / "test.json").write_text(json.dumps(test))
     subprocess.run([shutil.which("promtool"), "test", "rules", path], check=True, timeout=120)
 
 
