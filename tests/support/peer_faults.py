@@ -24,8 +24,11 @@ async def cut(peers, name: str):
     return lambda: setattr(peers, "dial", dial)
 
 
-async def break_on_large_messages(peers, name: str | None = None) -> None:
-    """End each connection on which a node sends a large message, or only those to one node."""
+async def break_on_large_messages(peers, name: str | None = None):
+    """End each connection on which a node sends a large message, or only those to one node.
+
+    Return what ends that for new connections.
+    """
     dial, opened = peers.dial, peers.opened_count
 
     async def dial_faulty(target, make_protocol) -> None:
@@ -40,6 +43,7 @@ async def break_on_large_messages(peers, name: str | None = None) -> None:
     for each in linked:
         peers.restart(each)
     await until(has_reconnected)
+    return lambda: setattr(peers, "dial", dial)
 
 
 class _Relay(asyncio.Protocol):

@@ -209,8 +209,27 @@ async def test_a_follower_reports_that_its_forwarded_writes_time_out(tmp_path) -
         await follower.wait_for(status="ready")
 
 
+async def test_a_follower_that_gets_no_entries_fails_both_probes_until_it_reads(tmp_path) -> None:
+    settings = {"replication_stale_after_seconds": 600, **PATIENT, **PROBES}
+    async with LocalCluster(tmp_path, follower_mode="serve", **settings) as cluster:
+        leader, follower, other = await cluster.roles()
+        heal = await break_on_large_messages(peers_of(leader), follower.name)
+        assert await leader.ask(LARGE) == Ok()
+        await follower.wait_for(ready="false", reason="catching_up")
+        for _ in range(3):
+            for probe in ("/trafficz", "/readyz"):
+                assert "503 Service" in await get(follower, probe)
+                assert ["200 OK" in await get(node, probe) for node in (leader, other)] == [True] * 2
+            assert (await follower.ask(Get(LARGE.key))).code == "SRV-037"
+        heal()
+        await follower.wait_for(ready="true")
+        assert "200 OK" in await get(follower, "/trafficz")
+        assert await follower.ask(Get(LARGE.key)) == Value(LARGE.value)
+
+
 async def test_a_serving_follower_that_cannot_dial_its_leader_leaves_the_balancer(tmp_path) -> None:
-    async with LocalCluster(tmp_path, follower_mode="serve", **PROBES) as cluster:
+    settings = {"replication_ack_timeout_ms": 60_000, "replication_stale_after_seconds": 60}
+    async with LocalCluster(tmp_path, follower_mode="serve", **settings, **PROBES) as cluster:
         leader, follower, _ = await cluster.roles()
         heal = await cut(peers_of(follower), leader.name)
 
@@ -229,6 +248,8 @@ async def test_writes_that_time_out_behind_an_unconfirmed_login_are_reported(tmp
     settings = {"follower_mode": "serve", "disable_auth": False, **IMPATIENT}
     async with LocalCluster(tmp_path, **settings) as cluster:
         leader, follower, _ = await cluster.roles()
+        # Keeps the node ready, since it would otherwise give that reason.
+        follower.server.services.cluster._catch_up._lag_ms_max = 600_000
         await cut(peers_of(follower), leader.name)
         await follower.wait_for_line(f"no link to {leader.name}")
         client = await follower.connect()

@@ -3,7 +3,7 @@
 A follower cannot tell that from what it is sent: a heartbeat names only the commit index that the
 follower has acknowledged. So it sends read index requests. One that completes within an election
 timeout shows that the node has applied all that was committed a moment ago. A node that is current
-goes on asking: it may hear its leader and still fall behind, as when it cannot reach the leader.
+goes on asking: it may hear its leader and still fall behind, as with a wrong MTU.
 
     not current          after a start, a pause, the loss of its leader or a long lag: not `ready`
     never been current   its data may be empty or partial: it also refuses reads and backups
@@ -52,7 +52,12 @@ class CatchUp:
         self._gate = write_path.read_gate
         self._timeout_ms = settings.replication_election_timeout_max_ms
         self._stale_ms = max(1000 * settings.replication_stale_after_seconds, self._timeout_ms)
+        # A serving follower fails each read that waits for longer than the ack timeout.
+        is_serving, ack_ms = settings.follower_mode == "serve", settings.replication_ack_timeout_ms
+        self._lag_ms_max = (ack_ms if is_serving else self._stale_ms) + self._timeout_ms
         self.is_current = False
+        # Whether it has fallen behind a leader that it heard, which no election explains.
+        self.is_lagging = False
         state = store.state
         self._is_new = state is None or state.is_new or not write_path.commit_index
         self._request_count = 0
@@ -91,7 +96,9 @@ class CatchUp:
         if status.leader_id is None or status.receives_snapshot or self.is_stale(status):
             return True
         unconfirmed_ms = (tick - self._confirmed_tick) * self._driver.tick_ms
-        return unconfirmed_ms > self._stale_ms + self._timeout_ms
+        is_heard = status.contact_ticks < self._driver.election_ticks_min
+        self.is_lagging = is_heard and unconfirmed_ms > self._lag_ms_max
+        return self.is_lagging or unconfirmed_ms > self._stale_ms + self._timeout_ms
 
     def _ask(self, tick: int, *, repeat_ticks: int) -> None:
         if tick < self._next_request_tick or self._request_count >= REQUESTS_MAX:
@@ -111,7 +118,7 @@ class CatchUp:
         self._confirmed_tick = max(self._confirmed_tick, sent_tick)
         if (driver.tick_count - sent_tick) * driver.tick_ms > self._timeout_ms:
             return
-        self.is_current = True
+        self.is_current, self.is_lagging = True, False
         if self._is_new:
             self._is_new = False
             self._update_gate()
