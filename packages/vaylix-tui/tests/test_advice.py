@@ -4,7 +4,7 @@ import pytest
 
 from vaylix_tui.facts.advice import advice
 from vaylix_tui.facts.verdict import assess
-from vaylix_tui.testing import cluster, node
+from vaylix_tui.testing import cluster, node, silent
 
 
 @pytest.mark.parametrize(
@@ -32,3 +32,13 @@ def test_only_an_emptied_voter_is_to_be_removed(votes, remedy):
     facts = cluster(leader, node("node-2"), emptied)
     assert remedy in advice(facts, emptied)[0]
     assert remedy in assess(facts).consequence
+
+
+@pytest.mark.parametrize(("votes", "remedy"), [("true", "R replaces it"), ("false", "by itself")])
+def test_a_node_whose_disk_is_lost_keeps_its_id(votes, remedy):
+    leader, lost = node("node-1"), silent("node-3")
+    leader.replication.update({"member.node-3.state": "unreachable", "member.node-3.voter": votes})
+    text = " ".join(advice(cluster(leader, node("node-2"), lost), lost))
+    assert "with that ID and an empty directory" in text
+    assert remedy in text
+    assert ("remove it (d)" in text) == (votes == "true")

@@ -86,7 +86,9 @@ def _unreachable(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
         lines.append("Check that its host is up and reachable from here.")
     if cluster.is_cluster:
         lines.append("Start it with the same data directory and the same --node-id.")
-        lines.append(
-            "If its disk is lost, remove the member (d) and join a node with a new ID (a)."
-        )
+        lines.append("If its disk is lost, start it with that ID and an empty directory, no copy.")
+        if node.name not in cluster.voters:
+            return [*lines, emptied_remedy(cluster, node)]
+        lines.append("At its old address, R replaces it once it is shown as emptied.")
+        lines.append("Elsewhere, use --replication-role follower, remove it (d) and join it (a).")
     return lines
