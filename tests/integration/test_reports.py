@@ -50,7 +50,7 @@ async def test_reports_cover_all_nodes_and_name_one_that_is_down(tmp_path):
         await lost.stop()
         url = f"vaylix://{address(leader)}?auth=false"
         async with await connect(url, client_name="[red]billing") as client:
-            await asyncio.gather(*(client.set("secret", "v" * 500) for _ in range(1000)))
+            await asyncio.gather(*(client.set("[b]é 1", "secret" * 99) for _ in range(1000)))
             await client.backup_to("monday.json")
             clients = await report("clients")
         busiest = clients["clients"][0]
@@ -62,6 +62,7 @@ async def test_reports_cover_all_nodes_and_name_one_that_is_down(tmp_path):
 
         slow = await shell(follower, "report", "slow")
         assert "[red]billing" in slow
+        assert "[b]é 1" in slow
         assert "secret" not in slow + str(await report("slow"))
 
         backups = await report("backups")
@@ -77,6 +78,7 @@ async def test_reports_cover_all_nodes_and_name_one_that_is_down(tmp_path):
             assert "Restores from 20" in driver.screen
             await driver.press("0", "s", "slash", *"bill", "enter")
             await driver.see("[red]billing")
+            assert "[b]é 1" in driver.screen
             assert "slow commands at 2 nodes" in driver.screen
 
 

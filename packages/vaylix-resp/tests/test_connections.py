@@ -78,12 +78,12 @@ async def test_client_list_has_names_and_counts_and_is_for_administrators(tmp_pa
 
 
 @pytest.mark.medium
-async def test_the_slow_log_names_command_and_client_but_no_argument(tmp_path):
+async def test_the_slow_log_names_command_key_and_client_but_no_other_argument(tmp_path):
     async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
         client = await server.login()
-        await client.ask_all("CLIENT SETNAME web", ["EVAL", "for i=1,1e6 do end", "1", "secret"])
+        await client.ask_all("CLIENT SETNAME web", ["EVAL", "for i=1,1e6 do end", 1, "k", "secret"])
         listed = await client.ask("SLOWLOG GET -1")
-        ((_, _, micros, _, _, name),) = (entry for entry in listed if entry[3] == [b"EVAL"])
+        ((_, _, micros, _, _, name),) = (entry for entry in listed if entry[3] == [b"EVAL", b"k"])
         assert micros >= 1000
         assert name == b"web"
         assert await client.ask("SLOWLOG LEN") >= len(listed)

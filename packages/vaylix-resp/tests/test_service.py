@@ -42,7 +42,7 @@ class Client:
     def refusal(self, command):
         return self.bench.refusal(command)
 
-    def record(self, name, refusal=None):
+    def record(self, name, refusal=None, _keys=()):
         self.bench.recorded.append((name, refusal and refusal.code))
 
     def submit(self, command, done):

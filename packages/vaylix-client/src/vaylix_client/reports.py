@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from urllib.parse import unquote
 
 from vaylix_protocol import reasons
 from vaylix_protocol.clients import client_fields
@@ -68,7 +69,8 @@ class SlowRow(NamedTuple):
 
     A command is slow if it took longer than the server's threshold for SHOW SLOW. `requests` is the
     number of commands, and `command` the name of the last one. `time_ms` is in Unix milliseconds.
-    `name`, `user`, `port` and `address` describe the connection, as in `ClientRow`.
+    `name`, `user`, `port` and `address` describe the connection, as in `ClientRow`. `key` is a key
+    of `command` as text, if the asking user may read it. The server escapes and shortens it.
     """
 
     node: str
@@ -81,6 +83,7 @@ class SlowRow(NamedTuple):
     user: str
     port: str
     address: str
+    key: str | None = None
 
 
 class BackupRow(NamedTuple):
@@ -158,6 +161,7 @@ def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
             fields["command"],
             int(fields["count"]),
             *(fields[name] for name in ("name", "user", "port", "address")),
+            unquote(fields.get("key", "")) or None,
         )
         for node, number, fields in _numbered(replies)
     ]

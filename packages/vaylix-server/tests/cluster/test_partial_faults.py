@@ -219,7 +219,9 @@ async def test_a_follower_that_gets_no_entries_fails_both_probes_until_it_reads(
         for _ in range(3):
             for probe in ("/trafficz", "/readyz"):
                 assert "503 Service" in await get(follower, probe)
-                assert ["200 OK" in await get(node, probe) for node in (leader, other)] == [True] * 2
+                assert ["200 OK" in await get(node, probe) for node in (leader, other)] == [
+                    True
+                ] * 2
             assert (await follower.ask(Get(LARGE.key))).code == "SRV-037"
         heal()
         await follower.wait_for(ready="true")

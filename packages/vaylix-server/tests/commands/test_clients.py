@@ -81,7 +81,8 @@ async def test_any_name_is_listed_as_one_bounded_word(tmp_path):
 async def test_only_the_newest_slow_commands_are_kept(tmp_path):
     async with serve_in_memory(tmp_path, Settings(slow_command_threshold_ms=0)) as server:
         for _ in range(SLOW_COMMANDS_MAX + 1):
-            server.server.services.slow_log.add(SlowCommand("", "h:1", "vtp2", "", 5, 1, "GET", 1))
+            slow = SlowCommand("", "h:1", "vtp2", "", 5, 1, "GET", 1, b"k")
+            server.server.services.slow_log.add(slow)
         listed = await entries(await server.login(), vtp.ShowSlow())
     assert list(map(int, listed)) == list(range(SLOW_COMMANDS_MAX, 0, -1))
 

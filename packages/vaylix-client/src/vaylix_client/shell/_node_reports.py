@@ -30,7 +30,7 @@ _NAME_WIDTH_MAX: Final = 32
 # The titles of the fields that a table shows; JSON has all fields.
 _COLUMNS: Final = {
     "clients": "REQ/S=requests_per_second NAME USER PORT NODE ID ADDRESS",
-    "slow": "TIME=time_ms MS=duration_ms COMMAND BATCH=requests NAME USER NODE",
+    "slow": "TIME=time_ms MS=duration_ms COMMAND BATCH=requests NAME USER NODE KEY",
     "backups": "NODE LAG=lag_seconds FROM=oldest_time TO=newest_time",
     "dumps": "DUMP=file NODE WRITTEN=time_ms KEYS BYTES=size_bytes MANIFEST",
 }

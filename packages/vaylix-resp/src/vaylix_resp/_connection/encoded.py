@@ -116,11 +116,12 @@ class CutJob(ScriptJob):
         count: int = calls.answered_count
         names: list[str] = calls.names
         errors, status = calls.errors, self._owner.shared.service.audit_status
+        keys = self._keys_of(count - 1)
         for index in range(count):
             if status is not None and index in calls.misses:
                 status.record_miss(self.client, names[index])
             else:
-                record(names[index], audited(errors.get(index)) if errors else None)
+                record(names[index], audited(errors.get(index)) if errors else None, keys)
         events: list[CodecEvent] = [_ANSWER(calls.replies)]
         if count < self.step_count:
             events += self._owner.reference.continue_with(self._steps(), count)
@@ -148,6 +149,10 @@ class CutJob(ScriptJob):
         assert resume is not None, "a job is answered or decoded once"
         self._owner.reference.encoded_bytes = 0
         return resume
+
+    def _keys_of(self, index: int) -> Iterator[bytes]:
+        """Yield the keys of a step. Only a slow job pays for the parsing."""
+        yield from getattr(self._steps()[index], "keys", ())
 
     def _steps(self) -> list[Step]:
         """Parse the calls again. The cache may have lost their sources by now."""

@@ -155,13 +155,13 @@ class Pending:
             if status is not None and _is_miss(step, value):
                 status.record_miss(self.client, step.name)
             elif step.name:
-                record(step.name, audited(value))
+                record(step.name, audited(value), () if isinstance(step, Fixed) else step.keys)
             yield
         self._answer([values] if self.job.is_exec else values, None)
 
     def _answer(self, replies: list[Value], refusal: ErrorReply | None) -> None:
         if self.job.is_exec:
-            self.client.record("EXEC", refusal)
+            self.client.record("EXEC", refusal, self.job.keys)
         self.is_answered = True
         self._done(replies)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
 
 import vaylix_protocol as vtp
 from vaylix_protocol.clients import client_fields, listed_name
@@ -71,6 +72,6 @@ def _client(number: int, text: str) -> str:
 
 def _slow_command(number: int, text: str) -> Value:
     fields = client_fields(text)
-    command, address, name = (fields[key].encode() for key in ("command", "address", "name"))
-    seconds = int(fields["time_ms"]) // 1000
-    return [number, seconds, int(fields["duration_us"]), [command], address, name]
+    words: list[Value] = [unquote(fields[f]).encode() for f in ("command", "key") if f in fields]
+    seconds, micros = int(fields["time_ms"]) // 1000, int(fields["duration_us"])
+    return [number, seconds, micros, words, fields["address"].encode(), fields["name"].encode()]

@@ -144,7 +144,7 @@ class DataPath:
             count = span.count
             metrics.fast_path_reads += count
             self.last_kind = KINDS[span.last_tag]
-            self._latency.kind = requests.name or self.last_kind
+            self._latency.kind, self._latency.subject = requests.name or self.last_kind, span
         self._count(count)
         if not self._capabilities.speaks_vtp2 and (each_count := span.each_count):
             self._count_parts(each_count, span.each_part_count)
@@ -153,7 +153,7 @@ class DataPath:
             metrics.transactions_begun += transaction_count
             self._count(transaction_count + span.queued_count)
             # MULTI and the queued commands count as answered at once.
-            self._latency.kind = Exec
+            self._latency.kind, self._latency.subject = Exec, None
         if first + count >= requests.count:
             return False
         requests.first, requests.offset = first + count, span.end
@@ -168,7 +168,7 @@ class DataPath:
         self._count(multi_count + part_count)
         if self.run is not None:
             self._latency.deferred_count += part_count
-            self._latency.kind = vtp.Multi
+            self._latency.kind, self._latency.subject = vtp.Multi, None
 
     def answer_single_read(self, requests: RunCursor, turn: float) -> bool:
         """Do `admit` and `serve` for a new run of one read, or nothing: then return False.
@@ -195,8 +195,7 @@ class DataPath:
         self._metrics.fast_path_reads += 1
         self._count(1)
         self.last_kind = KINDS[tag]
-        self._latency.kind = requests.name or self.last_kind
-        self._latency.note_answered(started, 1)
+        self._latency.note_all(requests.name or self.last_kind, started, 1, requests)
         return True
 
     def would_wait_at_gate(self, command: object) -> bool:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.commands.audited import name_of
+from vaylix_server.connections.slow_key import first_key
 from vaylix_server.status.slow_log import SlowCommand
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ _monotonic: Final = time.monotonic
 
 
 class Latency:
-    """Times are those of `time.monotonic`."""
+    """Times are those of `time.monotonic`. A `subject` is an argument of `first_key`."""
 
     def __init__(self, caller: Caller, audit: RequestAudit | None) -> None:
         services = caller.services
@@ -34,6 +35,8 @@ class Latency:
         self._audit = audit
         # The type or the name of the last request that may have been answered at once.
         self.kind: type[object] | str | None = None
+        # Its subject. The session drops that after each turn, since it can be large.
+        self.subject: object = None
         # How many requests were submitted or started, and so are measured when they end.
         self.deferred_count = 0
 
@@ -41,19 +44,21 @@ class Latency:
         """Return a number that grows by each request that is answered at once."""
         return self._metrics.requests - self._metrics.plugin_requests - self.deferred_count
 
-    def note_answered(self, started: float, count: int) -> None:
-        """Record requests that were answered without a run."""
-        histograms, kind = self._metrics.histograms, self.kind
-        if not count or kind is None or (histograms is None and not self._slow_seconds):
-            return
-        if isinstance(kind, str):
-            self._note_all(kind, started, count)
+    def note_all(
+        self, kind: type | str | None, started: float, count: int, subject: object
+    ) -> None:
+        """Record requests that were answered together, under one type or name."""
+        histograms = self._metrics.histograms
+        if kind is None or (histograms is None and not self._slow_seconds):
             return
         seconds = _monotonic() - started
         if histograms is not None:
-            histograms.note_requests(kind, seconds, count)
+            if isinstance(kind, str):
+                histograms.of_command(kind).observe(seconds, count)
+            else:
+                histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(name_of(kind), seconds, count)
+            self._note_slow(kind, seconds, count, subject)
 
     def note_settled(self, run: Run) -> None:
         """Record the commands of a run."""
@@ -61,16 +66,16 @@ class Latency:
         if histograms is None and not self._slow_seconds:
             return
         if run.cursor is not None and run.cursor.name is not None:
-            self._note_all(run.cursor.name, run.started, run.count)
+            self.note_all(run.cursor.name, run.started, run.count, run)
             return
         seconds = _monotonic() - run.started
         if histograms is not None:
             for kind, count in run.kinds().items():
                 histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(name_of(run.last_kind), seconds, sum(run.kinds().values()))
+            self._note_slow(run.last_kind, seconds, sum(run.kinds().values()), run)
 
-    def note_named(self, started: float, names: list[str]) -> None:
+    def note_named(self, started: float, names: list[str], subject: object) -> None:
         """Record commands that the plugin of a wire protocol has answered together."""
         histograms, seconds = self._metrics.histograms, _monotonic() - started
         if histograms is not None:
@@ -81,21 +86,14 @@ class Latency:
             for name, count in counts.items():
                 histograms.of_command(name).observe(seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(names[-1], seconds, len(names))
+            self._note_slow(names[-1], seconds, len(names), subject)
 
-    def _note_all(self, name: str, started: float, count: int) -> None:
-        histograms, seconds = self._metrics.histograms, _monotonic() - started
-        if histograms is not None:
-            histograms.of_command(name).observe(seconds, count)
-        if 0 < self._slow_seconds <= seconds:
-            self._note_slow(name, seconds, count)
-
-    def _note_slow(self, name: str, seconds: float, count: int) -> None:
+    def _note_slow(self, kind: type | str, seconds: float, count: int, subject: object) -> None:
         self._metrics.slow_commands += count
-        caller = self._caller
-        user, port = caller.login.username or "", caller.port_name
+        caller, name = self._caller, kind if isinstance(kind, str) else name_of(kind)
+        user, port, key = caller.login.username or "", caller.port_name, first_key(subject)
         caller.services.slow_log.add(
-            SlowCommand(user, caller.peer, port, caller.name, wall_ms(), seconds, name, count)
+            SlowCommand(user, caller.peer, port, caller.name, wall_ms(), seconds, name, count, key)
         )
         if self._audit is not None:
             self._audit.slow(name, seconds, count)

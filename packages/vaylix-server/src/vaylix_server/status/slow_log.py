@@ -1,11 +1,15 @@
-"""The recent slow commands of this process, for SHOW SLOW. They hold neither keys nor values."""
+"""The recent slow commands of this process, for SHOW SLOW. They hold no values."""
 
 from __future__ import annotations
 
 from collections import deque
 from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from vaylix_protocol.grammar import escape_controls
 
 SLOW_COMMANDS_MAX: Final = 128
+SHOWN_KEY_BYTES_MAX: Final = 128
 
 
 class SlowCommand(NamedTuple):
@@ -19,14 +23,18 @@ class SlowCommand(NamedTuple):
     seconds: float
     command: str
     command_count: int
+    # Whole, since a grant may depend on its end. Empty if the command has none.
+    key: bytes
 
-    def __str__(self) -> str:
+    def text(self, *, with_key: bool) -> str:
         """Return the value of its entry; only the user name can hold spaces."""
+        key = escape_controls(self.key[:SHOWN_KEY_BYTES_MAX].decode(errors="backslashreplace"))
+        key += "..." * (len(self.key) > SHOWN_KEY_BYTES_MAX)
         return (
             f"user={self.username} address={self.address} port={self.port} "
             f"time_ms={self.ended_at_ms} duration_us={round(self.seconds * 1e6)} "
             f"command={self.command} count={self.command_count} name={self.client_name}"
-        )
+        ) + (f" key={quote(key, safe='/:@')}" if key and with_key else "")
 
 
 class SlowLog:

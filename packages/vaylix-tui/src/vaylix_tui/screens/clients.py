@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 # A narrow terminal drops columns from the right.
 _CLIENTS: Final = "REQ/S NAME USER PORT NODE ID ADDRESS LAST REQUESTS AGE IDLE UNREAD"
-_SLOW: Final = "TIME TOOK COMMAND BATCH NAME NODE USER PORT ADDRESS"
+_SLOW: Final = "TIME TOOK COMMAND KEY BATCH NAME NODE USER PORT ADDRESS"
 _FIGURES: Final = frozenset(("REQ/S", "REQUESTS", "AGE", "IDLE", "UNREAD", "TOOK", "BATCH"))
 
 
@@ -61,7 +61,7 @@ class ClientsScreen(TableScreen):
         """Fit the columns to their cells. A name that a client chooses cannot displace others."""
         for title, *texts in zip(titles.split(), *cells, strict=True):
             width = max(map(len, (title, *texts)))
-            if title in {"NAME", "USER"}:
+            if title in {"KEY", "NAME", "USER"}:
                 width = min(width, self.app.size.width // 5)
             yield Column(title, width, is_right=title in _FIGURES)
 
@@ -103,7 +103,7 @@ class ClientsScreen(TableScreen):
 def _cells(row: ClientRow | SlowRow) -> tuple[str | None, ...]:
     if isinstance(row, SlowRow):
         when = time.strftime("%m-%d %H:%M:%S", time.localtime(row.time_ms / 1000))
-        what = (when, milliseconds(row.duration_ms), row.command, number(row.requests))
+        what = (when, milliseconds(row.duration_ms), row.command, row.key, number(row.requests))
         return *what, row.name, row.node, row.user, row.port, row.address
     times, unread = (row.age_seconds, row.idle_seconds), row.unread_bytes
     return (

@@ -31,8 +31,11 @@ def _show_clients(caller: Caller, _request: Request) -> Action:
 
 
 def _show_slow(caller: Caller, _request: Request) -> Action:
-    recent = caller.services.slow_log.recent
-    return bounded_entries((b"%d" % number, str(command).encode()) for number, command in recent)
+    cover = caller.login.readable
+    return bounded_entries(
+        (b"%d" % number, slow.text(with_key=bool(cover and cover.has_all((slow.key,)))).encode())
+        for number, slow in caller.services.slow_log.recent
+    )
 
 
 def _close_client(caller: Caller, request: Request) -> Action:
